@@ -72,6 +72,7 @@ from edge_agent.selftest.result import Support, advertise, restrict
 from edge_agent.selftest.trials import TrialSettings
 from edge_agent.selftest.yielding import yield_problems
 from edge_agent.site_network.monitor import SiteMonitor
+from edge_agent.snapshots.pinned_disks import PinnedDisks
 from edge_agent.software.conda import cuda_version
 from edge_agent.software.driver_check import DriverCheckStep
 from edge_agent.software.images import ImageStep
@@ -542,6 +543,7 @@ class Application:
             driver.frozen,
             partial(await_ranks, connection),
             commit_loop.post,
+            self._pinned,
         )
         self.session.on_keep_snapshots = checkpoints.on_keep_snapshots
         self._dispatcher = EffectDispatcher(
@@ -665,6 +667,7 @@ class Application:
             self.session.is_up.is_set,
             work_directory,
             self._site.explain_staging,
+            self._pinned,
         )
         self._preparer = self.session.preparer = Preparer(
             stager,
@@ -827,7 +830,7 @@ class Application:
         assert self._dispatcher is not None, "not started"
         for effect in effects:
             if isinstance(effect, Stage) and self._preparer is not None:
-                self._preparer.on_staging(effect.key.task)
+                self._preparer.on_staging(effect.command)
         self._dispatcher.dispatch(effects)
         self._proxy.on_commit()
 
@@ -897,6 +900,10 @@ class Application:
     def _newest(self, task: str, n: int) -> NodeRun | None:
         runs = [run for run in self._runs() if run.key.task == task and run.n == n]
         return max(runs, key=lambda each: each.key.token, default=None)
+
+    @cached_property
+    def _pinned(self) -> PinnedDisks:
+        return PinnedDisks(lambda key: any(run.key == key for run in self._runs()))
 
     def _live_commands(self) -> list[StartRun]:
         live = filter(None, (self._run_named(str(run.key)) for run in self._runs() if run.is_live))

@@ -207,7 +207,7 @@ class SiteInput:
                 return part, b""
             size = header_bytes + sum(each.size for each in part)
             read = partial(self._blobs.read_chunk, stored.sha256, size)
-            return part, b"".join(await self._read(stored.sha256, read) or ())
+            return part, await self._read(stored.sha256, read) or b""
 
         if not index.parts:
             return

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from edge_agent.domain.events import (
     RunKey,
     SavedCheckpoint,
+    SnapshotAnnounced,
     SnapshotBehind,
     SnapshotBlocked,
     SnapshotTaken,
@@ -27,6 +28,7 @@ from edge_agent.domain.timers import TimerKind, TimerQueue
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed
 from intertie.model.agent_session import OUT_OF_STEP, CheckpointVerdict
+from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind
 
 REFILL_NS = 600_000 * NS_PER_MS
@@ -189,6 +191,16 @@ class CheckpointScheduler:
             updated = changed(updated, offer=changed(updated.offer, logs_only=False))
         self._store.put(updated)
         self._outbox.send_offer(updated)
+
+    def on_announced(self, event: SnapshotAnnounced) -> None:
+        """Report the snapshot that a run is uploading, unless its program had ended by itself."""
+        run = self._store.runs.get(event.key)
+        if run is None or run.phase is not Phase.COLLECTING or run.end is None:
+            return
+        if Evidence.STOPPED in run.end.evidence and event.saved.step > run.saved_step:
+            written_ms = run.ran_ms(event.saved.written_ns)
+            offer = checkpoint_offer(run.key, event.saved, written_ms, final=True)
+            self._outbox.announce(changed(offer, is_announcement=True, is_pinned=event.is_pinned))
 
     def on_verdict(self, verdict: CheckpointVerdict) -> None:
         """Schedule the next snapshot after the region committed or rejected the last one."""

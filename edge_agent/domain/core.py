@@ -28,6 +28,7 @@ from edge_agent.domain.events import (
     RegionMessage,
     RegionUp,
     RunKey,
+    SnapshotAnnounced,
     SnapshotBehind,
     SnapshotBlocked,
     SnapshotTaken,
@@ -224,18 +225,38 @@ class AgentCore:
                 self._commands.on_image_resolved(event)
             case StagingFailed():
                 self._commands.on_staging_failed(event)
+            case (
+                SnapshotTaken()
+                | SnapshotAnnounced()
+                | SnapshotWanted()
+                | SnapshotBehind()
+                | SnapshotBlocked()
+            ):
+                self._on_snapshot_event(event)
+            case Collected():
+                self._lifecycle.on_collected(event)
+            case _:
+                assert_never(event)
+
+    def _on_snapshot_event(
+        self,
+        event: SnapshotTaken
+        | SnapshotAnnounced
+        | SnapshotWanted
+        | SnapshotBehind
+        | SnapshotBlocked,
+    ) -> None:
+        match event:
             case SnapshotTaken():
                 self.checkpoints.on_snapshot(event)
+            case SnapshotAnnounced():
+                self.checkpoints.on_announced(event)
             case SnapshotWanted():
                 self.checkpoints.on_wanted(event)
             case SnapshotBehind():
                 self.checkpoints.on_behind(event)
             case SnapshotBlocked():
                 self.checkpoints.on_blocked(event)
-            case Collected():
-                self._lifecycle.on_collected(event)
-            case _:
-                assert_never(event)
 
     def _on_region_down(self, event: RegionDown) -> None:
         if event.session == self.outbox.session:

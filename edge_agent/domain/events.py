@@ -310,6 +310,14 @@ class SnapshotTaken(Value, frozen=True, kw_only=True):
     """As in the request."""
 
 
+class SnapshotAnnounced(Value, frozen=True, kw_only=True):
+    """The last snapshot of an interrupted run is hashed. See `CheckpointOffer.is_announcement`."""
+
+    key: RunKey
+    saved: SavedCheckpoint
+    is_pinned: bool
+
+
 class Collected(Value, frozen=True, kw_only=True):
     """The outputs, logs and final snapshot of an ended run are in the region's blob store."""
 
@@ -365,6 +373,7 @@ Event = (
     | SnapshotBlocked
     | SnapshotBehind
     | SnapshotTaken
+    | SnapshotAnnounced
     | SnapshotWanted
     | Collected
 )

@@ -15,7 +15,13 @@ from edge_agent.domain.state import SAMPLE, SHARD, Step
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import RECORD_MINUTES
-from intertie.model.agent_session import AckUsage, FromAgent, HomeLeaseStatus, UsageSample
+from intertie.model.agent_session import (
+    AckUsage,
+    CheckpointOffer,
+    FromAgent,
+    HomeLeaseStatus,
+    UsageSample,
+)
 from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import StagingProgress
 from intertie.model.states import RunState
@@ -113,6 +119,10 @@ class AgentOutbox:
         assert run.key not in self._awaiting_verdict, f"{run.key} already waits for a verdict"
         self._awaiting_verdict.add(run.key)
         self.flush(run)
+
+    def announce(self, offer: CheckpointOffer) -> None:
+        """Send the announcement of a snapshot. It is neither stored nor resent."""
+        self._send(offer)
 
     def on_verdict(self, run: NodeRun, step: int) -> bool:
         """Record the verdict on a checkpoint. Return False if no offer was waiting for it."""

@@ -9,7 +9,7 @@ import hashlib
 import os
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, aclosing, contextmanager, suppress
+from contextlib import AbstractContextManager, AsyncExitStack, aclosing, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
@@ -20,7 +20,7 @@ import grpc.aio
 from edge_agent.domain.events import RunKey
 from edge_agent.run_files.direct import DirectStore
 from edge_agent.run_files.progress import report_blocked, report_fetching, report_received
-from edge_agent.run_files.workers import MAX_TRANSFERS, current_workers
+from edge_agent.run_files.workers import MAX_TRANSFERS, ProjectWorkers, current_workers
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.base.background import in_order
@@ -28,6 +28,7 @@ from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError, IntertieError, Reason, error, invalid
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
+from intertie.tree.sources import Bytes
 from serverlib.blobs.http_client import MAX_WRITE_BYTES, BlobRequestError
 from serverlib.store.durable import write_all
 
@@ -88,7 +89,8 @@ class UploadSource(Protocol):
         ...
 
 
-SendChunk = Callable[[UploadSource], Awaitable[None]]
+SendChunk = Callable[[UploadSource], Awaitable[bool]]
+"""Returns False if the region already had the chunk."""
 
 
 class RegionBlobs:
@@ -109,12 +111,16 @@ class RegionBlobs:
         self._stub = stub
         self._rng = rng
         self._direct = direct
-        self._shared_slots = asyncio.Semaphore(MAX_TRANSFERS)
+        self._shared_workers = ProjectWorkers()
 
     @property
-    def _slots(self) -> asyncio.Semaphore:
-        workers = current_workers.get()
-        return self._shared_slots if workers is None else workers.transfers
+    def _workers(self) -> ProjectWorkers:
+        return current_workers.get() or self._shared_workers
+
+    @property
+    def upload_window(self) -> int:
+        """How many chunks the link to the region carries at once."""
+        return self._workers.uploads.window.chunks
 
     def close(self) -> None:
         """Close the idle HTTP connections."""
@@ -140,11 +146,12 @@ class RegionBlobs:
 
     async def _receive(self, sha256: str, size: int, path: Path, *, verify: bool = False) -> bool:
         """Append the rest of the blob. On a digest mismatch, remove the file and return False."""
-        async with self._slots:
+        async with self._workers.downloads.slots, AsyncExitStack() as stack:
             fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
             try:
                 digest, offset = await asyncio.to_thread(_hash_partial, fd, size)
-                async for data in self._chunks(sha256, offset, verify=verify):
+                stream = self._chunks(sha256, offset, verify=verify)
+                async for data in await stack.enter_async_context(aclosing(stream)):
                     offset += len(data)
                     if offset > size:
                         break
@@ -159,41 +166,51 @@ class RegionBlobs:
             raise invalid("files", f"blob {sha256} does not have the stated {size} bytes")
         return False
 
-    async def read_chunk(
-        self, sha256: str, size: int, *, of_snapshot: bool = False
-    ) -> Sequence[bytes]:
-        """Return the verified content of a chunk in pieces. An interrupted read resumes.
+    async def read_unverified(
+        self, sha256: str, size: int, *, of_snapshot: bool, verify: bool = False
+    ) -> list[bytes]:
+        """Return what the region sends for a chunk, in pieces. An interrupted read resumes.
 
-        Raises:
-            IntertieError: NOT_FOUND; DIGEST_MISMATCH or, for a false size, INVALID_FIELD.
+        With `verify`, the region first checks its own copy. Raises NOT_FOUND or DIGEST_MISMATCH.
         """
+        pieces: list[bytes] = []
 
-        async def receive(pieces: list[bytes], verify: bool) -> None:
+        async def receive() -> None:
             offset = sum(map(len, pieces))
             stream = self._chunks(sha256, offset, verify=verify, of_snapshot=of_snapshot)
-            async with self._slots, aclosing(stream):
+            async with self._workers.downloads.slots, aclosing(stream):
                 async for data in stream:
                     pieces.append(data)
                     if (offset := offset + len(data)) > size:
                         return
 
+        await self._retry(receive)
+        return pieces
+
+    async def read_chunk(self, sha256: str, size: int, *, of_snapshot: bool = False) -> bytes:
+        """Return the verified content of a chunk.
+
+        Raises:
+            IntertieError: NOT_FOUND; DIGEST_MISMATCH or, for a false size, INVALID_FIELD.
+        """
         # A damaged chunk must be quarantined, or else later snapshots would refer to it too.
         for verify in (False, True):
-            pieces: list[bytes] = []
-            await self._retry(partial(receive, pieces, verify))
-            if sum(map(len, pieces)) == size and await asyncio.to_thread(_digest, pieces) == sha256:
-                return pieces
-        if sum(map(len, pieces)) > size or await asyncio.to_thread(_digest, pieces) == sha256:
+            pieces = await self.read_unverified(
+                sha256, size, of_snapshot=of_snapshot, verify=verify
+            )
+            blob = await asyncio.to_thread(_joined, pieces)
+            if (blob.sha256, blob.size) == (sha256, size):
+                return blob.data
+        if blob.size > size or blob.sha256 == sha256:
             raise invalid("files", f"blob {sha256} does not have the stated {size} bytes")
         raise error(Reason.DIGEST_MISMATCH, f"Chunk {sha256} does not match its size and digest.")
 
-    async def send_chunk(self, chunk: UploadSource) -> None:
-        """Upload a chunk that is in memory, unless the region has it. Raises as `upload`."""
+    async def send_chunk(self, chunk: UploadSource) -> bool:
+        """Upload a chunk from memory, or return False if the region has it. Raises as `upload`."""
         offset: int | None = 0
         if chunk.size <= SMALL_BYTES:  # For a larger one, the request for a URL finds this out.
             offset = (await self._resume_offsets([chunk.sha256])).get(chunk.sha256, 0)
-        if offset is not None:
-            await self._upload(chunk, offset, in_memory=True)
+        return offset is not None and await self._upload(chunk, offset, in_memory=True)
 
     async def get(self, sha256: str, max_bytes: int, restoring_task: str = "") -> bytes:
         """Return the content of a small blob.
@@ -206,8 +223,9 @@ class RegionBlobs:
 
         async def read(verify: bool) -> bytes:
             data = bytearray()
-            async with self._slots:
-                async for chunk in self._chunks(sha256, 0, restoring_task, verify=verify):
+            stream = self._chunks(sha256, 0, restoring_task, verify=verify)
+            async with self._workers.downloads.slots, aclosing(stream):
+                async for chunk in stream:
                     data += chunk
                     if len(data) > max_bytes:
                         raise error(Reason.TOO_LARGE, f"Blob {sha256} has over {max_bytes} bytes.")
@@ -249,34 +267,43 @@ class RegionBlobs:
             verify=verify,
             scope=current_scope.get(),
         )
+        window = self._workers.downloads.window
         failures = 0
-        while True:
-            request.accepted.CopyFrom(self._direct.accepted)
-            redirect = None
-            async with aclosing(self._responses(request)) as responses:
-                async for response in responses:
-                    if response.HasField("url"):
-                        redirect = response
-                    else:
-                        report_received()
-                        yield response.data
-            if redirect is None:
-                return
-            breaker = self._direct.breaker(redirect.url)
-            stream = self._direct.get(redirect.url, request.offset, redirect.size_bytes)
-            try:
-                async with aclosing(stream):
-                    async for data in stream:
-                        request.offset += len(data)
-                        failures = 0
-                        report_received()
-                        yield data
-            except BlobRequestError as failure:
-                failures += 1
-                breaker.on_failure(failure, failures)
-            else:
-                breaker.on_success()
-                return
+        has_slot = False
+        async with AsyncExitStack() as stack:
+            while True:
+                request.accepted.CopyFrom(self._direct.accepted)
+                redirect = None
+                with window.round_trip():
+                    async with aclosing(self._responses(request)) as responses:
+                        async for response in responses:
+                            if response.HasField("url"):
+                                redirect = response
+                            else:
+                                report_received()
+                                yield response.data
+                if redirect is None:
+                    return
+                breaker = self._direct.breaker(redirect.url)
+                if not has_slot:
+                    has_slot = True
+                    is_url_old = await stack.enter_async_context(window.slot(redirect.size_bytes))
+                    if is_url_old or not breaker.is_usable:
+                        continue
+                stream = self._direct.get(redirect.url, request.offset, redirect.size_bytes)
+                try:
+                    async with aclosing(stream):
+                        async for data in stream:
+                            request.offset += len(data)
+                            failures = 0
+                            report_received()
+                            yield data
+                except BlobRequestError as failure:
+                    failures += 1
+                    breaker.on_failure(failure, failures)
+                else:
+                    breaker.on_success()
+                    return
 
     async def _responses(
         self, request: pb.ReadBlobRequest
@@ -312,11 +339,12 @@ class RegionBlobs:
         await self._retry(lambda: self._stub().ReserveSpace(request))
         remaining = size
 
-        async def send(chunk: UploadSource) -> None:
+        async def send(chunk: UploadSource) -> bool:
             nonlocal remaining
             with _extended_scope(pb.BlobScope(remaining_bytes=max(remaining, 0))):
-                await self.send_chunk(chunk)
+                is_sent = await self.send_chunk(chunk)
             remaining -= chunk.size
+            return is_sent
 
         return send
 
@@ -363,55 +391,74 @@ class RegionBlobs:
         reply: pb.StatBlobsResponse = await self._stub().StatBlobs(request)
         return reply
 
-    async def _upload(self, source: UploadSource, offset: int, *, in_memory: bool = False) -> None:
-        """Upload one blob, with retries.
+    async def _upload(self, source: UploadSource, offset: int, *, in_memory: bool = False) -> bool:
+        """Upload one blob, with retries. Return False if the region already had it.
 
         The region keeps one unfinished upload per node and digest. Equal chunks of a file and equal
         files of two runs share it, so a call can be overtaken. It then waits for the other call.
         """
         attempt = partial(self._try_upload, source, offset, in_memory)
-        await self._retry(attempt, _TRANSIENT | {Reason.OFFSET_MISMATCH})
+        return await self._retry(attempt, _TRANSIENT | {Reason.OFFSET_MISMATCH})
 
-    async def _try_upload(self, source: UploadSource, offset: int, in_memory: bool) -> None:
+    async def _try_upload(self, source: UploadSource, offset: int, in_memory: bool) -> bool:
         try:
-            rest: int | None = offset
             if not offset and SMALL_BYTES < source.size <= MAX_WRITE_BYTES:
-                rest = await self._send_directly(source, in_memory)
-            if rest is not None:
-                await self._send(source, rest, in_memory)
+                answer = await self._send_directly(source, in_memory)
+                if answer.exists or answer.HasField("url"):
+                    return not answer.exists
+                offset = answer.size_bytes
+            await self._send(source, offset, in_memory)
         except grpc.aio.AioRpcError as failure:
             last_error = error_from_rpc(failure)
             expected = last_error.metadata.get("expected_offset", "")
             if last_error.reason is not Reason.OFFSET_MISMATCH or not expected.isdigit():
                 raise
             await self._send(source, int(expected), in_memory)
+        return True
 
-    async def _send_directly(self, source: UploadSource, in_memory: bool) -> int | None:
-        """Upload a blob to a URL. If that fails, return the offset from which to stream it."""
+    async def _send_directly(self, source: UploadSource, in_memory: bool) -> pb.UploadBlobResponse:
+        """Upload a blob if the region answers with a URL, and return its last answer."""
+        limits = self._workers.uploads
         attempts = 0
         while True:
-            async with self._slots:
-                step = pb.DirectUpload(accepted=self._direct.accepted)
-                answer = await self._call_upload(_direct_step(source, step))
-                if not answer.HasField("url"):
-                    return None if answer.exists else answer.size_bytes
+            async with limits.slots:
+                answer = await self._upload_url(source)
+                if answer.HasField("url"):
+                    try:
+                        answer = await self._put(source, answer, in_memory)
+                    except BlobRequestError as failure:
+                        attempts += 1
+                        self._direct.breaker(answer.url).on_failure(failure, attempts)
+                        continue
+            if not answer.HasField("url"):
+                return answer
+            self._direct.breaker(answer.url).on_success()
+            await self._call_upload(_direct_step(source, pb.DirectUpload(commit=True)))
+            return answer
+
+    async def _upload_url(self, source: UploadSource) -> pb.UploadBlobResponse:
+        step = pb.DirectUpload(accepted=self._direct.accepted)
+        with self._workers.uploads.window.round_trip():
+            return await self._call_upload(_direct_step(source, step))
+
+    async def _put(
+        self, source: UploadSource, answer: pb.UploadBlobResponse, in_memory: bool
+    ) -> pb.UploadBlobResponse:
+        """Write a blob when it is its turn. Return the latest answer, which may have no URL."""
+        async with self._workers.uploads.window.slot(source.size) as is_url_old:
+            if is_url_old or not self._direct.breaker(answer.url).is_usable:
+                answer = await self._upload_url(source)
+            if answer.HasField("url"):
                 if in_memory:
                     content = source.read(0, source.size)
                 else:
                     content = await asyncio.to_thread(_read_unchanged, source)
-                try:
-                    await self._direct.put(answer.url, content)
-                except BlobRequestError as failure:
-                    attempts += 1
-                    self._direct.breaker(answer.url).on_failure(failure, attempts)
-                    continue
-            self._direct.breaker(answer.url).on_success()
-            await self._call_upload(_direct_step(source, pb.DirectUpload(commit=True)))
-            return None
+                await self._direct.put(answer.url, content)
+        return answer
 
     async def _send(self, source: UploadSource, offset: int, in_memory: bool) -> None:
         try:
-            async with self._slots:
+            async with self._workers.uploads.slots:
                 await self._call_upload(_requests(source, offset, in_memory))
         except grpc.aio.AioRpcError as failure:
             if not offset or error_from_rpc(failure).reason is not Reason.DIGEST_MISMATCH:
@@ -489,7 +536,7 @@ async def _direct_step(
 def _read_unchanged(source: UploadSource) -> bytes:
     """A task that changes its file must not make the server seem broken for all. Blocks."""
     content = source.read(0, source.size)
-    if _digest([content]) != source.sha256:
+    if Bytes(content).sha256 != source.sha256:
         raise error(
             Reason.DIGEST_MISMATCH, f"A file of {source.size} bytes changed while it was read."
         )
@@ -504,11 +551,8 @@ def _shrunk_error(source: UploadSource) -> IntertieError:
     )
 
 
-def _digest(pieces: Sequence[bytes]) -> str:
-    digest = hashlib.sha256()
-    for piece in pieces:
-        digest.update(piece)
-    return digest.hexdigest()
+def _joined(pieces: Sequence[bytes]) -> Bytes:
+    return Bytes(b"".join(pieces))
 
 
 class _Digest(Protocol):

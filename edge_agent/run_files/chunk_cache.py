@@ -72,21 +72,32 @@ class ChunkCache:
         """Return whether `get` will probably not fetch a blob."""
         return owner.key(sha256) in self._index
 
+    def lock(self, owner: ChunkOwner, sha256: str) -> asyncio.Lock:
+        """Return the lock to hold while fetching a blob for the cache."""
+        return self._locks.setdefault(owner.key(sha256), asyncio.Lock())
+
+    async def read(self, owner: ChunkOwner, sha256: str) -> bytes | None:
+        """Return a verified blob, or None if it is missing or damaged."""
+        key = owner.key(sha256)
+        if key not in self._index:
+            return None
+        source = self._unwritten.get(key, self._path(key))
+        data = await asyncio.to_thread(_read_verified, source, sha256)
+        if data is None:
+            self._drop(key)
+        return data
+
     async def get(self, owner: ChunkOwner, fetch: ReadBlob, sha256: str, size: int) -> bytes:
         """Return a blob, or else fetch and `put` it. Concurrent calls share one fetch."""
-        key = owner.key(sha256)
-        async with self._locks.setdefault(key, asyncio.Lock()):
-            data = self._unwritten.get(key)
-            if data is None and key in self._index:
-                data = await asyncio.to_thread(_read_verified, self._path(key), sha256)
+        async with self.lock(owner, sha256):
+            data = await self.read(owner, sha256)
             if data is None:
-                self._drop(key)
                 data = await fetch(sha256, size)
             self.put(owner, sha256, data)
             return data
 
     def put(self, owner: ChunkOwner, sha256: str, data: bytes) -> None:
-        """Store a verified blob in the background, unless the disk cannot keep up."""
+        """Store a blob in the background, unless the disk cannot keep up."""
         key = owner.key(sha256)
         if key in self._index:
             self._index.move_to_end(key)
@@ -142,9 +153,9 @@ class ChunkCache:
         return self._directory / f"{quote(owner.task, safe='')}+{kind}+{sha256}"
 
 
-def _read_verified(path: Path, sha256: str) -> bytes | None:
+def _read_verified(source: Path | bytes, sha256: str) -> bytes | None:
     with suppress(OSError):
-        data = path.read_bytes()
+        data = source if isinstance(source, bytes) else source.read_bytes()
         if hashlib.sha256(data).hexdigest() == sha256:
             return data
     return None

@@ -2,8 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import aclosing
-from itertools import accumulate, islice, starmap
+from itertools import islice
 from pathlib import Path
 
 from edge_agent.run_files.blobs import RegionBlobs
@@ -11,9 +10,8 @@ from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.progress import TransferMeter
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
-from intertie.base.background import in_order
 from intertie.errors import Reason, error
-from intertie.model.chunks import CHUNK_BYTES, Extent, chunk_ranges
+from intertie.model.chunks import Extent, chunk_ranges
 from intertie.model.manifest import (
     MAX_BYTES,
     MAX_FILES,
@@ -28,7 +26,6 @@ from intertie.tree.writer import TreeWriter
 
 MAX_DIRECTORIES = 2 * MAX_FILES
 """One path can imply 500 directories, so the number of files does not bound them."""
-_PREFETCH_WINDOW = 4
 
 
 def space_needed(label: str, writer: TreeWriter, *, has_holes: bool = False) -> int:
@@ -75,16 +72,13 @@ class FileStager:
 
     async def fetch(self, sha256: str, size: int) -> bytes:
         """Download and verify a blob. A subclass may have another source."""
-        pieces = await self._region.read_chunk(sha256, size, of_snapshot=self._owner.is_snapshot)
-        return await asyncio.to_thread(b"".join, pieces)
+        return await self._region.read_chunk(sha256, size, of_snapshot=self._owner.is_snapshot)
 
     def expect(self, blobs: Mapping[str, int]) -> None:
         """Receive the sizes of the blobs that will be read next, for a source that batches."""
 
     async def read(self, sha256: str, size: int) -> bytes:
         """Return a blob from the cache or from the source."""
-        if size == CHUNK_BYTES and not self._cache.has(self._owner, sha256):
-            self.fetched_bytes += size
         return await self._cache.get(self._owner, self.fetch, sha256, size)
 
     async def open(self, digest: str) -> list[FileRef]:
@@ -137,17 +131,3 @@ class FileStager:
 
         on_written(0)
         return on_written
-
-    async def prefetch(self, blobs: Mapping[str, int]) -> None:
-        """Cache as many of these blobs as fit."""
-        missing = {}
-        for (sha256, size), total in zip(blobs.items(), accumulate(blobs.values()), strict=True):
-            fits = size <= CHUNK_BYTES and total <= self._cache.max_bytes
-            if fits and not self._cache.has(self._owner, sha256):
-                missing[sha256] = size
-        self.expect(missing)
-        async with aclosing(
-            in_order(starmap(self.read, missing.items()), _PREFETCH_WINDOW)
-        ) as read:
-            async for _ in read:
-                await self._cache.trim()  # The cache skips what arrives faster than it can write.

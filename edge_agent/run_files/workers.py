@@ -6,14 +6,23 @@ from concurrent.futures import Future
 from contextvars import ContextVar
 from typing import ParamSpec, TypeVar
 
+from serverlib.blobs.window import TransferWindow
 from serverlib.telemetry.cpu import ChargingExecutor
 
 MAX_THREADS = 32
-MAX_TRANSFERS = 6
-"""Concurrent transfers from and to the region."""
+MAX_TRANSFERS = 12
+"""The blobs that are being signed, sent or committed at once, in each direction."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+
+class TransferLimits:
+    """The limits of one direction. `window` applies while the bytes of a blob are on the link."""
+
+    def __init__(self) -> None:
+        self.slots = asyncio.Semaphore(MAX_TRANSFERS)
+        self.window = TransferWindow()
 
 
 class ProjectWorkers:
@@ -21,7 +30,8 @@ class ProjectWorkers:
 
     def __init__(self) -> None:
         self.threads = ChargingExecutor(MAX_THREADS)
-        self.transfers = asyncio.Semaphore(MAX_TRANSFERS)
+        self.uploads = TransferLimits()
+        self.downloads = TransferLimits()
 
 
 current_workers: ContextVar[ProjectWorkers | None] = ContextVar("intertie_workers", default=None)

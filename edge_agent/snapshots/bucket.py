@@ -7,8 +7,10 @@ that was replaced can add objects, but no run resumes from them.
 import asyncio
 import hashlib
 import secrets
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import aclosing
+from itertools import accumulate, chain, starmap
 from pathlib import Path
 
 from edge_agent.data.jobs import GetObjects, Object, PruneSnapshots, PutObjects
@@ -20,14 +22,19 @@ from edge_agent.run_files.progress import report_uploading
 from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.trees import remove_tree
+from edge_agent.snapshots.pinned_disks import PinnedDisks
+from intertie.base.background import in_order
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StartRun
-from intertie.model.manifest import MAX_BYTES, Manifest, decode_manifest
+from intertie.model.chunks import CHUNK_BYTES
+from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, decode_manifest
 from intertie.model.names import TaskName
 from intertie.model.run_conditions import CHECKPOINT_FIELD, ProgressStep, StagingProgress
+from intertie.model.spec import FileRef
 from intertie.model.task import KeepSnapshots
 from intertie.model.variables import expand_uri
+from intertie.tree.contents import READ_AHEAD
 from intertie.tree.packer import PackedTree
 from intertie.tree.reader import RefusedError
 from intertie.tree.s3 import (
@@ -97,8 +104,11 @@ class SnapshotStager(FileStager):
         transfers: Transfers,
         run: StagingContext,
         scratch: Path,
+        pinned: PinnedDisks,
     ) -> None:
         super().__init__(cache, region, run, CHECKPOINT_FIELD, is_snapshot=True)
+        self._pinned = pinned
+        self._repeated: set[str] = set()
         self._transfers = transfers
         self._command = run.command
         self._directory = scratch / f".restore-{secrets.token_hex(16)}"
@@ -114,7 +124,14 @@ class SnapshotStager(FileStager):
 
     async def manifests(self, digests: Sequence[str]) -> list[Manifest]:
         """Return the manifests of some ranks. Raises NOT_FOUND or DIGEST_MISMATCH for damage."""
+        if (data := await self._pinned.read(self._command, digests[0])) is not None:
+            manifest = await asyncio.to_thread(decode_manifest, data)
+            if self._command.checkpoint_uri:
+                self._directory.mkdir(mode=0o700)
+                self._uris = blob_uris(_prefix(self._command), manifest)
+            return [manifest]
         if self._command.checkpoint_uri and self._command.workspace is None:
+            await self._pinned.wait_for_upload(self._command)
             try:
                 return await self._manifests_in_s3(digests)
             except IntertieError as exc:
@@ -154,10 +171,56 @@ class SnapshotStager(FileStager):
             d: size for d, size in blobs.items() if not self._cache.has(self._owner, d)
         }
 
+    async def read(self, sha256: str, size: int) -> bytes:
+        """Return a blob. It is cached only if it is needed again; the next snapshot caches all."""
+        data = await self._pinned.read(self._command, sha256)
+        if data is None:
+            async with self._cache.lock(self._owner, sha256):  # A preparation may be fetching it.
+                data = await self._cache.read(self._owner, sha256)
+        if data is not None:
+            self._expected.pop(sha256, None)
+            return data
+        if size == CHUNK_BYTES:
+            self.fetched_bytes += size
+        if sha256 in self._repeated:
+            return await super().read(sha256, size)
+        return await self.fetch(sha256, size)
+
+    async def add(self, manifest: Manifest, max_entries: int = MAX_FILES) -> list[FileRef]:
+        """Return the entries of a tree, and note which chunks it has more than once."""
+        self._repeated |= await asyncio.to_thread(_repeated_chunks, manifest)
+        return await super().add(manifest, max_entries)
+
+    async def prefetch(self, blobs: Mapping[str, int]) -> None:
+        """Cache as many of these blobs as fit."""
+        missing = {}
+        for (sha256, size), total in zip(blobs.items(), accumulate(blobs.values()), strict=True):
+            fits = size <= CHUNK_BYTES and total <= self._cache.max_bytes
+            if fits and not self._cache.has(self._owner, sha256):
+                missing[sha256] = size
+        self.expect(missing)
+        fetches = starmap(self._prefetch_blob, missing.items())
+        # A restore can begin meanwhile. If it overtook these fetches, both would get a blob.
+        async with aclosing(in_order(fetches, 2 * READ_AHEAD)) as results:
+            async for _ in results:
+                pass
+        await self._cache.trim()
+
+    async def _prefetch_blob(self, sha256: str, size: int) -> None:
+        async with self._cache.lock(self._owner, sha256):
+            if sha256 in self._uris:
+                data = await self.fetch(sha256, size)
+            else:  # The restore verifies what it reads from the cache.
+                pieces = await self._region.read_unverified(sha256, size, of_snapshot=True)
+                data = await asyncio.to_thread(b"".join, pieces)
+            await self._cache.wait_for_disk()
+            self._cache.put(self._owner, sha256, data)
+
     async def fetch(self, sha256: str, size: int) -> bytes:
         """Download and verify a blob."""
         if sha256 not in self._uris:
             return await super().fetch(sha256, size)
+        await self._pinned.wait_for_upload(self._command)
         path = self._directory / sha256
         async with self._lock:
             if sha256 not in self._downloaded:
@@ -165,8 +228,8 @@ class SnapshotStager(FileStager):
                 await self._get(batch)
                 self._downloaded.update(each.sha256 for each in batch)
             self._downloaded.remove(sha256)
-        data = await asyncio.to_thread(path.read_bytes)
-        await asyncio.to_thread(path.unlink)
+            data = await asyncio.to_thread(path.read_bytes)
+            await asyncio.to_thread(path.unlink)
         return data
 
     def _next_batch(self, sha256: str, size: int) -> Iterator[Object]:
@@ -180,6 +243,12 @@ class SnapshotStager(FileStager):
     async def _get(self, objects: Iterable[Object]) -> None:
         job = GetObjects(objects=tuple(objects), target=str(self._directory))
         await self._transfers.run(self._command, "checkpoint", job)
+
+
+def _repeated_chunks(manifest: Manifest) -> set[str]:
+    """Programs often save `last.pt` and `best.pt` with the same content."""
+    chunks = (manifest.chunks.get(file.sha256, ()) for file in manifest.files)
+    return {chunk for chunk, count in Counter(chain.from_iterable(chunks)).items() if count > 1}
 
 
 def prune_job(command: StartRun, kept: KeepSnapshots) -> PruneSnapshots:

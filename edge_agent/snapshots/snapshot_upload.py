@@ -2,7 +2,8 @@
 
 import asyncio
 import dataclasses
-from collections.abc import Container
+from collections.abc import Awaitable, Callable, Container
+from contextlib import aclosing
 from dataclasses import dataclass
 from functools import partial
 
@@ -13,8 +14,10 @@ from edge_agent.run_files.blobs import RegionBlobs, SendChunk, fail_if_full
 from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.progress import TransferMeter, report_uploading
 from edge_agent.run_files.snapshot_tree import SnapshotReader
+from edge_agent.run_files.workers import MAX_TRANSFERS
 from edge_agent.snapshots.bucket import prune_job, snapshot_location, upload_snapshot
 from edge_agent.snapshots.disk_scan import DiskScan
+from intertie.base.background import cancel_and_wait, in_order
 from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StartRun
 from intertie.model.checkpoint_rates import measured_rate
@@ -23,14 +26,18 @@ from intertie.model.manifest import MAX_BYTES
 from intertie.model.task import KeepSnapshots
 from intertie.tree.packer import PackedTree, Packer, PackMemo, TreePlan, plan_tree
 from intertie.tree.reader import RefusedError
-from intertie.tree.sources import Bytes
+from intertie.tree.sources import BlobContent, Bytes
 
 _ATTEMPTS_PER_LEASE = 3
+_MIN_ANNOUNCED_BYTES = 64 << 20
+"""Less than this is usually uploaded before a destination could prepare."""
+
+Announce = Callable[[PackedTree], Awaitable[None]]
 
 
 @dataclass(slots=True)
 class _UploadCount:
-    """`new_bytes` leaves out cached blobs and small files, which say little about the link."""
+    """`new_bytes` leaves out skipped blobs and small files, which say little about the link."""
 
     total_bytes: int
     meter: TransferMeter
@@ -43,6 +50,42 @@ class _UploadCount:
             self.new_bytes += size
         if self.total_bytes > CHUNK_BYTES:
             report_uploading(self.meter(self.done_bytes, self.total_bytes))
+
+
+class _EarlySends:
+    """Sends a blob during hashing only if the link has room for it, so that hashing never waits."""
+
+    def __init__(self, send: Callable[[Bytes], Awaitable[None]], limit: Callable[[], int]) -> None:
+        self._send = send
+        self._limit = limit
+        self._sending: list[asyncio.Task[None]] = []
+        self.skipped: dict[str, int] = {}
+        """The sizes of the other blobs, by digest."""
+
+    async def offer(self, blob: Bytes) -> None:
+        for task in [task for task in self._sending if task.done()]:
+            self._sending.remove(task)
+            task.result()
+        if len(self._sending) <= self._limit():
+            self._sending.append(asyncio.ensure_future(self._send(blob)))
+        else:
+            self.skipped[blob.sha256] = blob.size
+
+    async def finish(self, tree: PackedTree) -> None:
+        """Send the rest in the order in which a destination asks for it."""
+        sources = {blob.sha256: blob for blob in await asyncio.to_thread(tree.sources)}
+        sends = (self._send_again(sources[each]) for each in tree.blobs if each in self.skipped)
+        async with aclosing(in_order(sends, MAX_TRANSFERS)) as results:
+            async for _ in results:
+                pass
+        await asyncio.gather(*self._sending)
+
+    async def _send_again(self, source: BlobContent) -> None:
+        """No process is left to change the file, and the region verifies the digest."""
+        await self._send(Bytes(await asyncio.to_thread(source.read, 0, source.size), source.sha256))
+
+    async def aclose(self) -> None:
+        await cancel_and_wait(*self._sending)
 
 
 class SnapshotUploader:
@@ -79,11 +122,17 @@ class SnapshotUploader:
         return starts_over
 
     async def upload(
-        self, scan: DiskScan, files: SnapshotReader, *, replace: bool = False
+        self,
+        scan: DiskScan,
+        files: SnapshotReader,
+        *,
+        replace: bool = False,
+        announce: Announce | None = None,
     ) -> PackedTree:
         """Read the files that have changed, and meanwhile send their blobs.
 
         It is an error if a file differs from the scan. For `replace`, see `RegionBlobs.reserve`.
+        `announce` is for a run without processes. It gets the tree if much is then left to send.
         """
         plan = await asyncio.to_thread(plan_tree, scan.listing(), self.memo)
         self.memo = plan.memo
@@ -96,11 +145,14 @@ class SnapshotUploader:
         send = None if in_s3 else await self._reserve(plan, files, size, replace=replace)
         now_s = asyncio.get_running_loop().time
         started_s = now_s()
-        packer = Packer(files, partial(self._send, send, count))
-        try:
-            tree = await packer.pack(plan, snapshot_location(self._command) if in_s3 else "")
-        finally:
-            self.cpu_s += packer.cpu_s
+        send_blob = partial(self._send, send, count)
+        if announce is None or size < _MIN_ANNOUNCED_BYTES:
+            tree = await self._pack(Packer(files, send_blob), plan)
+        elif in_s3:
+            tree = await self._pack(Packer(files, send_blob), plan)
+            await announce(tree)
+        else:
+            tree = await self._pack_ahead(plan, files, send_blob, announce)
         try:
             if in_s3:
                 await upload_snapshot(self._transfers, self._command, files, tree)
@@ -112,6 +164,30 @@ class SnapshotUploader:
         self._stored_memo = self.memo
         self._attempts = 0
         self.bytes_per_s = measured_rate(count.new_bytes, plan.new_bytes, now_s() - started_s)
+        return tree
+
+    async def _pack(self, packer: Packer, plan: TreePlan) -> PackedTree:
+        location = snapshot_location(self._command) if self._command.checkpoint_uri else ""
+        try:
+            return await packer.pack(plan, location)
+        finally:
+            self.cpu_s += packer.cpu_s
+
+    async def _pack_ahead(
+        self,
+        plan: TreePlan,
+        files: SnapshotReader,
+        send: Callable[[Bytes], Awaitable[None]],
+        announce: Announce,
+    ) -> PackedTree:
+        async with aclosing(_EarlySends(send, lambda: self._blobs.upload_window)) as sends:
+            tree = await self._pack(Packer(files, sends.offer), plan)
+            # This also gives the lease the unchanged blobs, so that a destination can read them.
+            missing = await self._blobs.missing(list(tree.blobs))
+            if sum(tree.blobs[sha256] for sha256 in missing) >= _MIN_ANNOUNCED_BYTES:
+                await self._blobs.send_chunk(tree.manifest)
+                await announce(tree)
+            await sends.finish(tree)
         return tree
 
     async def _reserve(
@@ -128,11 +204,7 @@ class SnapshotUploader:
             except IntertieError as exc:
                 if exc.reason is not Reason.QUOTA_EXCEEDED:
                     raise
-            packer = Packer(files)
-            try:
-                tree = await packer.pack(dataclasses.replace(plan, memo=dict(plan.memo)))
-            finally:
-                self.cpu_s += packer.cpu_s
+            tree = await self._pack(Packer(files), dataclasses.replace(plan, memo=dict(plan.memo)))
             missing = await self._blobs.missing(list(tree.blobs))
             size = tree.manifest.size + sum(tree.blobs[sha256] for sha256 in missing)
             replace = False  # The lease now has the blobs that need not be sent.
@@ -145,8 +217,7 @@ class SnapshotUploader:
                 await self._cache.wait_for_disk()
             self._cache.put(self._owner, blob.sha256, blob.data)
         if send is not None:
-            await send(blob)
-            count.add(blob.size, is_new=is_new)
+            count.add(blob.size, is_new=await send(blob))
 
     async def delete_superseded(self, kept: KeepSnapshots) -> None:
         """Delete the task's other snapshots below `checkpoint.uri`."""

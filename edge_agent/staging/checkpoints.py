@@ -9,6 +9,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass
+from functools import partial
 from itertools import count
 from pathlib import Path
 
@@ -19,6 +20,7 @@ from edge_agent.domain.events import (
     EventSink,
     RunKey,
     SavedCheckpoint,
+    SnapshotAnnounced,
     SnapshotBehind,
     SnapshotBlocked,
     SnapshotTaken,
@@ -46,6 +48,7 @@ from edge_agent.snapshots.disk import TaskDisk, TooManyFilesError
 from edge_agent.snapshots.disk_rules import started_ns
 from edge_agent.snapshots.disk_scan import MAX_FOLLOWED, DiskScan, DiskScanner
 from edge_agent.snapshots.disk_swap import remove_borrowed
+from edge_agent.snapshots.pinned_disks import PinnedDisks
 from edge_agent.snapshots.pins import PinnedFiles, Spool
 from edge_agent.snapshots.snapshot_capture import DiskCapture, Freeze, in_thread_to_end
 from edge_agent.snapshots.snapshot_restore import Restored
@@ -63,6 +66,7 @@ from intertie.model.spec import FileRef
 from intertie.model.task import KeepSnapshots
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_millis
+from intertie.tree.packer import PackedTree
 from intertie.tree.reader import RefusedError
 
 POLL_S = 0.2
@@ -117,7 +121,9 @@ class CheckpointUploader:
         freeze: Freeze,
         await_ranks: AwaitRanks,
         post: EventSink,
+        pinned: PinnedDisks,
     ) -> None:
+        self._pinned = pinned
         self._bulkhead = bulkhead
         self._directories = directories
         self._transfers = transfers
@@ -147,6 +153,7 @@ class CheckpointUploader:
                 self._freeze,
                 self._await_ranks,
                 self._post,
+                self._pinned,
             )
         return self._runs[request.key]
 
@@ -161,6 +168,7 @@ class CheckpointUploader:
 
     def release(self, key: RunKey) -> None:
         """Stop observing a run."""
+        self._pinned.release(key)
         if snapshotter := self._runs.pop(key, None):
             snapshotter.close()
 
@@ -190,7 +198,9 @@ class Snapshotter:
         freeze: Freeze,
         await_ranks: AwaitRanks,
         post: EventSink,
+        pinned: PinnedDisks,
     ) -> None:
+        self._pinned = pinned
         self._key = request.key
         self._command = command = request.command
         self._disk = disk
@@ -321,6 +331,7 @@ class Snapshotter:
         """
         self._watching = self._watching or asyncio.create_task(self._watch())
         self._is_requested = True
+        await self._pinned.wait_for_upload(self._command)
         result = SnapshotTaken(key=self._key, saved=None, is_forced=request.is_forced)
         cores = max(self._command.cpu / 1000, _MIN_CORES)
         backoff_s = POLL_S
@@ -504,6 +515,7 @@ class Snapshotter:
         """Upload the disk that an ended run left. Also returns warnings for the user."""
         self.close()
         self.policy.on_end(end)
+        await self._pinned.wait_for_upload(self._command)
         self._uploader.fills_cache = not is_moving  # It would only slow the owner and the move.
         self._uploader.waits_for_cache = not is_evicted
         # Collecting then adds to the output directory, so a restarted agent must not look again.
@@ -577,7 +589,11 @@ class Snapshotter:
             end = changed(end, stopped_ms=end.at_ms)
         saved = self._describe_last(request, scan, end, is_restorable=is_restorable)
         may_be_torn = saved.has_cut_save or in_gang
-        saved = await self._upload(saved, scan, self._disk.reader, may_be_torn=may_be_torn)
+        will_resume = is_evicted and is_restorable and not end.is_success
+        announces = will_resume and self._command.announces_snapshot
+        saved = await self._upload(
+            saved, scan, self._disk.reader, may_be_torn=may_be_torn, announces=announces
+        )
         if not is_restorable or (end.is_success and not self._disk.is_home):
             self._uploader.keep_cached(())
         if is_restorable and saved.has_cut_save:
@@ -690,10 +706,12 @@ class Snapshotter:
         *,
         replace: bool = False,
         may_be_torn: bool = False,
+        announces: bool = False,
     ) -> SavedCheckpoint:
         started_ns = self._clock.now().boot_ns
         scan.notes = changed(scan.notes, doubts=await asyncio.to_thread(self._doubts, scan))
-        tree = await self._uploader.upload(scan, files, replace=replace)
+        announce = partial(self._announce, saved) if announces else None
+        tree = await self._uploader.upload(scan, files, replace=replace, announce=announce)
         # After a torn snapshot, which may be another rank's, the next run restores the one before.
         if not may_be_torn:
             self._uploader.keep_cached(tree.blobs)
@@ -704,6 +722,11 @@ class Snapshotter:
         upload_ms = 1 + (self._clock.now().boot_ns - started_ns) // NS_PER_MS
         saved = changed(saved, upload_ms=upload_ms, upload_bytes_per_s=self._uploader.bytes_per_s)
         return changed(saved, manifest=tree.manifest.sha256)
+
+    async def _announce(self, saved: SavedCheckpoint, tree: PackedTree) -> None:
+        is_pinned = self._command.nodes == 1 and await self._pinned.pin(self._key, tree, saved.size)
+        saved = changed(saved, manifest=tree.manifest.sha256)
+        self._post(SnapshotAnnounced(key=self._key, saved=saved, is_pinned=is_pinned))
 
     def _doubts(self, scan: DiskScan) -> tuple[str, ...]:
         """Return `DiskNotes.doubts`. Later saves build on doubtful ones, so they stay. Blocks."""

@@ -48,7 +48,7 @@ class _Job:
     preparation: Preparation
     send: SendUpdate
     final_command: asyncio.Future[StartRun] = field(default_factory=asyncio.Future)
-    has_real_run: asyncio.Event = field(default_factory=asyncio.Event)
+    is_snapshot_stale: asyncio.Event = field(default_factory=asyncio.Event)
     is_ready: bool = False
 
     def update(self) -> PreparationUpdate:
@@ -99,11 +99,11 @@ class Preparer:
         if not message.awaits_checkpoint and not job.final_command.done():
             job.final_command.set_result(message.command)
 
-    def on_staging(self, task: str) -> None:
-        """Stop fetching a task's snapshot, because its real run now restores the newest one."""
+    def on_staging(self, command: StartRun) -> None:
+        """Stop fetching a task's snapshot if its real run now restores another one."""
         for key, job in self._jobs.items():
-            if key.task == task:
-                job.has_real_run.set()
+            if key.task == command.task and _manifest(job.request.command) != _manifest(command):
+                job.is_snapshot_stale.set()
 
     def cancel(self, tasks: Container[str] | None = None) -> list[asyncio.Task[None]]:
         """Start to end the preparations of these tasks, or all, and return them."""
@@ -167,7 +167,7 @@ class Preparer:
             command = changed(run.command, checkpoint=(await job.final_command).checkpoint)
             await self._stager.prefetch_snapshot(replace(run, command=command))
 
-        snapshot = asyncio.create_task(wait_first(fetch_snapshot(), job.has_real_run.wait()))
+        snapshot = asyncio.create_task(wait_first(fetch_snapshot(), job.is_snapshot_stale.wait()))
         try:
             # Another node would not do better, for example if a step needs another secret.
             with suppress(CallerError):
@@ -201,3 +201,7 @@ class Preparer:
         if is_short:
             _log.info("no resources for a preparation", spare_memory=memory, spare_disk=disk)
         return is_short
+
+
+def _manifest(command: StartRun) -> str:
+    return command.checkpoint.manifest if command.checkpoint else ""

@@ -43,6 +43,7 @@ from edge_agent.snapshots.bucket import SnapshotStager
 from edge_agent.snapshots.disk_rules import record_upload, restores_after_setup
 from edge_agent.snapshots.disk_swap import DiskSwap
 from edge_agent.snapshots.home_restore import restore_home
+from edge_agent.snapshots.pinned_disks import PinnedDisks
 from edge_agent.snapshots.snapshot_capture import in_thread_to_end
 from edge_agent.snapshots.snapshot_restore import (
     Restored,
@@ -102,7 +103,9 @@ class Stager:
         is_attached: Callable[[], bool],
         find_work: FindWork,
         find_outage: Callable[[set[str], IntertieError], Awaitable[str]],
+        pinned: PinnedDisks,
     ) -> None:
+        self._pinned = pinned
         self._find_outage = find_outage
         self._find_work = find_work
         self._limit_ms = limit_ms
@@ -159,7 +162,7 @@ class Stager:
         start = run.command
         snapshots = start.checkpoint.restorable(start.nodes) if start.checkpoint else ()
         snapshot = next(iter(snapshots), None)
-        if snapshot is None:
+        if snapshot is None or start.pinned_token is not None:
             return
         async with aclosing(self._snapshot_stager(run)) as files:
             ranks = await _fetch_manifests(files, snapshot, start)
@@ -167,7 +170,7 @@ class Stager:
 
     def _snapshot_stager(self, run: StagingContext) -> SnapshotStager:
         scratch = self._directories.trees
-        return SnapshotStager(self._cache, self._blobs, self._transfers, run, scratch)
+        return SnapshotStager(self._cache, self._blobs, self._transfers, run, scratch, self._pinned)
 
     async def _stage(
         self, request: Stage, progress: ProgressSink, post: EventSink

@@ -28,7 +28,7 @@ from intertie.rules.residency import constraints_of
 from regional.domain.events import ImportEnded, ImportMeasured, ImportProgressed
 from regional.domain.rows import PREPARATION, RUN
 from regional.domain.runs.imports import may_import
-from regional.domain.runs.run import RegionRank, key_of
+from regional.domain.runs.run import RegionRank
 from regional.storage.peers import Peers
 from regional.storage.pull import Puller, ReadBlob, TransferProgress
 from regional.storage.task_data import (
@@ -96,7 +96,7 @@ class CheckpointImport:
 
     def has_received(self, rank: RegionRank, sha256: str) -> bool:
         """Return whether the unfinished import of a rank's run has verified a blob."""
-        status = self._statuses.get(key_of(rank.task, rank.token.epoch))
+        status = self._statuses.get((changed(rank, rank=0) if rank.rank else rank).key)
         return status is not None and sha256 in status.progress.received
 
     async def close(self) -> None:

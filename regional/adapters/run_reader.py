@@ -232,9 +232,11 @@ class RunReader:
         reference = await self._references.get(project_of(request.task), path)
         return copy_of(reference) if reference and request.run else None
 
-    async def _reference_with(self, request: ReadBytes, sha256: str) -> Reference:
+    async def _reference_with(
+        self, request: ReadBytes, sha256: str, *, may_sync: bool = True
+    ) -> Reference:
         """Return a reference of the requested data that has a blob. Raises NOT_FOUND."""
-        for is_synced in (False, True):
+        for is_synced in (False, True) if may_sync else (True,):
             if request.checkpoint_blob:
                 references = await self._data.snapshots(request.task)
             else:
@@ -297,22 +299,35 @@ class RunReader:
     async def find_blob(self, request: ReadBytes) -> tuple[StoredFile, Callable[[], None]]:
         """Return the requested blob if it may be sent, and a way to check again."""
         digest = request.checkpoint_blob or request.result_blob
-        reference = await self._reference_with(request, digest)
-        if copy := copy_of(reference):
-            check = partial(
-                self._egress.check_copy, request.task, constraints_of_copy(copy), request
-            )
-        else:
-            check = partial(self._egress.check, await self._find_run(request), request)
-        check()
-        if request.checkpoint_blob and not request.offset:
-            await self._keep_snapshot(request, reference)
+        check = await self._check_blob(request, digest)
         (stat,) = await self._blobs(request).stat([digest])
         if not stat.exists:
             raise blob_not_found(digest)
         if request.verify and not request.offset:
             await self._blobs(request).check_for_reader(stat)
         return StoredFile(path="", sha256=digest, size=stat.size), check
+
+    async def _check_blob(self, request: ReadBytes, digest: str) -> Callable[[], None]:
+        """Raise an error unless the task has a blob and it may be sent. Return the second check."""
+        reference: Reference | None = None
+        is_for_move = request.checkpoint_blob and request.reader_region and not request.for_copy
+        try:
+            reference = await self._reference_with(request, digest, may_sync=not is_for_move)
+        except IntertieError:
+            if not is_for_move:
+                raise
+            if not await self._data.wait_for_upload(request.task, digest):
+                reference = await self._reference_with(request, digest)
+        if reference is not None and (copy := copy_of(reference)):
+            check = partial(
+                self._egress.check_copy, request.task, constraints_of_copy(copy), request
+            )
+        else:
+            check = partial(self._egress.check, await self._find_run(request), request)
+        check()
+        if reference is not None and request.checkpoint_blob and not request.offset:
+            await self._keep_snapshot(request, reference)
+        return check
 
     async def _read_live(self, run: RegionRank, request: ReadBytes) -> ByteChunk:
         response = await self._read_from_node(

@@ -110,6 +110,7 @@ from regional.domain.health.controller import HealthController
 from regional.domain.health.score import HealthRecord
 from regional.domain.health.store import Quarantined
 from regional.domain.moves.delayed_stops import DelayedStops
+from regional.domain.moves.last_uploads import LastUploads
 from regional.domain.moves.planner import PreparationPlanner
 from regional.domain.moves.rates import RateTracker
 from regional.domain.nodes.circuit_breaker import NodeCircuitBreaker
@@ -245,7 +246,13 @@ class RegionCore:
         self._overhead = OverheadMeter(site.region, timing, effects, runs, pool, session, restore)
         self._deadlines = DeadlineTimers(effects, runs, restore, controller.stop)
         self._imports = ImportingRuns(
-            site.region, timing.import_stall_ms, effects, runs, restore, controller
+            site.region,
+            timing.import_stall_ms,
+            effects,
+            runs,
+            restore,
+            controller,
+            self._rates.current,
         )
         self._budgets = BudgetTimers(timing.notice_ms)
 
@@ -330,6 +337,7 @@ class RegionCore:
         )
         self._operator = RunRequests(site.region, effects, runs, controller.stop, pool)
         running = RunningJobs(site.queue)
+        applier = PlanApplier(site, effects, runs, pool, residency, controller, lender, session)
         loop = self._scheduling = SchedulingLoop(
             BackfillScheduler(site.queue),
             timing,
@@ -341,9 +349,10 @@ class RegionCore:
             session,
             restore,
             quota=lender.quota,
-            apply=PlanApplier(
-                site, effects, runs, pool, residency, controller, lender, self.session
-            ).apply,
+            apply=applier.apply,
+        )
+        self._last_uploads = LastUploads(
+            site.region, timing, effects, runs, session, self._preparations, loop, applier.place
         )
         self._tracker = JobTracker(
             site.region, effects, runs, queue, running, pool.mix, loop, timing.notice_ms
@@ -403,6 +412,7 @@ class RegionCore:
             self.monitor.deadline,
             self.lender.deadline,
             self._stops.deadline,
+            self._last_uploads.deadline,
             self._preparations.active.deadline,
             self._deadlines.deadline,
             self._budgets.deadline,
@@ -609,6 +619,8 @@ class RegionCore:
             case UsageSample():
                 self._overhead.before_report(node, message.task, message.token)
                 self._progress.on_sample(node, message, self.grid)
+            case CheckpointOffer() if message.is_announcement:
+                self._last_uploads.on_announced(node.id, message)
             case CheckpointOffer():
                 self._rates.on_report(node.id, message)
                 self._progress.on_checkpoint_offer(node, message)
@@ -668,6 +680,7 @@ class RegionCore:
             self._pilots.tick()
         self.lender.tick()
         self._stops.tick()
+        self._last_uploads.tick()
         self._preparations.active.tick()
         self._deadlines.tick()
         self._imports.tick()

@@ -19,7 +19,7 @@ from intertie.model.inputs import uploaded_digests
 from intertie.model.pilots import PilotRecord, is_pilot
 from intertie.model.states import Outcome
 from intertie.model.units import format_size
-from regional.domain.rows import PILOT, RUN
+from regional.domain.rows import PILOT, PREPARATION, RUN
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
@@ -179,23 +179,34 @@ class _RunCaller(_NodeCaller):
 
     async def record(self, sha256: str, size: int) -> None:
         await super().record(sha256, size)
-        self._nodes.data.watch(self._rank)
+        self._nodes.data.on_uploaded(self._rank, sha256)
 
     async def has_just_arrived(self, sha256: str) -> bool:
         while self._is_importing():
             if self._nodes.has_imported(self._rank, sha256):
                 return True
             await asyncio.sleep(_POLL_S)
-        return False
+        may_be_uploading = bool(self._rank.preparation or self._rank.placement.pinned)
+        return may_be_uploading and await self._nodes.data.wait_for_upload(self._rank.task, sha256)
+
+    def _current(self) -> RegionRank | None:
+        kind = PREPARATION if self._rank.preparation else RUN
+        rank = self._nodes.commit_loop.runtime.view.get(kind, self._rank.key)
+        return rank if isinstance(rank, RegionRank) and rank.is_live else None
 
     def _is_importing(self) -> bool:
-        rank = self._nodes.commit_loop.runtime.view.get(RUN, self._rank.key)
-        if not isinstance(rank, RegionRank) or not rank.is_live:
+        if (rank := self._current()) is None:
             return False
+        if rank.preparation:
+            return rank.progress is not None
         return rank.is_import_ending and needs_import([rank], self._nodes.region)
 
+    def _is_uncommitted(self) -> bool:
+        rank = self._current()
+        return self._is_importing() or (rank is not None and rank.placement.pinned is not None)
+
     async def check_restore(self, manifest: str) -> None:
-        while self._is_importing():  # noqa: ASYNC110 - the view has no notifications
+        while self._is_uncommitted():  # noqa: ASYNC110 - the view has no notifications
             await asyncio.sleep(_POLL_S)
         data, rank = self._nodes.data, self._rank
         own = await data.references.get(

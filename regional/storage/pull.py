@@ -35,9 +35,10 @@ from serverlib.blobs.http_client import BlobRequestError, BlobRoute, RouteBreake
 from serverlib.blobs.references import Reference, StorageClass
 from serverlib.blobs.space import FindOlderSnapshot, StoreSpace
 from serverlib.blobs.store import BlobHealth, blobs_of_tree, in_thread
+from serverlib.blobs.window import TransferWindow
 
-MAX_TRANSFERS = 8
-"""How many blobs of one pull are copied at once."""
+MAX_TRANSFERS = 12
+"""How many blobs of one pull are being located, copied or committed at once."""
 MAX_BLOBS = 1 << 21
 """The chunks of 16 TiB. It bounds the memory that another region's manifests can take."""
 _PERMANENT = frozenset({Reason.NOT_FOUND, Reason.INVALID_FIELD, Reason.TOO_LARGE})
@@ -53,6 +54,7 @@ class DirectSource:
 
     locate: Callable[[str], Awaitable[tuple[BlobRoute, str] | None]]
     breaker: RouteBreaker
+    window: TransferWindow = field(default_factory=TransferWindow)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -246,7 +248,9 @@ class Puller:
         direct, remote = self._direct, source.direct
         if not (direct and remote and remote.breaker.is_usable and is_direct_size(size)):
             return False
-        if (location := await remote.locate(sha256)) is None:
+        with remote.window.round_trip():
+            location = await remote.locate(sha256)
+        if location is None:
             return False
         lease, progress = self.references.pull_lease(reference), self.progress(reference)
         received = 0
@@ -258,7 +262,12 @@ class Puller:
 
         await self._admit(reference, sha256, size)
         try:
-            await direct.fetch(lease.key, sha256, size, location, on_received)
+            async with remote.window.slot(size) as is_url_old:
+                if is_url_old:
+                    location = await remote.locate(sha256)
+                if location is None or not remote.breaker.is_usable:
+                    return False
+                await direct.fetch(lease.key, sha256, size, location, on_received)
         except BlobRequestError as failure:
             remote.breaker.on_failure(failure)
         blobs = self.references.blobs.of(lease.project)

@@ -12,12 +12,14 @@ trees their references, and only then ends the lease. A crash in between therefo
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain
 from weakref import WeakValueDictionary
 
 from intertie.base.codec import decoder
 from intertie.base.interfaces import Store
 from intertie.base.values import changed
+from intertie.errors import Reason, error
 from intertie.model.names import TaskName, order_of_id, project_of
 from intertie.model.outputs import stored_roots
 from intertie.model.states import Outcome
@@ -40,6 +42,9 @@ SAVED = "/saved"
 """Ends the name for the outputs of an interrupted run that its next run starts with."""
 FIRST_REVIEW_MS = 60_000
 _PAGE = 500
+_UPLOAD_WAIT_S = 20.0
+"""Readers give up after 30 s without an answer."""
+_UPLOAD_POLL_S = 2.0
 
 _decode = decoder(RegionRank)
 
@@ -93,6 +98,7 @@ class TaskData:
         self._watched: dict[tuple[str, int, str], object] = {}
         """What was last synced of each rank with a lease, by task, run number and row key."""
         self._locks = WeakValueDictionary[str, asyncio.Lock]()
+        self._arrivals = WeakValueDictionary[tuple[str, str], asyncio.Event]()
 
     async def load(self) -> None:
         """Find the leases from before a restart."""
@@ -111,10 +117,53 @@ class TaskData:
 
     def lease(self, rank: RegionRank) -> Reference:
         """Return the lease into which a rank's current placement uploads."""
-        lease = self.references.new(
-            rank.project, id_of(rank.task), f"{UPLOAD}{rank.token}/{rank.rank}"
-        )
+        token = (rank.placement.pinned or rank).token  # That upload goes on, and is the only one.
+        lease = self.references.new(rank.project, id_of(rank.task), f"{UPLOAD}{token}/{rank.rank}")
         return changed(lease, run=rank.token.epoch.n, detail=rank.key.encode())
+
+    def on_uploaded(self, rank: RegionRank, sha256: str) -> None:
+        """Note that a rank's lease has a new blob."""
+        self.watch(rank)
+        if arrival := self._arrivals.get((rank.task, sha256)):
+            arrival.set()
+
+    async def wait_for_upload(self, task: str, sha256: str) -> bool:
+        """Wait until a task has a blob. Return False once it is not uploading its last snapshot.
+
+        Raises:
+            IntertieError: UNREACHABLE after some time. The reader then asks again.
+        """
+        now_s = asyncio.get_running_loop().time
+        until_s = now_s() + _UPLOAD_WAIT_S
+        arrival = self._arrivals.setdefault((task, sha256), asyncio.Event())
+        while ranks := self._uploading(task):
+            arrival.clear()
+            blobs = self.references.blobs.of(ranks[0].project)
+            async with blobs.lock(sha256):  # A blob gets its reference before its file appears.
+                (stat,) = await blobs.stat([sha256])
+            if stat.exists and await self._has_blob(ranks, sha256):
+                return True
+            if now_s() >= until_s:
+                raise error(Reason.UNREACHABLE, "The node has not uploaded that chunk yet.")
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_UPLOAD_POLL_S):
+                    await arrival.wait()
+        return False
+
+    def _uploading(self, task: str) -> list[RegionRank]:
+        rows = self._commit_loop.runtime.view.values(RUN)
+        ranks = (row for row in rows if isinstance(row, RegionRank) and row.task == task)
+        return [
+            rank
+            for rank in ranks
+            if rank.is_live and rank.node and (rank.holds_only_disk or rank.placement.pinned)
+        ]
+
+    async def _has_blob(self, ranks: Sequence[RegionRank], sha256: str) -> bool:
+        if await self.references.referenced_by(map(self.lease, ranks), [sha256]):
+            return True
+        snapshots = await self.owned(ranks[0].task, OF_RUN)
+        return bool(await self.references.referenced_by(snapshots, [sha256]))
 
     async def owned(self, task: str, prefix: str = "") -> list[Reference]:
         """Return a task's references whose names begin with `prefix`."""
@@ -150,7 +199,8 @@ class TaskData:
                 await self.sync(task, n)
                 del self._watched[watched]
                 continue
-            state = (_snapshots_of([rank]), rank.last_disk, rank.token, rank.node, rank.imported)
+            placement = (rank.token, rank.node, rank.placement.pinned)
+            state = (_snapshots_of([rank]), rank.last_disk, placement, rank.imported)
             if state != synced:
                 await self.sync(task, n)
                 self._watched[watched] = state

@@ -23,6 +23,7 @@ from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.units import format_size
 from serverlib.blobs.drop_plan import DropPlan
+from serverlib.blobs.group_commit import GroupCommit
 from serverlib.blobs.references import (
     BATCH,
     Reference,
@@ -105,6 +106,7 @@ class StoreSpace:
         drop: Callable[[Reference], Awaitable[bool]] | None = None,
     ) -> None:
         self.references = references
+        self._commits = GroupCommit(references)
         self._max_bytes = max_bytes or 1 << 62
         self._max_copy_bytes = max_copy_bytes
         self._droppable = droppable
@@ -170,7 +172,7 @@ class StoreSpace:
 
     async def record(self, lease: Reference, sha256: str, size: int) -> None:
         """Add a verified blob to a lease, and take its size from the reservation."""
-        await self.references.add(lease, {sha256: size})
+        await self._commits.add(lease, sha256, size)
         self.consume(lease, size)
 
     def consume(self, lease: Reference, size: int) -> None:

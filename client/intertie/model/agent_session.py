@@ -173,6 +173,10 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     upload_ms: int = 0
     """How long the rank's saves took to write, and to upload. 0 is unknown."""
     upload_bytes_per_s: int = 0
+    is_announcement: bool = False
+    """Whether the snapshot is still uploading, so that nothing is committed."""
+    is_pinned: bool = False
+    """In an announcement, whether the node can restore the snapshot from its own disk."""
 
 
 class PreparationUpdate(Value, frozen=True, kw_only=True):
@@ -313,12 +317,14 @@ class StartRun(Value, frozen=True, kw_only=True):
     is_preparation: bool = False
     allow_submit: bool = False
     needs_rdma: bool = False
+    announces_snapshot: bool = False
+    pinned_token: Token | None = None
 
 
 class PrepareRun(Value, frozen=True, kw_only=True):
     """Fills the node's caches for a command, for at most `limit_ms`. It never starts the command.
 
-    With `awaits_checkpoint`, a second message with the same token adds the checkpoint, if any.
+    With `awaits_checkpoint`, which only 0.5 sets, a second message adds the checkpoint, if any.
     """
 
     command: StartRun

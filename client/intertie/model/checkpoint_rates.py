@@ -10,8 +10,6 @@ ASSUMED_BANDWIDTH = 125_000_000.0
 """Bytes per second (1 Gbit/s) to a region whose bandwidth is neither measured nor declared."""
 MIN_MEASURED_BYTES = 32 << 20
 """The duration of a smaller transfer says little about that of a large one."""
-MAX_OVERLAP_MS = 120_000
-"""A restore may begin this long before its region has fetched the whole checkpoint."""
 MAX_RATE_SOURCES = 64
 _MIN_BYTES_PER_S = 1 << 20
 _MAX_BYTES_PER_S = 16 << 30

@@ -177,6 +177,8 @@ class PreparationRequest(Value, frozen=True, kw_only=True):
     epoch: Epoch
     for_move: bool = False
     may_stay: bool = False
+    snapshot: CheckpointRef | None = None
+    """The last snapshot of a run that has stopped, and is still uploading it."""
 
 
 class PreparationEnded(Value, frozen=True, kw_only=True):

@@ -54,7 +54,7 @@ _LISTING_BYTES = 256
 _ORDERED_PER_DIRECTORY = 64
 
 T = TypeVar("T")
-SendBlob = Callable[[Bytes], Awaitable[None]]
+SendBlob = Callable[[Bytes], Awaitable[object]]
 
 
 class Listed(NamedTuple):

@@ -11,7 +11,7 @@ from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.base.values import changed
-from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, MAX_OVERLAP_MS, bounded_rate
+from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, bounded_rate
 from intertie.model.requires import OWN_DIRECTORIES, SHARED_DIRECTORIES
 from intertie.model.task import Plan
 from intertie.model.units import GIB, format_millis, format_size
@@ -60,7 +60,7 @@ def resume_steps(
         return [restore]
     bandwidth = min(bandwidth_of(each, facts)[0] for each in (source, region))
     transfer = _step("transfer", size, rates.fetch.get(source, 0), bandwidth)
-    return [transfer, restore._replace(overlap_ms=min(transfer.ms, restore.ms, MAX_OVERLAP_MS))]
+    return [transfer, restore._replace(overlap_ms=min(transfer.ms, restore.ms))]
 
 
 def move_steps(
@@ -108,6 +108,8 @@ def with_move_pause(
     )
     if steps[-1].overlap_ms:
         text += " The last two overlap."
+    if not single.saves_to_s3:
+        text += " If the destination is free, the upload overlaps with the later steps."
     return changed(plan, move_pause=text)
 
 

@@ -25,7 +25,7 @@ from intertie.model.federation_session import (
 from intertie.model.names import TaskName
 from intertie.model.preparations import MAX_PREPARATION_MS, MAX_PREPARATIONS
 from intertie.model.states import RunState, TaskState
-from intertie.model.task import Task
+from intertie.model.task import CheckpointRef, Task
 from intertie.model.token import Epoch
 
 _REVIEW_NS = 1_000 * NS_PER_MS
@@ -57,6 +57,8 @@ class _Move:
     region: str = ""
     is_decided: bool = False
     on_decided: Callable[[str], None] | None = None
+    snapshot: CheckpointRef | None = None
+    """The last snapshot of the stopped run. It is not committed, so only a preparation gets it."""
 
 
 @dataclass(eq=False)
@@ -100,6 +102,9 @@ class TaskPreparations:
         run = task.live_run if task is not None else None
         if task is None or run is None or (run.region, run.token.epoch) != (region, request.epoch):
             self.effects.send(region, StartMove(task=request.task, epoch=request.epoch))
+        elif request.snapshot is not None:
+            if run.state is RunState.STOPPING and request.snapshot.token == run.token:
+                self._on_last_upload(task, request)
         elif request.for_move and is_moving_soon(task):
             move = self._move_of(task)
             if move.on_decided is not None:  # It was for a saving. Any region will do now.
@@ -110,6 +115,38 @@ class TaskPreparations:
             self._advance(task, move)
         elif run.state is RunState.QUEUED and len(run.prepared_in) < _MAX_WHILE_QUEUED:
             self._start(task, region, run.variant)
+
+    def _on_last_upload(self, task: Task, request: PreparationRequest) -> None:
+        """Let the destination fetch a snapshot during its upload. The request is repeated."""
+        move = self._move_of(task)
+        move.expires_ns = self.effects.now.boot_ns + _LIFETIME_NS
+        if move.snapshot is None:
+            move.snapshot = request.snapshot
+            move.tried.clear()
+            move.is_decided = False
+            move.on_decided = None
+            if started := self._started.get(task.id):  # It fetches an older snapshot.
+                self._cancel(task, started)
+        if move.is_decided or task.id in self._started:
+            return
+        if not request.may_stay:
+            move.tried.add(task.region)
+        chosen = task.runs[-1].move_to or move.region
+        candidates = self._candidates(self._as_prepared(task), move.tried)
+        for region, variant in sorted(candidates, key=lambda each: each[0] != chosen):
+            if task.runs[-1].move_to in ("", region) and self._start(task, region, variant):
+                move.tried.add(region)
+                move.region = region
+                return
+        move.region = ""
+        move.is_decided = True
+
+    def _as_prepared(self, task: Task) -> Task:
+        """Return the task with the checkpoint that a preparation fetches."""
+        move = self._moves.get(task.id)
+        if move is None or move.snapshot is None:
+            return task
+        return changed(task, checkpoint=move.snapshot)
 
     def prepare_in(
         self, task: Task, region: str, variant: int, on_decided: Callable[[str], None]
@@ -175,6 +212,7 @@ class TaskPreparations:
 
     def _may_prepare(self, task: Task, region: str) -> bool:
         router = self.router
+        task = self._as_prepared(task)
         return router.may_store(task, region, self.effects.now) and not router.approval_error(task)
 
     def _start(self, task: Task, region: str, variant: int) -> bool:
@@ -186,7 +224,7 @@ class TaskPreparations:
         if not self._may_prepare(task, region):
             return False
         number = 1 + sum(len(each.prepared_in) for each in task.runs)
-        epoch = self.assigner.prepare(task, region, variant, number)
+        epoch = self.assigner.prepare(self._as_prepared(task), region, variant, number)
         digests = digests_of(lifecycle.spec_of(task))
         expires_ns = now.boot_ns + _LIFETIME_NS
         self._started[task.id] = _Preparation(
@@ -224,7 +262,10 @@ class TaskPreparations:
         if before is not None and is_moving_soon(before) and not is_moving_soon(task):
             is_over |= task.runs[-1].state is RunState.RUNNING  # The reclaim was withdrawn.
         epoch = task.run.token.epoch if task.run else None
-        if (move := self._moves.get(task.id)) and (is_over or epoch != move.epoch):
+        move = self._moves.get(task.id)
+        if move is not None and move.snapshot is not None and epoch == move.epoch:
+            is_over |= task.runs[-1].token != move.snapshot.token  # It has resumed on its node.
+        if move is not None and (is_over or epoch != move.epoch):
             del self._moves[task.id]
         started = self._started.get(task.id)
         if started and (is_over or (epoch != started.cause and task.region != started.region)):
@@ -269,6 +310,11 @@ class TaskPreparations:
         if task is None or move is None or move.region != started.region:
             return
         move.is_decided = is_ready
+        if move.snapshot is not None and started.expires_ns <= self.effects.now.boot_ns:
+            # An upload can outlast a preparation. The next one finds what this one has fetched.
+            self._cancel(task, started)
+            move.tried.discard(started.region)
+            return
         if not is_ready:
             move.region = ""
         if move.on_decided or is_moving_soon(task):

@@ -149,6 +149,8 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:  # noqa: C90
             TaskName.parse(message.task, f"{kind}.task")
         case PreparationRequest() | PreparationEnded():
             TaskName.parse(message.task, "preparation.task")
+            if isinstance(message, PreparationRequest) and message.snapshot is not None:
+                _check_checkpoint(message.snapshot)
         case RunInventory():
             for entry in message.entries:
                 TaskName.parse(entry.task, "run_inventory.entries.task")

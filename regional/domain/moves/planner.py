@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.federation_session import PreparationRequest
+from intertie.model.pool import ResourceRequest
 from intertie.model.preparations import MAX_PREPARATION_MS, has_slow_staging
 from intertie.model.states import RunState
 from regional.domain.admission.lending import Lender
@@ -23,7 +24,7 @@ from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.checkpoints import is_local_checkpoint
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
-from regional.domain.scheduler.placement import Placer
+from regional.domain.scheduler.placement import Placer, RankPlacement
 from regional.domain.scheduler.start_estimates import StartEstimate
 from regional.domain.session import FederationSession
 
@@ -78,6 +79,8 @@ class PreparationPlanner:
         self.active.on_run_change(run)
         if run.state is RunState.STAGING:
             self._choices.pop(run.task, None)
+        elif run.state is RunState.QUEUED and (choice := self._choices.get(run.task)):
+            self.pool.locality.prefer(run.task, choice.nodes)  # Its last snapshot preferred others.
 
     def prepare_queue(self, estimates: Sequence[StartEstimate]) -> None:
         """Prepare the next runs of the queue, within the limits."""
@@ -107,7 +110,7 @@ class PreparationPlanner:
         run = self.runs.latest(head.task)
         choice = self._choices.get(head.task)
         nodes: tuple[str, ...] = ()
-        if run is None or not run.is_live or run.placement.delayed_stop is not None:
+        if run is None or not run.is_live or run.stop or run.placement.delayed_stop:
             self._choices.pop(head.task, None)
             if nodes := self._free_nodes(head):
                 self._choose(head, nodes, is_relocation=True)
@@ -118,6 +121,23 @@ class PreparationPlanner:
             self.active.start(head, nodes)
         else:
             self.active.refuse(head)
+
+    def has_other_nodes(self, run: RegionRank) -> bool:
+        """Return whether a stopped run is being prepared on other nodes here, or could be."""
+        choice = self._choices.get(run.task)
+        return (choice is not None and choice.is_relocation) or bool(self._free_nodes(run))
+
+    def free_place(self, run: RegionRank, nodes: Sequence[str]) -> tuple[RankPlacement, ...]:
+        """Return where a run that holds only its disk could start again on its nodes, if at all."""
+        request: ResourceRequest | None = run.resources
+        if run.is_guest:
+            quota = self.lender.quota()
+            if quota and quota.units(run.project, run.resources, 1) < 1:
+                return ()
+            request = restrict_to_lent_models(self.lender.policy, run.resources)
+        if request is None or not self._may_use(run, nodes):
+            return ()
+        return self.pool.available().find(changed(request, disk=0), run.project, only=nodes)
 
     def _on_failed(self, task: str) -> None:
         """Expect no move, or ask again later. The federation limits the number of tries."""
@@ -174,14 +194,16 @@ class PreparationPlanner:
         with placer.what_if():
             for choice in (each for each in self._choices.values() if each.is_relocation):
                 other = choice.run
-                ranks = placer.find(other.resources, other.project, only=choice.nodes)
-                placer.allocate(other.resources, other.project, ranks)
+                taken = placer.find(other.resources, other.project, only=choice.nodes)
+                placer.allocate(other.resources, other.project, taken)
                 if quota and other.is_guest:
                     quota = quota.charge(other.project, other.resources)
-            is_placed_here = self.runs.latest(run.task) is not None
-            if quota and not is_placed_here and quota.units(run.project, run.resources, 1) < 1:
+            old = self.runs.latest(run.task)
+            is_counted = old is not None and old.is_live and not old.holds_only_disk
+            if quota and not is_counted and quota.units(run.project, run.resources, 1) < 1:
                 return ()
-            return self._find(placer, run, set())
+            ranks = self.runs.ranks(old) if old is not None else ()
+            return self._find(placer, run, {rank.node for rank in ranks if rank.holds_only_disk})
 
     def _find(self, placer: Placer, run: RegionRank, excluded: set[str]) -> tuple[str, ...]:
         excluded = excluded.union(run.attempts.excluded)

@@ -115,6 +115,7 @@ class NodePreparations:
                 placement=RunPlacement(node=node, created_ms=now.utc_ms),
             )
             preparation.ranks[node] = _Rank(run, self.pool.nodes[node].session_id)
+        self._store(preparation)
         self._send(preparation)
         if preparation.is_importing:
             self.effects.emit(ImportCheckpoint(head))
@@ -142,13 +143,14 @@ class NodePreparations:
         elif run.state is RunState.STAGING or not (run.is_live or run.has_started):
             self._end(preparation)
         elif run.state is RunState.QUEUED and preparation.is_importing:
-            self._end_import(preparation)  # The run fetches a newer snapshot now.
+            if _newest(run) != _newest(preparation.head):
+                self._end_import(preparation)  # The run fetches a newer snapshot now.
         elif preparation.is_adopted:
             self._end(preparation)
 
     def on_import_ended(self, event: ImportEnded) -> None:
-        """Let the nodes fetch the snapshot that has arrived, or go on without one."""
-        for preparation in self._by_task.values():
+        """Record the snapshot that has arrived, or go on without one."""
+        for preparation in list(self._by_task.values()):
             if preparation.is_importing and preparation.head.key == event.key:
                 for rank in preparation.ranks.values():
                     rank.run = changed(rank.run, imported=event.snapshot)
@@ -171,8 +173,8 @@ class NodePreparations:
         rank.is_done = update.is_done
         if update.has_failed or must_stop:
             self._end(preparation)
-        elif all(each.is_done for each in preparation.ranks.values()):
-            self._end(preparation, is_ready=True)
+        else:
+            self._end_if_ready(preparation)
 
     def _count_build(self, run: RegionRank, cpu_ms: int) -> bool:
         """Add CPU time to the run's project, and return whether a guest has reached the limit."""
@@ -207,11 +209,16 @@ class NodePreparations:
 
     def _end_import(self, preparation: _Preparation) -> None:
         preparation.is_importing = False
-        self._send(preparation)
+        self._store(preparation)
+        self._end_if_ready(preparation)
 
-    def _send(self, preparation: _Preparation) -> None:
-        """Store the ranks, which gives their nodes access, and send the commands."""
-        limit_ms = MAX_PREPARATION_MS - preparation.age_ms(self.effects.now)
+    def _end_if_ready(self, preparation: _Preparation) -> None:
+        are_nodes_done = all(each.is_done for each in preparation.ranks.values())
+        if are_nodes_done and not preparation.is_importing:
+            self._end(preparation, is_ready=True)
+
+    def _store(self, preparation: _Preparation) -> None:
+        """Store the ranks, which gives their nodes access."""
         for rank in preparation.ranks.values():
             run = rank.run
             if needs_import([run], self.region):  # Its digests are not verified yet.
@@ -219,13 +226,16 @@ class NodePreparations:
             if preparation.is_importing:
                 run = changed(run, progress=StagingProgress(ProgressStep.FETCHING, "checkpoint"))
             self.effects.emit(Write(SHARD, PREPARATION, run.key, run))
+
+    def _send(self, preparation: _Preparation) -> None:
+        """Send the commands. The nodes fetch each chunk as soon as it has reached this region."""
+        for rank in preparation.ranks.values():
+            run = rank.run
             command = start_command(run, 0, self.zone_paths, [run])
             if preparation.is_build_limited:
                 command = changed(command, execution=changed(command.execution, python=None))
             message = PrepareRun(
-                command=changed(command, cpu=preparation.cpu),
-                limit_ms=max(1, limit_ms),
-                awaits_checkpoint=preparation.is_importing,
+                command=changed(command, cpu=preparation.cpu), limit_ms=MAX_PREPARATION_MS
             )
             self.pool.send(run.node, message)
 
@@ -258,3 +268,7 @@ class NodePreparations:
         self.effects.emit(
             Write(SHARD, PREPARED, run.key, ended, LISTED, f"{run.ord}.{run.preparation}")
         )
+
+
+def _newest(run: RegionRank) -> tuple[str, ...]:
+    return run.checkpoint.snapshots[0].manifests if run.checkpoint else ()

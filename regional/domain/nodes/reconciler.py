@@ -18,7 +18,7 @@ from intertie.model.token import Token
 from regional.domain.bulkhead import REPORT_FAILED
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import LinkChanged, ReportFailed
-from regional.domain.nodes.fencing import Fencing, incarnation_of, is_dead
+from regional.domain.nodes.fencing import Fencing, incarnation_of, is_dead, kill_failed
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.barrier import StartBarrier
@@ -50,6 +50,7 @@ class RunReconciler:
         reported = {(run.task, run.token): run for run in node.hello.runs}
         for task, token in reported:
             self.completion.reinstate(node.id, placement_id(task, token))
+        self._adopt_pinned(node, reported)
         for run in self.pool.runs_on(node.id):
             may_use_them = (run.task, run.token) in reported or not run.has_started
             if may_use_them and run.stop is None and not node.has_devices_of(run):
@@ -75,6 +76,13 @@ class RunReconciler:
         self.controller.update_stop_conditions(node.id)
         for run in self.fencing.unconfirmed_placements(node.hello):
             self._probe(run)
+
+    def _adopt_pinned(self, node: PoolNode, reported: dict[tuple[str, Token], AgentRun]) -> None:
+        """Take the placements that still upload for a resumed run out of `reported`."""
+        for run in self.pool.runs_on(node.id):
+            pinned = run.placement.pinned
+            if pinned is not None and reported.pop((run.task, pinned.token), None) is None:
+                self.completion.on_pinned_ended(run, None)
 
     def _adopt(self, run: RegionRank, agent_run: AgentRun, hello: AgentHello) -> None:
         is_same_supervisor = run.placement.incarnation == incarnation_of(hello)
@@ -117,6 +125,10 @@ class RunReconciler:
 
     def on_run_update(self, node: PoolNode, update: AgentRunUpdate) -> None:
         """Apply a state change that a node reports. Ignore duplicate and late reports."""
+        if resumed := self.runs.resumed_from(node.id, update.task, update.token):
+            if update.state is RunState.ENDED:
+                self.completion.on_pinned_ended(resumed, update)
+            return
         run = self.runs.find_on_node(node.id, update.task, update.token)
         if run is None or not run.is_live:
             self.stop_orphan(node.id, update.task, update.token, update.state)
@@ -131,11 +143,7 @@ class RunReconciler:
             self.runs.save(run, run.revised(record=changed(run.record, software=software)))
             run = self.runs.by_key[run.key]
         if update.state is RunState.ENDED:
-            if self.restore.in_progress and not run.native and run.placement.usage.is_open:
-                return  # The log may have more of that interval. The node repeats its report.
-            if (first := self.first_cause.select_end(run, update)) is not None:
-                self.completion.on_ended(*first)
-                self.first_cause.on_ended(run)
+            self._on_ended(run, update)
             return
         self.controller.send_idle_timeout(run)
         self._apply_state(run, update)
@@ -143,6 +151,18 @@ class RunReconciler:
             self.barrier.on_report(run)
         if update.state is RunState.RUNNING and run.stop is None:
             self.first_cause.on_running(self.runs.by_key[run.key], update)
+
+    def _on_ended(self, run: RegionRank, update: AgentRunUpdate) -> None:
+        """Apply the end of a placement, or leave it to the node to repeat its report."""
+        if run.placement.pinned is not None:  # Ending would lose the snapshot that still uploads.
+            if not (run.placement.exited or kill_failed(update)):
+                self.controller.update(run, run.with_placement(exited=True).revised())
+            return
+        if self.restore.in_progress and not run.native and run.placement.usage.is_open:
+            return  # The log may have more of that interval.
+        if (first := self.first_cause.select_end(run, update)) is not None:
+            self.completion.on_ended(*first)
+            self.first_cause.on_ended(run)
 
     def on_link_changed(self, event: LinkChanged) -> None:
         """Set or clear the condition of one link."""

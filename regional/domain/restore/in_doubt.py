@@ -21,6 +21,7 @@ from regional.domain.nodes.leases import NodeLeases
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import AwaitedNode, RestoreStatus
 from regional.domain.rows import AWAITED, SHARD
+from regional.domain.runs.local_resumes import resumes_left
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
@@ -55,7 +56,7 @@ class InDoubtRuns:
         for run in list(self.runs.values()):
             if self.status.awaited_nodes and not run.native and not run.restore.is_end_logged:
                 sub = max(run.token.sub, run.restore.max_lost_sub) + run.attempts.retries_left + 1
-                self._set_flags(run, in_doubt=True, max_lost_sub=sub)
+                self._set_flags(run, in_doubt=True, max_lost_sub=sub + resumes_left(run))
         for node in self.pool.nodes.values():
             self.on_node_connect(node)
         self.tick()

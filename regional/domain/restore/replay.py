@@ -227,6 +227,7 @@ def _with_placement(run: RegionRank, logged: LoggedRun) -> RegionRank:
             usage_complete=False,
             unkillable=False,
             exited=False,
+            pinned=None,
         ),
         attempts=changed(
             run.attempts,

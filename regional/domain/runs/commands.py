@@ -25,19 +25,13 @@ from intertie.rules.residency.cache_keys import cache_keys
 from regional.domain.runs.run import RegionRank
 
 ZonePaths = Callable[[tuple[str, ...]], tuple[str, ...]]
+"""Expands residency zones to paths that the agent can compare with its site."""
 
 
 def start_command(
     run: RegionRank, lease_ms: int, paths: ZonePaths, ranks: Sequence[RegionRank]
 ) -> StartRun:
-    """Return the start command for the current placement.
-
-    Args:
-        run: The placed rank.
-        lease_ms: The initial lease of a `move` run, otherwise 0.
-        paths: Expands residency zones to paths that the agent can compare with its site.
-        ranks: All ranks of the run, in order.
-    """
+    """Return the start command of one of a run's `ranks`, with the first lease of a `move` run."""
     assert run.node, "only a placed run is started"
     assert run.token.sub > 0 or run.preparation, "each placement has its own token"
     assert run.is_move or not lease_ms, "only `move` runs have a lease"
@@ -45,6 +39,7 @@ def start_command(
     checkpoint = spec.checkpoint or CheckpointSpec()
     interval_ms = checkpoint.interval or CHECKPOINT_INTERVAL_MS
     addresses = tuple(rank.placement.address for rank in ranks)
+    pinned = run.placement.pinned
     return StartRun(
         task=run.task,
         run=run.token.epoch.n,
@@ -71,7 +66,9 @@ def start_command(
         lease_ms=lease_ms,
         checkpoint_interval_ms=interval_ms,
         checkpoint_settle_ms=checkpoint.settle or min(CHECKPOINT_SETTLE_MS, interval_ms // 2),
-        checkpoint=run.checkpoint,
+        checkpoint=(pinned.checkpoint if pinned else None) or run.checkpoint,
+        pinned_token=pinned.token if pinned else None,
+        announces_snapshot=not run.native and spec.workspace is None,
         within=paths(spec.residency.within),
         not_within=paths(spec.residency.not_within),
         master=run.placement.rendezvous,

@@ -18,6 +18,7 @@ from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.runtimes import runtime_requirement
 from intertie.model.states import FailureClass, Outcome, Party, RunState
+from intertie.model.task import OutputTree
 from intertie.model.texts import shortened
 from intertie.model.units import format_size
 from intertie.rules.capability.matching import nominal_memory
@@ -27,7 +28,7 @@ from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.fencing import Fencing, kill_failed
 from regional.domain.nodes.pool import NodePool
 from regional.domain.restore.status import RestoreStatus
-from regional.domain.runs import lifecycle, usage
+from regional.domain.runs import lifecycle, local_resumes, usage
 from regional.domain.runs.checkpoints import newest_checkpoint
 from regional.domain.runs.classify import (
     Cause,
@@ -172,12 +173,13 @@ class RunCompletion:
             The new state of the rank, which may already be closed.
         """
         assert run.node, "only a placed run can be lost"
+        observed, loss = local_resumes.without_pinned(run)
         # A rank that ends with rank 0 has not succeeded before its outputs are stored.
         if run.stop is not None and not (run.stop.requeue or run.stop.outcome is Outcome.SUCCEEDED):
-            cause = stop_cause(run.stop)
+            cause = _with_loss(stop_cause(run.stop), loss)
             if run.stop.allows_retry:
-                return self._complete(run, run, cause, _failure(run, cause, None))
-            return self._end(run, run, cause)
+                return self._complete(run, observed, cause, _failure(run, cause, None))
+            return self._end(run, observed, cause)
         cause = Cause(
             Outcome.LOST,
             None,
@@ -185,7 +187,22 @@ class RunCompletion:
             message,
             credit_percent=UNPROVEN_FAULT_PERCENT,
         )
-        return self._complete(run, run, cause, _failure(run, cause, None))
+        cause = _with_loss(cause, loss)
+        return self._complete(run, observed, cause, _failure(run, cause, None))
+
+    def on_pinned_ended(self, run: RegionRank, update: AgentRunUpdate | None) -> None:
+        """Release the placement from which a run has resumed. Without `update`, it is missing."""
+        loss = local_resumes.not_stored(run)
+        after = run.with_placement(pinned=None).revised(message=loss, redacted_message=loss)
+        cause = Cause(Outcome.PREEMPTED, None, Party.REGION, "")
+        outputs: tuple[OutputTree, ...] = ()
+        if update is not None:
+            cause = with_output_warning(cause, update)
+            outputs = update.outputs
+            self.pool.send(run.node, AckRun(task=run.task, token=update.token))
+        cause = changed(cause, warning="; ".join(filter(None, (loss, cause.warning))))
+        dropped = _with_dropped_files(run.with_result(outputs=outputs), cause).result.dropped
+        self.controller.update(run, after.with_result(dropped=dropped))
 
     def abandon(self, run: RegionRank, message: str) -> RegionRank:
         """Like `mark_lost`, but keep the resources allocated until the node confirms the end."""
@@ -257,7 +274,7 @@ class RunCompletion:
             exclude=_excludes_node(cause),
             caused_by_rank=observed.stop.caused_by_rank if observed.stop is not None else -1,
         )
-        after = with_reclaim_limit(after, cause.credit_percent)
+        after = with_reclaim_limit(after, cause.credit_percent, observed.billing.reclaimed_ms)
         ranks = (after, *self.runs.ranks(before))
         if any(rank.result.failure_class is FailureClass.DRIVER for rank in ranks):
             after = with_mismatch_credit(after)
@@ -351,6 +368,10 @@ class RunCompletion:
         """Leave the rank on its node. The end is not acknowledged, so the node keeps its record."""
         after = run.with_condition(ConditionKind.UNKILLABLE, True, self.effects.now.utc_ms)
         self.controller.update_conditions(run, after.with_placement(unkillable=True))
+
+
+def _with_loss(cause: Cause, loss: str) -> Cause:
+    return changed(cause, summary=f"{cause.summary}; {loss}") if loss else cause
 
 
 def _with_dropped_files(run: RegionRank, cause: Cause) -> RegionRank:

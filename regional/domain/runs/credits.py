@@ -70,9 +70,13 @@ def with_mismatch_credit(run: RegionRank) -> RegionRank:
     return run.with_billing(mismatch_ms=credit_ms)
 
 
-def with_reclaim_limit(run: RegionRank, percent: int) -> RegionRank:
-    """Mark the part of an ended rank's reclaimed time that is not credited."""
-    excess_ms = run.billing.reclaimed_ms - _limit_ms(run, percent)
+def with_reclaim_limit(run: RegionRank, percent: int, earlier_ms: int) -> RegionRank:
+    """Mark the part of an ended rank's reclaimed time that is not credited.
+
+    `earlier_ms` of that time belong to earlier placements, so `percent` does not apply to them.
+    """
+    left_ms = max(0, MAX_CREDIT_MS - run.billing.hardware_ms)
+    excess_ms = run.billing.reclaimed_ms - min(left_ms, earlier_ms + _limit_ms(run, percent))
     return run.with_billing(uncredited_ms=excess_ms) if excess_ms > 0 else run
 
 

@@ -8,11 +8,11 @@ The run enters the queue when the rest of the transfer will take about as long a
 the two overlap. Its nodes then wait for missing chunks, and for the end of the import.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
-from intertie.model.checkpoint_rates import MAX_OVERLAP_MS
+from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES, CheckpointRates
 from intertie.model.pool import ResourceRequest
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.states import FailureClass, Outcome, Party, RunState, WaitReason
@@ -27,8 +27,11 @@ from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import RegionRank, StopIntent, key_of
 from regional.domain.runs.store import RunStore
 
-_SLOW_RESTORE_BYTES_PER_S = 100 << 20
-_MAX_PLACED_MS = 10 * MAX_OVERLAP_MS
+_UNMEASURED_RESTORE_MS = 120_000
+_START_MS = 5_000
+"""A run needs about this long before its restore begins."""
+_MAX_LATE_MS = 1_200_000
+"""How much longer than its restore would take a placed run may wait for a slow source."""
 _REPEAT_MS = 5_000
 """The request is repeated, because effects are lost when the core is reloaded."""
 
@@ -53,6 +56,7 @@ class ImportingRuns:
     runs: RunStore
     restore: RestoreStatus
     controller: RunController
+    rates: Callable[[], CheckpointRates]
 
     def __post_init__(self) -> None:
         self.deadline: int | None = None
@@ -105,8 +109,9 @@ class ImportingRuns:
         if state is None:
             return
         run, now = self.runs.by_key[event.key], self.effects.now
+        restore_ms = _restore_ms(event.total_bytes, self.rates())
         # A source that sends its last bytes very slowly must not occupy the nodes for ever.
-        is_overdue = bool(run.node) and placement_age_ms(run, now) > _MAX_PLACED_MS
+        is_overdue = bool(run.node) and placement_age_ms(run, now) > restore_ms + _MAX_LATE_MS
         if event.done_bytes != state.done_bytes and not is_overdue:
             state.done_bytes = event.done_bytes
             state.progress_ns = now.boot_ns
@@ -114,7 +119,8 @@ class ImportingRuns:
         if run.is_import_ending:
             return
         # A home is written in place, so its restore must not begin before it is verified.
-        if _is_ending(event) and not run.spec.workspace and not self._may_be_running(run):
+        is_ending = _ends_within(event, restore_ms + _START_MS)
+        if is_ending and not run.spec.workspace and not self._may_be_running(run):
             self._admit(run, is_import_ending=True)
             return
         wait = _wait(run, event.problem)
@@ -173,11 +179,19 @@ def may_import(rank: RegionRank) -> bool:
     return rank.state is RunState.QUEUED or (rank.is_import_ending and rank.is_live)
 
 
-def _is_ending(event: ImportProgressed) -> bool:
-    overlap_s = min(event.total_bytes // _SLOW_RESTORE_BYTES_PER_S, MAX_OVERLAP_MS // 1000)
-    return (
-        not event.problem and event.total_bytes - event.done_bytes < overlap_s * event.bytes_per_s
-    )
+def _restore_ms(size: int, rates: CheckpointRates) -> int:
+    """A restore that has waited for its source looks slow, so uploads count too."""
+    rate = max(rates.restore, rates.upload)
+    if not rate:
+        return _UNMEASURED_RESTORE_MS
+    restore_ms = 1000 * size // rate
+    return restore_ms if rates.upload else min(restore_ms, _UNMEASURED_RESTORE_MS)
+
+
+def _ends_within(event: ImportProgressed, within_ms: int) -> bool:
+    if event.problem or event.total_bytes < MIN_MEASURED_BYTES:
+        return False
+    return 1000 * (event.total_bytes - event.done_bytes) < within_ms * event.bytes_per_s
 
 
 def _source(run: RegionRank) -> str:

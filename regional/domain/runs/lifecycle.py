@@ -94,6 +94,7 @@ def requeue(run: RegionRank, cause: Cause, *, exclude: bool) -> RegionRank:
             unkillable=False,
             exited=False,
             delayed_stop=None,
+            pinned=None,
         ),
         attempts=changed(
             _exclude_node(run) if exclude else run.attempts,

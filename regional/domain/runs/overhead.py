@@ -45,6 +45,7 @@ class _Timer:
 
     free_ms: int
     free_restore_ms: int
+    resumes: int
     counted: Now | None = None
     unrecorded_ms: int = 0
 
@@ -67,8 +68,13 @@ class OverheadMeter:
         if not run.is_live or run.native:
             self._timers.pop(run.key, None)
             return
+        resumes = run.attempts.resumes
         if run.key not in self._timers:
-            self._timers[run.key] = _Timer(self._allowance_ms(run), _restore_allowance_ms(run))
+            restore_ms = _restore_allowance_ms(run)
+            self._timers[run.key] = _Timer(self._allowance_ms(run), restore_ms, resumes)
+        elif self._timers[run.key].resumes != resumes:  # It pays no more than a new run would.
+            free_ms = self.timing.staging_allowance_ms
+            self._timers[run.key] = _Timer(free_ms, _restore_allowance_ms(run), resumes)
         timer = self._timers[run.key]
         if _has_overhead(run):
             timer.counted = timer.counted or self.effects.now
@@ -195,11 +201,14 @@ def _has_renewed_allowance(run: RegionRank) -> bool:
 
 def _restore_allowance_ms(run: RegionRank) -> int:
     """Return the free time for a restore that an owner has caused."""
-    if run.checkpoint is None or run.token.epoch.n > RUNS_WITH_RECLAIM_ALLOWANCE:
+    checkpoint = run.checkpoint if run.request.follows_reclaim else None
+    if run.placement.pinned is not None:
+        checkpoint = run.placement.pinned.checkpoint
+    if checkpoint is None or run.token.epoch.n > RUNS_WITH_RECLAIM_ALLOWANCE:
         return 0
     # Another region has reported the size.
-    size = min(run.checkpoint.size, run.resources.disk * run.resources.nodes)
-    return size * _FREE_RESTORE_MS_PER_GIB // GIB if run.request.follows_reclaim else 0
+    size = min(checkpoint.size, run.resources.disk * run.resources.nodes)
+    return size * _FREE_RESTORE_MS_PER_GIB // GIB
 
 
 def _is_building(run: RegionRank) -> bool:

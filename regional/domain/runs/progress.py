@@ -24,7 +24,7 @@ from regional.domain.events import DropPreviousSnapshot, LinkTrafficCounted, Rep
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.rows import SHARD
-from regional.domain.runs import usage
+from regional.domain.runs import local_resumes, usage
 from regional.domain.runs.checkpoints import (
     SnapshotChoice,
     are_in_step,
@@ -155,6 +155,11 @@ class RunProgress:
 
     def on_checkpoint_offer(self, node: PoolNode, offer: CheckpointOffer) -> None:
         """Store a rank's snapshot, and commit a checkpoint once every rank has offered one."""
+        if resumed := self.runs.resumed_from(node.id, offer.task, offer.token):
+            if after := local_resumes.with_commit(resumed, offer, self.effects.now.utc_ms):
+                self.runs.save(resumed, after)
+                self.session.report(after)
+            return
         run = self.runs.find_on_node(node.id, offer.task, offer.token)
         if run is None and self.restore.in_progress:
             return  # The agent repeats the offer.
@@ -193,8 +198,7 @@ class RunProgress:
         for rank, offer in zip(ranks, offers, strict=True):
             if not rank.is_live:
                 continue
-            covered_ms = written_ms + rank.placement.overhead_ms if written_ms else 0
-            covered_ms = min(covered_ms, usage.max_run_ms(rank, now, self.timing))
+            covered_ms = usage.covered_ms(rank, written_ms, now, self.timing)
             after = with_choice(rank, choice).with_placement(
                 offer_pending=False, checkpointed_ms=max(rank.placement.checkpointed_ms, covered_ms)
             )

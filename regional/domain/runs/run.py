@@ -67,6 +67,8 @@ class StopIntent(Value, frozen=True, kw_only=True):
     """The evidence, if the run is stopped because of a fault."""
     credit_percent: int = 100
     """The most of its run time that may be credited. See `credits`."""
+    must_leave: bool = False
+    """Whether the federation has also asked for the stop, so that the run cannot resume here."""
 
     @property
     def allows_retry(self) -> bool:
@@ -146,6 +148,16 @@ class UsageInterval(Value, frozen=True, kw_only=True):
     is_open: bool = False
 
 
+class PinnedSnapshot(Value, frozen=True, kw_only=True):
+    """The disk of the placement `token`, from which the next one has resumed on the same node."""
+
+    token: Token
+    checkpoint: CheckpointRef | None = None
+    """What the end of its upload commits, or None after that."""
+    useful_ms: int = 0
+    """The run time that is lost if it is never committed."""
+
+
 class RunPlacement(Value, frozen=True, kw_only=True):
     """The current placement of a rank. `node` is empty while the rank is queued."""
 
@@ -204,6 +216,7 @@ class RunPlacement(Value, frozen=True, kw_only=True):
     exited: bool = False
     """Whether the node reported that all processes are dead, and that it uploads their files."""
     delayed_stop: DelayedStop | None = None
+    pinned: PinnedSnapshot | None = None
 
     @property
     def unsaved_ms(self) -> int:
@@ -223,6 +236,8 @@ class PlacementHistory(Value, frozen=True, kw_only=True):
     """The history of a rank's placements."""
 
     count: int = 0
+    resumes: int = 0
+    """Further placements that followed an interruption on the same node. They use no attempt."""
     retries_left: int = 0
     """How often the region may still place the run again without asking the federation."""
     excluded: tuple[str, ...] = ()

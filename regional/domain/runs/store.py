@@ -81,6 +81,13 @@ class RunStore:
         ranks = self.ranks(head) if head is not None else ()
         return next((run for run in ranks if run.node == node_id and run.token == token), None)
 
+    def resumed_from(self, node_id: str, task: str, token: Token) -> RegionRank | None:
+        """Return the live run on a node that has the pinned snapshot of the placement `token`."""
+        run = self.by_key.get(key_of(task, token.epoch))
+        if run is None or run.placement.pinned is None or not run.is_live:
+            return None
+        return run if (run.node, run.placement.pinned.token) == (node_id, token) else None
+
     def load(self, run: RegionRank) -> None:
         """Add a stored rank at startup."""
         self._index(run)

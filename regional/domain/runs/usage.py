@@ -69,6 +69,13 @@ def max_run_ms(run: RegionRank, now: Now, timing: Timing) -> int:
     return int(placement_age_ms(run, now) * (1 + 2 * timing.drift)) + timing.delta_ms
 
 
+def covered_ms(run: RegionRank, written_ms: int, now: Now, timing: Timing) -> int:
+    """Return the metered time that a snapshot covers, given the process's age when it saved."""
+    if not written_ms:
+        return 0
+    return min(written_ms + run.placement.overhead_ms, max_run_ms(run, now, timing))
+
+
 def clamp_sample(
     run: RegionRank, reported: UsageSample, now: Now, timing: Timing, node: NodeCapability
 ) -> UsageSample:
@@ -203,7 +210,7 @@ def billing_limits(run: RegionRank, now_ms: int) -> dict[str, int]:
         limit_ms = max(
             run.run_ms, with_tolerance((run.result.ended_ms or now_ms) - run.request.queued_ms)
         )
-    timeout_ms = timeout_limit_ms(run.spec.run.timeout, run.attempts.count)
+    timeout_ms = timeout_limit_ms(run.spec.run.timeout, run.attempts.count + run.attempts.resumes)
     limit_ms = min(limit_ms, timeout_ms or limit_ms)
     caps = {meter: rate * limit_ms // 1000 for meter, rate in run.billing.caps.items()}
     return _allocated_quantities(run, limit_ms) | caps

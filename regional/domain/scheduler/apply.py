@@ -12,12 +12,12 @@ from regional.domain.admission.residency import ResidencyPolicy, rejection
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.fencing import incarnation_of
 from regional.domain.nodes.pool import NodePool, PoolNode
-from regional.domain.runs import lifecycle, usage
+from regional.domain.runs import lifecycle, local_resumes, usage
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.endpoints import choose_endpoints
 from regional.domain.runs.rendezvous import rendezvous_address
 from regional.domain.runs.restarts import reason_to_return, with_snapshot_to_restore
-from regional.domain.runs.run import RegionRank, StopIntent
+from regional.domain.runs.run import PinnedSnapshot, RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.interface import PlaceRun, PreemptRun, SchedulingPlan
 from regional.domain.scheduler.jobs import occupied_rate
@@ -44,13 +44,15 @@ class PlanApplier:
             run = self.runs.by_key[decision.run_key]
             match decision:
                 case PlaceRun():
-                    self._place(run, decision)
+                    self.place(run, decision)
                 case PreemptRun():
                     self._preempt(run, decision)
                 case _:
                     assert_never(decision)
 
-    def _place(self, run: RegionRank, placement: PlaceRun) -> None:
+    def place(
+        self, run: RegionRank, placement: PlaceRun, pinned: PinnedSnapshot | None = None
+    ) -> None:
         """Place all ranks in one commit, or reject the run if residency forbids a node."""
         ranks, targets = self.runs.ranks(run), placement.ranks
         assert len(ranks) == len(targets) == run.resources.nodes, "each rank needs one node"
@@ -63,7 +65,8 @@ class PlanApplier:
             if not verdict.allowed:
                 self.controller.stop(run, rejection(verdict))
                 return
-        if reason := reason_to_return(run, has_federation=bool(self.session.id)):
+        reason = reason_to_return(run, has_federation=bool(self.session.id))
+        if reason and pinned is None:
             stop = StopIntent(outcome=Outcome.EVICTED, reason=reason, cause=Party.TASK)
             self.controller.stop(run, stop)
             return
@@ -97,6 +100,8 @@ class PlanApplier:
                 backfill_for=placement.backfill_for,
                 occupied_rate=rate,
             )
+            if pinned is not None:
+                after = local_resumes.resumed(after, pinned, rank.redacted_message)
             body = usage.placement_body(
                 after, self.site.region, sites[i], policy_sha256, verdicts[i]
             )

@@ -47,7 +47,10 @@ MAX_WORKERS = 16
 """The maximum number of worker processes. Each can use several cores through its threads."""
 MAX_CONNECTIONS = 48
 """Of one node or other region at one worker. It bounds the memory that slow readers take."""
-_READ_BYTES = 512 << 10
+_READ_BYTES = 1 << 20
+_WRITE_BYTES = 4 << 20
+"""What a thread gets at once. Each connection can take this much memory."""
+_MAX_PIECES = 1024
 _RANGE = re.compile(r"bytes=(\d{1,19})-")
 
 
@@ -180,25 +183,34 @@ class _Worker(BoundedHttpServer):
             if os.fstat(file.fileno()).st_size:
                 raise _WrongContentError("the URL has been used")
 
-            def write(data: bytes) -> None:
-                if usable_space(slot.parent)[1] < len(data):
+            def write(batch: list[bytes]) -> None:
+                if usable_space(slot.parent)[1] < sum(map(len, batch)):
                     raise OSError(errno.ENOSPC, "Only the reserve of the database is free")
-                digest.update(data)
-                file.write(data)
+                for data in batch:
+                    digest.update(data)
+                    file.write(data)
 
-            def finish() -> None:
+            def finish(batch: list[bytes]) -> None:
+                write(batch)
+                if (size, digest.hexdigest()) != (ticket.size, ticket.sha256):
+                    raise _WrongContentError("the content does not match its size and digest")
                 file.flush()
                 os.fsync(file.fileno())
                 self._root.put_scratch(slot, ticket.scratch)
 
+            batch: list[bytes] = []
+            written_bytes = 0
             try:
                 async for data in pieces:
                     if (size := size + len(data)) > ticket.size:
                         break
-                    await asyncio.to_thread(write, data)
-                if (size, digest.hexdigest()) != (ticket.size, ticket.sha256):
-                    raise _WrongContentError("the content does not match its size and digest")
-                await asyncio.to_thread(finish)
+                    batch.append(data)
+                    # Many tiny pieces would take far more memory than their bytes.
+                    if size - written_bytes >= _WRITE_BYTES or len(batch) >= _MAX_PIECES:
+                        await asyncio.to_thread(write, batch)
+                        batch = []
+                        written_bytes = size
+                await asyncio.to_thread(finish, batch)
             finally:
                 slot.unlink(missing_ok=True)
 

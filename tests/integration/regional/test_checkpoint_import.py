@@ -169,7 +169,9 @@ async def test_a_digest_in_a_checkpoint_does_not_give_the_file_of_another_task(
 async def test_a_node_reads_what_has_arrived_but_cannot_start_before_all_is_verified(
     harness: RegionHarness, spec: TaskSpec, source: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("regional.domain.runs.imports._is_ending", lambda event: event.done_bytes)
+    monkeypatch.setattr(
+        "regional.domain.runs.imports._ends_within", lambda event, _: event.done_bytes
+    )
     await harness.start()
     agent = await harness.agent()
     agent.starts_runs = False

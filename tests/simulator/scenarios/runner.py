@@ -172,6 +172,7 @@ class ScenarioRunner:
             step_ms=checkpoint_ms,
             exit_code=int(options.get("exit", "0")),
             term_ms=_ms(options.get("term", "0s")),
+            upload_ms=_ms(options.get("upload", "0s")),
             evidence=options.get("evidence", ""),
             has_cut_output=options.get("cut") == "output",
         )
@@ -384,7 +385,7 @@ class ScenarioRunner:
                     if isinstance(run, RegionRank) and run.native and not run.has_started:
                         self._names[self._waiting.pop(0)] = run.task.rpartition("/")[2]
                         return
-            case MessageSent(message=PrepareRun(command=command, awaits_checkpoint=False)):
+            case MessageSent(message=PrepareRun(command=command)):
                 self._output.append(f"{entry.target} prepares {self._name_of(command.task)}")
             case MessageSent(message=CancelPreparation(task=task)):
                 self._output.append(f"{entry.target} stops preparing {self._name_of(task)}")

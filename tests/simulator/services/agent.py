@@ -26,6 +26,7 @@ from edge_agent.domain.events import (
     RunKey,
     ScheduleProcessStop,
     ShortenDeadlines,
+    SnapshotAnnounced,
     SnapshotTaken,
     Stage,
     Staged,
@@ -47,6 +48,7 @@ from intertie.model.agent_session import (
     FromAgent,
     Heartbeat,
     PrepareRun,
+    StartRun,
 )
 from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotStatus, is_pilot
@@ -270,7 +272,7 @@ class AgentService:
                 self._start_operation(key, 50, self._finish_checkpoint_scan, effect)
             case Collect(key=key):
                 self._start_operation(
-                    key, 20 + 200 * self.host.rng.random(), self._finish_collection, effect
+                    key, 20 + 200 * self.host.rng.random(), self._hash_disk, effect
                 )
             case CancelStaging(key=key):
                 self._operations.pop(key, None)
@@ -320,8 +322,32 @@ class AgentService:
         self.host.push(Staged(key=stage.key, resumed_step=step))
 
     def _finish_checkpoint_scan(self, scan: TakeSnapshot) -> None:
+        if self._awaits_pinned(scan.command):
+            self._start_operation(scan.key, 500, self._finish_checkpoint_scan, scan)
+            return
         saved = self.supervisor.kernel.newest_checkpoint(scan.key, scan.above_step)
         self.host.push(SnapshotTaken(key=scan.key, saved=saved))
+
+    def _awaits_pinned(self, command: StartRun) -> bool:
+        if command.pinned_token is None:
+            return False
+        key = RunKey(command.task, command.pinned_token)
+        runs = self.host.runtime.view.values(RUN)
+        return any(isinstance(run, NodeRun) and run.key == key for run in runs)
+
+    def _hash_disk(self, collect: Collect) -> None:
+        """Announce the last snapshot of an interrupted run, if its upload takes long."""
+        key, kernel = collect.key, self.supervisor.kernel
+        if self._awaits_pinned(collect.command):
+            self._start_operation(key, 500, self._hash_disk, collect)
+            return
+        saved = kernel.final_snapshot(key, collect.snapshot.above_step)
+        upload_ms = kernel.processes[key].behaviour.upload_ms if saved else 0
+        if saved and upload_ms and collect.is_evicted and collect.command.announces_snapshot:
+            self.host.push(SnapshotAnnounced(key=key, saved=saved, is_pinned=True))
+            self._start_operation(key, upload_ms, self._finish_collection, collect)
+        else:
+            self._finish_collection(collect)
 
     def _finish_collection(self, collect: Collect) -> None:
         kernel = self.supervisor.kernel

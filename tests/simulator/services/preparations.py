@@ -20,8 +20,6 @@ class SimulatedPreparations:
         if isinstance(message, CancelPreparation):
             self._active.discard((message.task, message.token))
             return
-        if message.awaits_checkpoint:
-            return
         command, rng = message.command, self._host.rng
         fixed = command.execution.env.get("PREPARATION")
         takes_ms = 1000 * int(fixed) if fixed else rng.choice((50, 2_000, 6_000, 25_000))

@@ -38,6 +38,7 @@ class Behaviour:
         has_outputs: Whether it writes outputs even if its task declares none.
         tears_save: Whether a signal interrupts it within a save.
         has_cut_output: Whether it ends with an output that an interruption has cut off.
+        upload_ms: How long its last snapshot uploads after it was announced, or 0 if it is small.
     """
 
     duration_ms: int
@@ -53,6 +54,7 @@ class Behaviour:
     has_outputs: bool = False
     tears_save: bool = False
     has_cut_output: bool = False
+    upload_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,6 +69,7 @@ class Workload:
     diagnosed_rate: float = 0.0
     leaves_files: bool = False
     torn_rate: float = 0.0
+    upload_ms: int = 0
 
 
 def sample_behaviour(seed: int, workload: Workload, task: str, token: Token) -> Behaviour:
@@ -80,6 +83,7 @@ def sample_behaviour(seed: int, workload: Workload, task: str, token: Token) -> 
         leaves_files=workload.leaves_files,
         has_outputs=workload.leaves_files and rng.random() < 0.6,
         tears_save=rng.random() < workload.torn_rate,
+        upload_ms=workload.upload_ms,
     )
 
 

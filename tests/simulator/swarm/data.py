@@ -82,6 +82,21 @@ def _departures(rng: random.Random, plan: Plan) -> Plan:
     return replace(plan, requests=(*plan.requests, *leaves))
 
 
+def _slow_uploads(rng: random.Random, plan: Plan) -> Plan:
+    """Let last snapshots upload for long, and let owners interrupt many runs, some twice."""
+    evictions = []
+    for _ in range(30):
+        at_ms = rng.randint(5_000, plan.safety_ms - 5_000)
+        number = rng.randrange(1_000)
+        for delay_ms in (0, rng.choice((1_000, 2_000, 4_000))):
+            evictions += [
+                ClientRequest(kind="evict", at_ms=at_ms + delay_ms, n=number, region=region.id)
+                for region in plan.regions
+            ]
+    workload = replace(plan.workload, upload_ms=8_000)
+    return replace(plan, workload=workload, requests=(*plan.requests, *evictions))
+
+
 def _failing_copies(rng: random.Random, plan: Plan) -> Plan:
     """Let transfers fail, and cut two regions off from each other."""
     one, other = rng.sample(plan.regions, 2)
@@ -133,6 +148,7 @@ _FEATURES: dict[str, tuple[float, Callable[[random.Random, Plan], Plan]]] = {
     "failing copies": (0.4, _failing_copies),
     "full store": (0.25, _full_store),
     "damage": (0.25, _damage),
+    "slow uploads": (0.2, _slow_uploads),
     "long outage": (0.15, _long_outage),
 }
 """The probability of each feature. The long outage is last, because it postpones the healing."""

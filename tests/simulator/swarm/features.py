@@ -37,6 +37,8 @@ DATA_FEATURES = (
 FEATURES = (
     *PROJECT_FEATURES,
     *DATA_FEATURES,
+    "resume during an upload",
+    "preparation during an upload",
     "extended home lease",
     "preemption for home",
     "summed usage",

@@ -84,6 +84,7 @@ def snapshotter_of(request: TakeSnapshot, directories: RunDirectories) -> Snapsh
         frozen,
         Mock(),
         Mock(),
+        AsyncMock(),
     )
 
 

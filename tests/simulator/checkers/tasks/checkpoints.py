@@ -8,12 +8,14 @@ the region committed one for an earlier placement. A task allows a restart with
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from intertie.model.agent_session import StartRun
+from intertie.model.federation_session import PreparationRequest
 from intertie.model.spec import IfUnavailable, TaskSpec
 from intertie.model.task import Task, TaskEvent
 from intertie.model.token import Epoch, Token
 from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
-from tests.simulator.engine.history import Committed, ProcessEvent, StoreRestored
+from tests.simulator.engine.history import Committed, MessageSent, ProcessEvent, StoreRestored
 
 
 class CheckpointChecker(Checker):
@@ -37,7 +39,15 @@ class CheckpointChecker(Checker):
             Committed: self._on_commit,
             StoreRestored: self._on_restore,
             ProcessEvent: self._on_process,
+            StartRun: self._on_last_upload,
+            PreparationRequest: self._on_last_upload,
         }
+
+    def _on_last_upload(self, entry: MessageSent) -> None:
+        if isinstance(entry.message, StartRun) and entry.message.pinned_token:
+            self.occurrences["resume during an upload"] += 1
+        elif isinstance(entry.message, PreparationRequest) and entry.message.snapshot:
+            self.occurrences["preparation during an upload"] += 1
 
     def _on_restore(self, entry: StoreRestored) -> None:
         """A backup does not have the checkpoints that were committed after it."""

@@ -17,6 +17,7 @@ from regional.domain.runs.run import key_of
 from serverlib.runtime.effects import Tick
 from tests.support.regional import TIMING, Region, new_region, present, sent, task_name
 from tests.unit.regional.runs import test_overhead as overhead
+from tests.unit.regional.test_checkpoint_rates import save
 
 MIB = 1 << 20
 TASK, EPOCH = task_name(1), Epoch(1, 2)
@@ -47,12 +48,12 @@ def test_a_run_is_placed_only_after_the_import_even_if_the_region_restarts(nodes
     assert not sent(out, StartRun)
 
     progress = ImportProgressed(
-        key=KEY, done_bytes=30 * MIB, total_bytes=120 * MIB, bytes_per_s=MIB
+        key=KEY, done_bytes=30 * MIB, total_bytes=240 * MIB, bytes_per_s=MIB
     )
     update = sent(region.handle(progress), RunUpdate)[-1]
     assert present(update.wait).detail.endswith("from west")
     amount = format_amount(present(update.progress))
-    assert amount == "30.0MiB of 120.0MiB (25%), 1.0MiB/s, 1m30s left"
+    assert amount == "30.0MiB of 240.0MiB (12%), 1.0MiB/s, 3m30s left"
     out = region.handle(ImportEnded(key=KEY, snapshot=REF.snapshots[0]))
     assert [start.checkpoint for start in sent(out, StartRun)] == [REF] * nodes
 
@@ -90,7 +91,7 @@ def test_the_restore_overlaps_the_end_of_a_fast_import(nodes: int, arrives: bool
     region, _ = assigned(nodes)
 
     def progress(mib_per_s: int) -> list[object]:
-        event = ImportProgressed(key=KEY, total_bytes=120_000 * MIB, bytes_per_s=mib_per_s * MIB)
+        event = ImportProgressed(key=KEY, total_bytes=125_000 * MIB, bytes_per_s=mib_per_s * MIB)
         return region.handle(event)
 
     assert not sent(progress(999), StartRun)
@@ -99,6 +100,25 @@ def test_the_restore_overlaps_the_end_of_a_fast_import(nodes: int, arrives: bool
     out = region.handle(ImportEnded(key=KEY, snapshot=snapshot, problem="it is gone"))
     assert len(sent(out, StopRun)) == (0 if arrives else nodes)
     assert region.run(TASK).imported == snapshot
+
+
+def test_a_long_restore_overlaps_for_as_long_as_the_nodes_are_measured_to_need() -> None:
+    region, _ = assigned()
+    save(
+        region,
+        TaskSpec(run=RunSpec(command=("true",))),
+        task_name(99),
+        upload_bytes_per_s=100 * MIB,
+    )
+
+    def progress(done_mib: int) -> list[object]:
+        event = ImportProgressed(
+            key=KEY, done_bytes=done_mib * MIB, total_bytes=100_000 * MIB, bytes_per_s=50 * MIB
+        )
+        return region.handle(event)
+
+    assert not sent(progress(49_000), StartRun)
+    assert sent(progress(50_000), StartRun)
 
 
 def test_a_restore_is_billed_only_after_its_import() -> None:

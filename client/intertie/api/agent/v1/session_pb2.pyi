@@ -252,7 +252,7 @@ class UsageSample(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., interval: _Optional[int] = ..., start_ms: _Optional[int] = ..., end_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., cpu_used_ms: _Optional[int] = ..., memory_peak_bytes: _Optional[int] = ..., final: bool = ..., disk_bytes: _Optional[int] = ..., egress_total_bytes: _Optional[int] = ..., energy_mj: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., device_utilization: _Optional[float] = ..., device_memory_bytes: _Optional[int] = ...) -> None: ...
 
 class CheckpointOffer(_message.Message):
-    __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only", "instant_ms", "is_torn", "has_cut_save", "is_on_trial", "going_back_ms", "has_failed_early", "is_partial", "starts_clean", "write_ms", "upload_ms", "upload_bytes_per_s", "own_saves_checksum")
+    __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only", "instant_ms", "is_torn", "has_cut_save", "is_on_trial", "going_back_ms", "has_failed_early", "is_partial", "starts_clean", "write_ms", "upload_ms", "upload_bytes_per_s", "own_saves_checksum", "is_announcement", "is_pinned")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
@@ -273,6 +273,8 @@ class CheckpointOffer(_message.Message):
     UPLOAD_MS_FIELD_NUMBER: _ClassVar[int]
     UPLOAD_BYTES_PER_S_FIELD_NUMBER: _ClassVar[int]
     OWN_SAVES_CHECKSUM_FIELD_NUMBER: _ClassVar[int]
+    IS_ANNOUNCEMENT_FIELD_NUMBER: _ClassVar[int]
+    IS_PINNED_FIELD_NUMBER: _ClassVar[int]
     task: str
     token: _token_pb2.Token
     step: int
@@ -293,7 +295,9 @@ class CheckpointOffer(_message.Message):
     upload_ms: int
     upload_bytes_per_s: int
     own_saves_checksum: int
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: bool = ..., logs_only: bool = ..., instant_ms: _Optional[int] = ..., is_torn: bool = ..., has_cut_save: bool = ..., is_on_trial: bool = ..., going_back_ms: _Optional[int] = ..., has_failed_early: bool = ..., is_partial: bool = ..., starts_clean: bool = ..., write_ms: _Optional[int] = ..., upload_ms: _Optional[int] = ..., upload_bytes_per_s: _Optional[int] = ..., own_saves_checksum: _Optional[int] = ...) -> None: ...
+    is_announcement: bool
+    is_pinned: bool
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: bool = ..., logs_only: bool = ..., instant_ms: _Optional[int] = ..., is_torn: bool = ..., has_cut_save: bool = ..., is_on_trial: bool = ..., going_back_ms: _Optional[int] = ..., has_failed_early: bool = ..., is_partial: bool = ..., starts_clean: bool = ..., write_ms: _Optional[int] = ..., upload_ms: _Optional[int] = ..., upload_bytes_per_s: _Optional[int] = ..., own_saves_checksum: _Optional[int] = ..., is_announcement: bool = ..., is_pinned: bool = ...) -> None: ...
 
 class DeviceError(_message.Message):
     __slots__ = ("id", "device", "code", "message", "fatal")
@@ -427,7 +431,7 @@ class HomeLeaseStatus(_message.Message):
     def __init__(self, is_extended: bool = ...) -> None: ...
 
 class StartRun(_message.Message):
-    __slots__ = ("task", "run", "token", "index", "rank", "nodes", "is_preparation", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "shm_bytes", "devices", "device_share", "is_move", "lease_ms", "long_lease_ms", "has_home_lease", "save_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "endpoints", "addresses", "gang_key", "awaits_launch", "started_ms", "hang_timeout_ms", "may_idle", "needs_rdma", "skips_driver_check", "restores_own", "checkpoint_shards", "checkpoint_ignore", "has_checkpoint_section", "links", "has_other_copy", "checkpoint_settle_ms", "data", "model_weights", "exports", "checkpoint_uri", "cache_keys", "service", "workspace", "allow_submit", "principal", "is_guest", "reclaim_notice_ms", "sharing")
+    __slots__ = ("task", "run", "token", "index", "rank", "nodes", "is_preparation", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "shm_bytes", "devices", "device_share", "is_move", "lease_ms", "long_lease_ms", "has_home_lease", "save_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "endpoints", "addresses", "gang_key", "awaits_launch", "started_ms", "hang_timeout_ms", "may_idle", "needs_rdma", "skips_driver_check", "restores_own", "checkpoint_shards", "checkpoint_ignore", "has_checkpoint_section", "links", "has_other_copy", "checkpoint_settle_ms", "data", "model_weights", "exports", "checkpoint_uri", "cache_keys", "service", "workspace", "allow_submit", "principal", "is_guest", "reclaim_notice_ms", "sharing", "announces_snapshot", "pinned_token")
     class CacheKeysEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -488,6 +492,8 @@ class StartRun(_message.Message):
     IS_GUEST_FIELD_NUMBER: _ClassVar[int]
     RECLAIM_NOTICE_MS_FIELD_NUMBER: _ClassVar[int]
     SHARING_FIELD_NUMBER: _ClassVar[int]
+    ANNOUNCES_SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    PINNED_TOKEN_FIELD_NUMBER: _ClassVar[int]
     task: str
     run: int
     token: _token_pb2.Token
@@ -541,7 +547,9 @@ class StartRun(_message.Message):
     is_guest: bool
     reclaim_notice_ms: int
     sharing: GangSharing
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., is_preparation: bool = ..., execution: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., shm_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., device_share: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., has_home_lease: bool = ..., save_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., addresses: _Optional[_Iterable[str]] = ..., gang_key: _Optional[str] = ..., awaits_launch: bool = ..., started_ms: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., may_idle: bool = ..., needs_rdma: bool = ..., skips_driver_check: bool = ..., restores_own: bool = ..., checkpoint_shards: _Optional[_Iterable[str]] = ..., checkpoint_ignore: _Optional[_Iterable[str]] = ..., has_checkpoint_section: bool = ..., links: _Optional[_Iterable[_Union[_task_spec_pb2.Link, _Mapping]]] = ..., has_other_copy: bool = ..., checkpoint_settle_ms: _Optional[int] = ..., data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., exports: _Optional[_Iterable[_Union[_task_spec_pb2.OutputSpec, _Mapping]]] = ..., checkpoint_uri: _Optional[str] = ..., cache_keys: _Optional[_Mapping[str, str]] = ..., service: _Optional[_Union[_task_spec_pb2.ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., principal: _Optional[str] = ..., is_guest: bool = ..., reclaim_notice_ms: _Optional[int] = ..., sharing: _Optional[_Union[GangSharing, _Mapping]] = ...) -> None: ...
+    announces_snapshot: bool
+    pinned_token: _token_pb2.Token
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., is_preparation: bool = ..., execution: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., shm_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., device_share: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., has_home_lease: bool = ..., save_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., addresses: _Optional[_Iterable[str]] = ..., gang_key: _Optional[str] = ..., awaits_launch: bool = ..., started_ms: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., may_idle: bool = ..., needs_rdma: bool = ..., skips_driver_check: bool = ..., restores_own: bool = ..., checkpoint_shards: _Optional[_Iterable[str]] = ..., checkpoint_ignore: _Optional[_Iterable[str]] = ..., has_checkpoint_section: bool = ..., links: _Optional[_Iterable[_Union[_task_spec_pb2.Link, _Mapping]]] = ..., has_other_copy: bool = ..., checkpoint_settle_ms: _Optional[int] = ..., data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., exports: _Optional[_Iterable[_Union[_task_spec_pb2.OutputSpec, _Mapping]]] = ..., checkpoint_uri: _Optional[str] = ..., cache_keys: _Optional[_Mapping[str, str]] = ..., service: _Optional[_Union[_task_spec_pb2.ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., principal: _Optional[str] = ..., is_guest: bool = ..., reclaim_notice_ms: _Optional[int] = ..., sharing: _Optional[_Union[GangSharing, _Mapping]] = ..., announces_snapshot: bool = ..., pinned_token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ...) -> None: ...
 
 class GangSharing(_message.Message):
     __slots__ = ("directories", "is_explicit", "ends_with_rank0")

@@ -840,16 +840,18 @@ class CopyStatus(_message.Message):
     def __init__(self, id: _Optional[int] = ..., copied_bytes: _Optional[int] = ..., done: bool = ..., error: _Optional[str] = ..., message: _Optional[str] = ..., lacks_previous: bool = ..., proof: _Optional[str] = ...) -> None: ...
 
 class PreparationRequest(_message.Message):
-    __slots__ = ("task", "epoch", "for_move", "may_stay")
+    __slots__ = ("task", "epoch", "for_move", "may_stay", "snapshot")
     TASK_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     FOR_MOVE_FIELD_NUMBER: _ClassVar[int]
     MAY_STAY_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     task: str
     epoch: _token_pb2.Epoch
     for_move: bool
     may_stay: bool
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., for_move: bool = ..., may_stay: bool = ...) -> None: ...
+    snapshot: _files_pb2.CheckpointRef
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., for_move: bool = ..., may_stay: bool = ..., snapshot: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ...) -> None: ...
 
 class PreparationEnded(_message.Message):
     __slots__ = ("task", "epoch", "is_ready", "number", "is_build_limited")
