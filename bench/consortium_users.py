@@ -156,7 +156,9 @@ class StockJob(TrialJob):
             self.was_evicted = True
 
     def _steps_of_last_run(self) -> list[int]:
-        return parse_steps(self.user.run(f"intertie task logs {self.name}").encode())
+        run = self.user.json(f"intertie task show {self.name}")["runs"][-1]["n"]
+        printed = self.user.run(f"intertie task logs {self.name} --run {run} 2>&1")
+        return parse_steps(printed.rpartition("was restarted in its region")[2].encode())
 
 
 def run_at_home() -> dict[str, str]:

@@ -81,6 +81,7 @@ from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.checkpoints import CheckpointUploader
 from edge_agent.staging.collector import Collector
 from edge_agent.staging.crashes import CrashRecords
+from edge_agent.staging.log_shipper import LogShipper
 from edge_agent.staging.overlap import StagingSteps
 from edge_agent.staging.preparer import Preparer
 from edge_agent.staging.stager import Stager
@@ -322,6 +323,7 @@ class Application:
         self._run_watchers = [asyncio.create_task(each.run()) for each in (handover, shared)]
         upgrades = self._upgrades.run(self.session, self.supervisor, self._is_empty)
         self._run_watchers.append(asyncio.create_task(upgrades))
+        self._run_watchers.append(asyncio.create_task(self._logs.run(self._commands)))
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(
             settings.metrics_port, settings.metrics_host
@@ -517,11 +519,10 @@ class Application:
         site, blobs = await self._open_site(connection, self.session)
         trees = self._trees = RunTrees(directories, has_quotas=not self.support.disk_quotas)
         trees.start()
-        cache = self._chunk_cache
-        await asyncio.to_thread(cache.load)
+        await asyncio.to_thread(self._chunk_cache.load)
         task_settings = self._task_settings(capability)
         assert self.sandbox is not None, "not started"
-        self.session.on_purge = partial(self._purge, store, cache)
+        self.session.on_purge = partial(self._purge, store, self._chunk_cache)
         secrets = RunSecrets(partial(fetch_secrets, connection))
         transfers = Transfers(self.sandbox, secrets, settings.transfer_stall_ms)
         self._serve_debug(connection, capability, secrets, commit_loop.post)
@@ -535,7 +536,7 @@ class Application:
         checkpoints = CheckpointUploader(
             directories,
             blobs,
-            cache,
+            self._chunk_cache,
             transfers,
             self._clock,
             self._bulkhead,
@@ -562,6 +563,7 @@ class Application:
             collector=Collector(
                 directories,
                 blobs,
+                self._logs,
                 checkpoints,
                 transfers,
                 secrets,
@@ -771,7 +773,10 @@ class Application:
                 settings.reconnect_ms / 1000, settings.reconnect_max_ms / 1000, rng=self._rng
             ),
         )
-        session.serve_logs(LogReads(self._find_logs, session.reply, self._bulkhead))
+        self._logs = LogShipper(
+            connection.log_stub, self.directories, self._clock, self._rng, self._bulkhead
+        )
+        session.serve_logs(LogReads(self._find_logs, self._logs, session.reply, self._bulkhead))
         return session
 
     @property
@@ -934,10 +939,15 @@ class Application:
             return run, command
         return None
 
-    def _find_logs(self, task: str, n: int) -> tuple[RunDirectories, bool] | None:
-        if (run := self._newest(task, n)) is None:
+    def _find_logs(self, task: str, n: int) -> tuple[StartRun, RunDirectories, bool] | None:
+        if (found := self._find_run(task, n)) is None:
             return None
-        return self.directories.for_run(RunKey(task, run.key.token)), run.is_live
+        run, command = found
+        return command, self.directories.for_run(run.key), run.is_live
+
+    def _commands(self) -> list[StartRun]:
+        named = filter(None, (self._run_named(str(run.key)) for run in self._runs()))
+        return [command for _, command in named]
 
     def _is_healthy(self) -> bool:
         loaded = self._commit_loop is not None and self._commit_loop.is_loaded

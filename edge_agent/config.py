@@ -169,10 +169,11 @@ class TaskSection(Section):
     """Limits that apply to every task in addition to its spec."""
 
     log_bytes: Bytes = Field(
-        default=16 << 20,
+        default=256 << 20,
         ge=65_536,
         le=MAX_LOG_BYTES,
-        description="Bytes kept of each log stream. A longer log keeps its beginning and its end.",
+        description="Bytes of each log stream that the node buffers for the region. Above 16 MiB, "
+        "a run gets at most a tenth of its `resources.disk`.",
     )
     pids: int = Field(
         default=THREADS,

@@ -291,7 +291,7 @@ class Application(BaseApplication):
             config, commit_loop, self.nodes, stubs, data, auditing.trail, self._clock
         )
         self._access.add_to(self._server)
-        await data.add_inputs_to(self._server, self._access.staged_ranks)
+        await data.add_node_services_to(self._server, self._access.staged_ranks)
         self.port = self._server.listen(config.listen)
         enrollment = await self._add_enrollment(store, keys, identity, auditing.trail)
         await self._server.start()

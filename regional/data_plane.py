@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from intertie.api.agent.v1.input_service_pb2_grpc import add_InputServiceServicer_to_server
+from intertie.api.agent.v1.log_service_pb2_grpc import add_LogServiceServicer_to_server
 from intertie.api.agent.v1.site_cache_service_pb2_grpc import add_SiteCacheServiceServicer_to_server
 from intertie.api.federation.v1.blob_service_pb2 import BlobUrl
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
@@ -35,13 +36,15 @@ from regional.adapters.stubs import FederationStubs
 from regional.config import Config
 from regional.domain.core import RegionCore
 from regional.domain.events import StorageChanged
-from regional.domain.rows import RESTORED, SHARD, SINGLETON_KEY
+from regional.domain.rows import RESTORED, RUN, SHARD, SINGLETON_KEY
 from regional.domain.runs.store import staged_ranks
+from regional.logs.store import RunLogs
 from regional.server.agent.sessions import AgentSessions
 from regional.server.gateway.payloads import PayloadServicer
 from regional.server.gateway.results import ResultServicer
 from regional.server.links.traffic import LinkTraffic
 from regional.server.node_blobs import NodeBlobs
+from regional.server.node_logs import LogServicer
 from regional.server.secrets import Ranks
 from regional.server.site_cache import SiteCacheServicer
 from regional.server.task_inputs import InputServicer
@@ -128,10 +131,17 @@ class DataPlane:
             self._older,
         )
         self.observer = PoolObserver(commit_loop, clock, config.timing.heartbeat)
-        self.reader = RunReader(store, self.tasks, nodes.read, self._egress, self.observer.answer)
+        self._make_readers(nodes)
         self.ciphertexts = CiphertextFiles(config.state_dir / "secrets")
         self.copies = self._make_copies()
         self._make_sweepers(clock)
+
+    def _make_readers(self, nodes: AgentSessions) -> None:
+        commit_loop, keep_ms = self._commit_loop, self._config.retention.runs
+        self.logs = RunLogs(self.space, lambda key: commit_loop.runtime.view.get(RUN, key), keep_ms)
+        self.reader = RunReader(
+            commit_loop.store, self.tasks, self.logs, nodes.read, self._egress, self.observer.answer
+        )
 
     def _make_copies(self) -> CopyReceiver:
         proofs = CopyProofs(self.references.blobs, self.reader.report)
@@ -153,7 +163,7 @@ class DataPlane:
         config, commit_loop = self._config, self._commit_loop
         interval_s = config.blob.gc_interval / 1000
         expire = partial(self.references.expire, self._review_due)
-        runs = RunRetention(commit_loop, clock, config.retention.runs, self.tasks)
+        runs = RunRetention(commit_loop, clock, config.retention.runs, self.tasks, self.logs)
         self.sweepers = (
             Sweeper("expired references", expire, min(interval_s, EXPIRE_S)),
             Sweeper("unfinished uploads", self.references.sweep_root, interval_s),
@@ -162,6 +172,7 @@ class DataPlane:
         )
         self.collectors = (
             Sweeper("leases", self._sync, SYNC_S),
+            Sweeper("logs", self._seal_logs, SYNC_S),
             Sweeper("blobs", self._collect, SYNC_S),
             Sweeper("superseded snapshots", self._review.drop_superseded, SYNC_S),
             Sweeper("reports of lost data", self._losses.send, POLL_S),
@@ -173,10 +184,12 @@ class DataPlane:
         """Read what is stored."""
         for part in (self.references, self.scrubber, self.tasks, self.payloads, self.copies):
             await part.load()
+        await self.logs.load()
 
-    async def add_inputs_to(self, server: Server, ranks: Ranks) -> None:
-        """Add the services for `task:` inputs and remote inputs to the server that nodes call."""
+    async def add_node_services_to(self, server: Server, ranks: Ranks) -> None:
+        """Add the services for inputs and logs to the server that nodes call."""
         config, access = self._config, self.node_blobs
+        add_LogServiceServicer_to_server(LogServicer(self.logs, access.is_attached), server)
         inputs = InputServicer(
             config.region, ranks, self.reader, self.peers, self._puller, access.grant
         )
@@ -218,6 +231,9 @@ class DataPlane:
             await self.tasks.sync_changed()
         return 0
 
+    async def _seal_logs(self) -> int:
+        return await self.logs.seal_ended() if self._knows_its_runs() else 0
+
     async def _collect(self) -> int:
         refusals = {
             project: f"project {project} keeps {format_size(used)} of finished tasks there, and "
@@ -238,6 +254,7 @@ class DataPlane:
             await self.uploads.review(
                 due, {each for run in runs for each in uploaded_digests(run.spec)}
             )
+        await self.logs.renew(due)
         await self._review.review([each for each in due if each.owner != UPLOADS])
 
 

@@ -72,6 +72,7 @@ class TaskAccess:
             config.store_url,
             commit_loop,
             data.tasks,
+            data.logs,
             data.payloads,
             ciphertexts,
             data.copies,

@@ -62,6 +62,8 @@ from intertie.model.inputs import written_volumes
 from intertie.model.pool import Device
 from intertie.rules.capability.sizing import max_threads
 
+_MIN_LOG_BYTES = 16 << 20
+"""Logs do not count as a run's disk, so only a run with a large disk gets a larger buffer."""
 FALLBACK_BIN = "/dev/bin"
 """Where a sandbox without an image has `Directories.bin`."""
 
@@ -183,7 +185,7 @@ class StartSpecBuilder:
             cwd=cwd,
             stdout=directories.log("stdout"),
             stderr=directories.log("stderr"),
-            log_bytes=settings.log_bytes,
+            log_bytes=min(settings.log_bytes, max(_MIN_LOG_BYTES, command.disk // 10)),
             uid=uid,
             gid=uid,
             groups=groups,

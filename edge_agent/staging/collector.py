@@ -12,12 +12,21 @@ from contextlib import nullcontext, suppress
 
 from edge_agent.data.exports import export_outputs
 from edge_agent.data.transfers import Transfers
-from edge_agent.domain.events import Collect, Collected, EventSink, SavedCheckpoint, SnapshotTaken
+from edge_agent.domain.events import (
+    Collect,
+    Collected,
+    EventSink,
+    RunKey,
+    SavedCheckpoint,
+    SnapshotTaken,
+)
 from edge_agent.domain.run import needs_pip
 from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.blobs import RegionBlobs, fail_if_full
 from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories, has_entries
 from edge_agent.run_files.image_users import run_tree
+from edge_agent.run_files.log_blocks import LogBlockReader
+from edge_agent.run_files.log_compatibility import upload_whole_logs
 from edge_agent.run_files.lost_models import MODEL_SUFFIXES, temporary_models
 from edge_agent.run_files.outputs import (
     Outputs,
@@ -29,10 +38,10 @@ from edge_agent.run_files.outputs import (
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.shared import sharing_status
-from edge_agent.run_files.sources import log_pieces
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.checkpoints import CheckpointUploader
 from edge_agent.staging.installed import installed_software
+from edge_agent.staging.log_shipper import LogShipper
 from edge_agent.supervisor.logs import LogReader
 from intertie.base.logs import logger
 from intertie.base.values import changed
@@ -44,12 +53,11 @@ from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.run_record import InstalledSoftware
 from intertie.model.spec import FileRef
 from intertie.model.task import StoredFile
+from intertie.model.task_logs import STREAMS
 from intertie.model.texts import abbreviated
 from intertie.rules.failure.signature import TAIL_BYTES, digest_of_tail
 from intertie.tree.packer import Listed, plan_tree
 from intertie.tree.reader import RefusedError, TreeReader
-
-STREAMS = ("stdout", "stderr")
 
 _log = logger(__name__)
 
@@ -61,6 +69,7 @@ class Collector:
         self,
         directories: Directories,
         blobs: RegionBlobs,
+        logs: LogShipper,
         checkpoints: CheckpointUploader,
         transfers: Transfers,
         secrets: RunSecrets,
@@ -79,6 +88,7 @@ class Collector:
         self._transfers = transfers
         self._directories = directories
         self._blobs = blobs
+        self._shipper = logs
         self._checkpoints = checkpoints
 
     async def collect(self, request: Collect) -> Collected:
@@ -86,6 +96,15 @@ class Collector:
 
         An unexpected exception in one part fails the run, but the other parts are still kept.
         """
+        # The end of the log must not wait for a large snapshot.
+        shipping = asyncio.create_task(self._shipper.finish(request.command))
+        try:
+            return await self._collect(request, shipping)
+        finally:
+            shipping.cancel()
+            await asyncio.gather(shipping, return_exceptions=True)
+
+    async def _collect(self, request: Collect, shipping: Awaitable[bool]) -> Collected:
         key, directories = request.key, self._directories.for_run(request.key)
         tree = run_tree(
             directories.out, self._directories.uid(request.slot, request.command), INSIDE.out
@@ -130,7 +149,7 @@ class Collector:
             outputs.errors += found.errors
             outputs.warnings += found.warnings
         with self._bulkhead.catch(key, "logs", internal_errors.append):
-            result = changed(result, logs=await self._logs(directories, outputs.warnings))
+            result = changed(result, logs=await self._logs(request, shipping, outputs.warnings))
             result = changed(result, tail=await asyncio.to_thread(_tail_digest, directories))
             warnings += await asyncio.to_thread(lost_log_ends, directories, request.log_bytes)
         with self._bulkhead.catch(key, "caches", outputs.warnings.append):
@@ -203,7 +222,7 @@ class Collector:
             entries += select_outputs(out, start.outputs, Outputs())
             if start.outputs and (work := self._find_work(start, directories, out.uid)):
                 entries += work.declared(start.outputs)
-        logs = sum(piece.size for each in STREAMS for piece in log_pieces(directories.log(each)))
+        logs = self._shipper.unsent_bytes(RunKey(start.task, start.token))
         return logs + min(plan_tree(map(Listed, entries)).new_bytes, start.disk)
 
     async def _checkpoint_directory(
@@ -288,21 +307,16 @@ class Collector:
         return outputs
 
     async def _logs(
-        self, directories: RunDirectories, warnings: list[str]
+        self, request: Collect, shipping: Awaitable[bool], warnings: list[str]
     ) -> tuple[StoredFile, ...]:
-        stored: list[StoredFile] = []
-        for stream in STREAMS:
-            pieces = await asyncio.to_thread(log_pieces, directories.log(stream))
-            try:
-                await self._blobs.upload(pieces)
-            except (IntertieError, OSError) as exc:
-                _log.warning("log upload failed", directory=directories.root, why=str(exc))
-                warnings.append(f"{stream} was not kept: {exc}")
-                continue
-            stored += [
-                StoredFile(path=stream, sha256=p.sha256, size=p.size, start=p.start) for p in pieces
-            ]
-        return tuple(stored)
+        """Wait for the rest of the log. Only a region of version 0.5 needs a list of files."""
+        try:
+            if not await shipping:
+                return await upload_whole_logs(self._blobs, self._directories.for_run(request.key))
+        except (IntertieError, OSError) as exc:
+            _log.warning("log upload failed", run=str(request.key), why=str(exc))
+            warnings.append(f"the end of the log was not kept: {exc}")
+        return ()
 
 
 def _sharing_warnings(request: Collect, directories: RunDirectories) -> list[str]:
@@ -333,10 +347,7 @@ def _lost_models(
 
 def lost_log_ends(directories: RunDirectories, written_bytes: int) -> list[str]:
     """Return a warning if the logs end early. Readers see a gap only if data follows it. Blocks."""
-    lost = written_bytes
-    for stream in STREAMS:
-        segments = LogReader(directories.log(stream)).segments()
-        lost -= max((each.end for each in segments if each.size), default=0)
+    lost = written_bytes - LogBlockReader(directories).end().offset()
     if lost <= 0:
         return []
     return [f"not kept: the last {lost} bytes of the logs (the node's disk was full or failed)"]

@@ -8,15 +8,20 @@ later segment holds three eighths, and the newest two are kept.
 Files are created on the first write, because most streams stay empty and creating two files costs
 more than starting a process. A failed write (full disk) drops bytes instead of blocking the task.
 The next segment starts at the true offset, so readers see the gap.
+
+The index is a third such stream. It records the time and the order of the writes to the other two.
 """
 
 import errno
 import os
-from collections.abc import Sequence
+import struct
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from edge_agent.supervisor.masking import Masker
 
+INDEX_ENTRY: Final = struct.Struct("<qqq")
+"""The UTC time of a write in milliseconds, and the lengths of stdout and stderr after it."""
 _DIGITS: Final = 20
 _FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW
 
@@ -61,6 +66,8 @@ class LogWriter:
         self._tails: list[str] = []
         self._fd: int | None = None
         self._segment_free = 0
+        self.on_write: Callable[[int], None] | None = None
+        """Receives the new length of the stream."""
         self.offset = 0
         """Total bytes that the task has written, including dropped ones."""
         os.stat(os.path.dirname(base))
@@ -72,7 +79,13 @@ class LogWriter:
 
         Until the `final` write, an end that may be the beginning of a masked value is held back.
         """
-        view = memoryview(self._masker.feed(data, final=final) if self._masker else data)
+        if self._masker is not None:
+            data = self._masker.feed(data, final=final)
+        self._append(memoryview(data))
+        if data and self.on_write is not None:
+            self.on_write(self.offset)
+
+    def _append(self, view: memoryview) -> None:
         while view:
             try:
                 if self._segment_free <= 0 or self._fd is None:
@@ -107,6 +120,29 @@ class LogWriter:
         else:
             self._segment_free = self._tail_bytes
             self._tails.append(path)
+
+
+def index_base(stdout_base: str) -> str:
+    """Return the base path of the index, given that of stdout."""
+    return f"{stdout_base}-index"
+
+
+class LogIndexWriter:
+    """Writes the index of a run's two streams. Raises OSError as `LogWriter` does."""
+
+    def __init__(self, stdout_base: str, cap_bytes: int, utc_ms: Callable[[], int]) -> None:
+        self._file = LogWriter(index_base(stdout_base), cap_bytes)
+        self._utc_ms = utc_ms
+        self._lengths = [0, 0]
+
+    def record(self, stream: int, length: int) -> None:
+        """Record that stdout (0) or stderr (1) has grown to `length` bytes."""
+        self._lengths[stream] = length
+        self._file.write(INDEX_ENTRY.pack(self._utc_ms(), *self._lengths))
+
+    def close(self) -> None:
+        """Close the file."""
+        self._file.close()
 
 
 class LogReader:

@@ -11,6 +11,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import ByteChunk, FromFederation, ReadBytes
 from intertie.model.names import project_of
+from intertie.model.task_logs import MAX_CHUNK_SPANS, SPAN
 
 RESPONSE_TIMEOUT_S = scaled(10.0)
 """Time to wait for the next chunk, in addition to the request's own `wait_ms`."""
@@ -106,9 +107,12 @@ class Relay:
         read = state.remove(chunk.id)
         if read is None or read.response.done():
             return
-        if len(chunk.data) > max(read.request.limit, MIN_CHUNK_BYTES):
+        is_long = len(chunk.data) > max(read.request.limit, MIN_CHUNK_BYTES)
+        if is_long or len(chunk.index) > MAX_CHUNK_SPANS * SPAN.size:
             message = f"Region {region} sent more bytes than were requested."
-            chunk = changed(chunk, data=b"", error=Reason.INTERNAL.value, error_message=message)
+            chunk = changed(
+                chunk, data=b"", index=b"", error=Reason.INTERNAL.value, error_message=message
+            )
         elif not read.request.wait_ms:
             state.window.on_response(len(chunk.data), read.sent_s, _now_s())
         read.response.set_result(chunk)

@@ -17,6 +17,7 @@ from regional.domain.events import PurgeRuns
 from regional.domain.rows import DONE, PREPARED
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
+from regional.logs.store import RunLogs
 from regional.storage.blob_source import FETCHED
 from regional.storage.task_data import (
     INPUT,
@@ -37,6 +38,7 @@ class Deleter:
         store_url: Names the files of the store.
         commit_loop: Has the runs.
         data: The references of tasks.
+        logs: The logs of runs.
         payloads: The payloads that the region stores.
         ciphertexts: The restricted secrets that it stores.
         copies: The copies that it holds for other regions.
@@ -49,6 +51,7 @@ class Deleter:
         store_url: str,
         commit_loop: CommitLoop,
         data: TaskData,
+        logs: RunLogs,
         payloads: PayloadStore,
         ciphertexts: CiphertextFiles,
         copies: CopyReceiver,
@@ -58,6 +61,7 @@ class Deleter:
         self._store_url = store_url
         self._commit_loop = commit_loop
         self._data = data
+        self._logs = logs
         self._payloads = payloads
         self._ciphertexts = ciphertexts
         self._copies = copies
@@ -90,7 +94,9 @@ class Deleter:
         for name in names:
             async with self._data.lock(name):
                 for kind in (DONE, PREPARED):
-                    runs += await stored_ranks(store, name, kinds=[kind])
+                    for rank in await stored_ranks(store, name, kinds=[kind]):
+                        runs.append(rank)
+                        await self._logs.delete(rank.key)
                 for reference in await self._data.owned(name):
                     await references.drop(reference)
         await self._drop_inputs(request, runs)

@@ -13,7 +13,7 @@ from intertie.base.codec import decoder, encode_body
 from intertie.base.interfaces import Delete, Put
 from intertie.base.logs import logger
 from regional.adapters.data_review import CheckRuns
-from regional.storage.task_data import LAST_DISK, OF_RUN, RESULTS, SAVED, SNAPSHOT, task_of
+from regional.storage.task_data import LAST_DISK, LOG, OF_RUN, RESULTS, SAVED, SNAPSHOT, task_of
 from serverlib.blobs.references import BATCH, Reference, References, StorageClass
 from serverlib.blobs.scrub import Scrubber
 
@@ -23,7 +23,7 @@ REPEAT_MS = 600_000
 """Damage is reported again, because a newer snapshot may have come to include the blob."""
 RETRY_MS = 30_000
 """After a failure. Each attempt reads all references of the damaged projects."""
-_RESULTS = re.compile(rf"{RESULTS}(\d+)(/own|/copy|{SAVED})")
+_RESULTS = re.compile(rf"{RESULTS}(\d+)(/own|/copy|{SAVED}|{LOG}.+)")
 
 _decode = decoder(Reference)
 _log = logger(__name__)

@@ -9,6 +9,7 @@ from regional.config import RetentionSection
 from regional.domain.events import PurgeRuns
 from regional.domain.rows import DONE, LISTED, PREPARED
 from regional.domain.runs.run import RegionRank
+from regional.logs.store import RunLogs
 from regional.metering.publisher import Publisher
 from regional.metering.store import LogStore
 from regional.storage.task_data import (
@@ -31,13 +32,19 @@ class RunRetention:
     """
 
     def __init__(
-        self, commit_loop: CommitLoop, clock: Clock, retention_ms: int, data: TaskData
+        self,
+        commit_loop: CommitLoop,
+        clock: Clock,
+        retention_ms: int,
+        data: TaskData,
+        logs: RunLogs,
     ) -> None:
         assert retention_ms > 0, "retention must be positive"
         self._commit_loop = commit_loop
         self._clock = clock
         self._retention_ms = retention_ms
         self._data = data
+        self._logs = logs
 
     async def sweep(self) -> int:
         """Purge all expired runs and return their number."""
@@ -68,6 +75,8 @@ class RunRetention:
         return tuple(run for run in runs if (run.task, run.token.epoch.n) not in kept)
 
     async def _purge(self, expired: tuple[RegionRank, ...]) -> None:
+        for rank in expired:
+            await self._logs.delete(rank.key)
         await self._commit_loop.call(
             lambda correlation_id: PurgeRuns(correlation_id=correlation_id, runs=expired)
         )

@@ -1,13 +1,10 @@
 """Read logs, outputs and checkpoints, for the gateway and for the federation's relay.
 
-Logs of live runs come from their node. Everything else comes from the region's blob store.
-
 Log offsets are absolute, and a negative offset counts from the end. A size-limited log drops old
 bytes, so a response may start after the requested offset.
 """
 
 import asyncio
-from bisect import bisect_right
 from collections.abc import (
     AsyncGenerator,
     Awaitable,
@@ -22,7 +19,6 @@ from intertie.base.interfaces import Store, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.agent_session import AgentByteChunk, AgentRead
 from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
 from intertie.model.gateway import MAX_REPORT_BYTES, REPORT
 from intertie.model.names import project_of
@@ -30,9 +26,9 @@ from intertie.model.pool_overview import (
     DEVICE_USE_STREAM,
     OVERVIEW_STREAM,
 )
-from intertie.model.states import RunState
 from intertie.model.storage import STORAGE_STREAM
 from intertie.model.task import StoredFile
+from intertie.model.task_logs import COMBINED, STREAMS
 from intertie.wire.status import STORAGE
 from regional.adapters.copies.rows import StoredCopy, constraints_of_copy, copy_name, copy_of
 from regional.adapters.egress import RegionEgress
@@ -40,6 +36,8 @@ from regional.domain.runs.gangs import build_update
 from regional.domain.runs.record import record_of
 from regional.domain.runs.redaction import proof_salt
 from regional.domain.runs.run import RegionRank
+from regional.logs.reader import ReadFromNode, RunLogReader
+from regional.logs.store import RunLogs
 from regional.storage.task_data import (
     IMPORT,
     PINNED,
@@ -65,10 +63,6 @@ PAUSE_S = 0.1
 """Delay after an empty chunk. A node answers at once when the process has exited."""
 
 _log = logger(__name__)
-STREAMS = ("stdout", "stderr")
-_ON_NODE = frozenset({RunState.STARTING, RunState.RUNNING, RunState.STOPPING, RunState.STAGING})
-
-ReadFromNode = Callable[[str, AgentRead], Awaitable[AgentByteChunk]]
 
 
 class RunReader:
@@ -77,7 +71,8 @@ class RunReader:
     Args:
         store: Holds the runs.
         data: The references of tasks. A blob is sent only if one of the task's has it.
-        read_from_node: Reads a chunk of a live log from a node.
+        logs: The logs of the region's own runs.
+        read_from_node: Asks a node for the newest output of a run.
         egress: Checks residency.
         describe_pool: Answers the requests for the overview and for the use of devices.
     """
@@ -86,6 +81,7 @@ class RunReader:
         self,
         store: Store,
         data: TaskData,
+        logs: RunLogs,
         read_from_node: ReadFromNode,
         egress: RegionEgress,
         describe_pool: Callable[[ReadBytes], Awaitable[bytes]],
@@ -94,7 +90,8 @@ class RunReader:
         self._store = store
         self._data = data
         self._references = data.references
-        self._read_from_node = read_from_node
+        self._logs = logs
+        self._log_reader = RunLogReader(logs, read_from_node, self._reference_with)
         self._egress = egress
         self._limit = FairLimit(MAX_READS, "reads in progress in this region")
 
@@ -118,22 +115,20 @@ class RunReader:
             _log.exception("could not read a run's data", task=request.task)
             return _error_chunk(request, Reason.INTERNAL, "The region had an internal error.")
 
-    async def stream(self, request: ReadBytes) -> AsyncGenerator[tuple[int, bytes], None]:
-        """Yield (offset, data) up to the end. With `wait_ms`, follow a log until its run ends."""
+    async def stream(self, request: ReadBytes) -> AsyncGenerator[ByteChunk, None]:
+        """Yield chunks up to the end. With `wait_ms`, follow a log until its run ends."""
         if request.checkpoint_blob or request.result_blob:
             blob, check_egress = await self.find_blob(request)
             offset = request.offset
             async for data in self._blobs(request).read(blob.sha256, offset):
                 check_egress()
-                yield offset, data
+                yield _chunk(request, data, offset, final=False)
                 offset += len(data)
             return
         while True:
             chunk = await self._read(request)
-            if chunk.error:
-                raise error(_reason(chunk.error), chunk.error_message)
             if chunk.data:
-                yield chunk.offset, chunk.data
+                yield chunk
             if chunk.final or not (chunk.data or request.wait_ms):
                 return
             request = changed(request, offset=chunk.next_offset)
@@ -146,7 +141,11 @@ class RunReader:
         if (copy := await self._results_copy(request)) is not None:
             data = await self._blobs(request).get(copy.report, MAX_REPORT_BYTES)
             return msgspec.json.decode(data, type=RunUpdate)
-        return _report_for_copy(await self._ranks(request))
+        return await self._report_for_copy(await self._ranks(request))
+
+    async def _report_for_copy(self, ranks: Sequence[RegionRank]) -> RunUpdate:
+        logs = [file for rank in ranks for file in await self._logs.files(rank)]
+        return changed(_report(ranks), logs=tuple(logs), proof_salt=proof_salt(ranks[0]))
 
     async def result(
         self, task: str, n: int, sha256: str, offset: int
@@ -165,11 +164,14 @@ class RunReader:
             return _chunk(request, b"", 0, final=True)
         if request.limit < 1:
             raise invalid("limit", "must be at least 1")
+        request = changed(
+            request, limit=min(request.limit, MAX_CHUNK), wait_ms=min(request.wait_ms, MAX_WAIT_MS)
+        )
         if request.checkpoint_blob or request.result_blob:
             blob, _ = await self.find_blob(request)
-            return await self._read_stored([blob], request)
-        if request.stream not in (*STREAMS, REPORT):
-            raise invalid("stream", f"{request.stream[:40]!r} is not one of {', '.join(STREAMS)}")
+            return await self._read_blob(blob, request)
+        if request.stream not in (*STREAMS, COMBINED, REPORT):
+            raise invalid("stream", f"{request.stream[:40]!r} is not stdout, stderr or combined")
         if (copy := await self._results_copy(request)) is not None:
             return await self._read_copied(copy, request)
         return await self._read_own(request)
@@ -178,35 +180,27 @@ class RunReader:
         self._egress.check_copy(request.task, constraints_of_copy(copy), request)
         if request.stream == REPORT:
             return await self._read(changed(request, result_blob=copy.report))
-        logs = (await self.report(request.task, request.run)).logs
-        own = tuple(file for file in logs if file.rank == request.rank)
-        return await self._read_stored(_segments(own, request.stream), request)
+
+        async def files() -> list[StoredFile]:
+            report = await self.report(request.task, request.run)
+            return [file for file in report.logs if file.rank == request.rank]
+
+        return await self._log_reader.read_files((copy.report, request.rank), files, request)
 
     async def _read_own(self, request: ReadBytes) -> ByteChunk:
         run = await self._find_run(request)
         self._egress.check(run, request)
         if request.stream == REPORT:
-            build = _report_for_copy if request.for_copy else _report
-            report = msgspec.json.encode(build(await self._ranks(request)))
+            ranks = await self._ranks(request)
+            update = await self._report_for_copy(ranks) if request.for_copy else _report(ranks)
+            report = msgspec.json.encode(update)
             start = request.offset if request.offset >= 0 else max(0, len(report) + request.offset)
-            data = report[start : start + min(request.limit, MAX_CHUNK)]
+            data = report[start : start + request.limit]
             return _chunk_of_file(request, data, start, len(report))
-        if run.state in _ON_NODE:
-            response = await self._read_live(run, request)
-            if response.error != Reason.NOT_FOUND:
-                return response
-            run = await self._find_run(
-                request
-            )  # The node has purged the run, or not received it yet.
-            if run.state in _ON_NODE and run.has_started:
-                return response
-        if run.state is RunState.ENDED:
-            segments = _segments(run.result.logs, request.stream)
-            for segment in segments:
-                await self._reference_with(request, segment.sha256)
-            return await self._read_stored(segments, request)
-        await asyncio.sleep(min(request.wait_ms, MAX_WAIT_MS) / 1000)
-        return _chunk(request, b"", max(request.offset, 0), final=False)
+        chunk = await self._log_reader.read(run, request)
+        if run.is_live and self._logs.live_rank(run.key) is None:  # It has ended meanwhile.
+            return await self._log_reader.read(await self._find_run(request), request)
+        return chunk
 
     async def _find_run(self, request: ReadBytes) -> RegionRank:
         """Return the committed state of the requested run and rank, live or finished."""
@@ -329,64 +323,20 @@ class RunReader:
             await self._keep_snapshot(request, reference)
         return check
 
-    async def _read_live(self, run: RegionRank, request: ReadBytes) -> ByteChunk:
-        response = await self._read_from_node(
-            run.node,
-            AgentRead(
-                id=0,
-                task=run.task,
-                run=request.run,
-                stream=request.stream,
-                offset=request.offset,
-                limit=min(request.limit, MAX_CHUNK),
-                wait_ms=min(request.wait_ms, MAX_WAIT_MS),
-            ),
-        )
-        if response.error:
-            return _error_chunk(request, _reason(response.error), response.error_message)
-        return ByteChunk(
-            id=request.id,
-            data=response.data,
-            offset=response.offset,
-            next_offset=response.next_offset,
-            final=False,  # The log is complete only when the run has ended.
-            end_offset=response.end_offset,
-        )
-
-    async def _read_stored(self, segments: Sequence[StoredFile], request: ReadBytes) -> ByteChunk:
-        """Read from the first segment that extends beyond the offset, skipping any gap."""
-        end = _end(segments[-1]) if segments else 0
-        start = request.offset if request.offset >= 0 else max(0, end + request.offset)
-        if start >= end:
-            return _chunk(request, b"", end, final=True)
-        segment = segments[bisect_right(segments, start, key=_end)]
-        offset = max(start, segment.start)
-        limit = min(request.limit, MAX_CHUNK, _end(segment) - offset)
-        read = self._blobs(request).read(segment.sha256, offset - segment.start, limit)
-        data = b"".join([part async for part in read])
-        return _chunk_of_file(request, data, offset, end)
+    async def _read_blob(self, blob: StoredFile, request: ReadBytes) -> ByteChunk:
+        start = request.offset if request.offset >= 0 else max(0, blob.size + request.offset)
+        if start >= blob.size:
+            return _chunk(request, b"", blob.size, final=True)
+        parts = self._blobs(request).read(blob.sha256, start, request.limit)
+        return _chunk_of_file(request, b"".join([part async for part in parts]), start, blob.size)
 
 
 def _report(ranks: Sequence[RegionRank]) -> RunUpdate:
     return changed(build_update(ranks), record=record_of(ranks))
 
 
-def _report_for_copy(ranks: Sequence[RegionRank]) -> RunUpdate:
-    logs = (changed(file, rank=run.rank) for run in ranks for file in run.result.logs)
-    return changed(_report(ranks), logs=tuple(logs), proof_salt=proof_salt(ranks[0]))
-
-
 def _local_request(task: str, n: int) -> ReadBytes:
     return ReadBytes(id=0, task=task, run=n, rank=0, stream=REPORT, offset=0, limit=0, wait_ms=0)
-
-
-def _segments(files: tuple[StoredFile, ...], path: str) -> list[StoredFile]:
-    """Return the stored segments of a path in order. A truncated log has a head and a tail."""
-    return sorted((f for f in files if f.path == path and f.size), key=lambda f: f.start)
-
-
-def _end(segment: StoredFile) -> int:
-    return segment.start + segment.size
 
 
 def _chunk(request: ReadBytes, data: bytes, offset: int, *, final: bool) -> ByteChunk:
@@ -410,7 +360,3 @@ def _error_chunk(request: ReadBytes, reason: Reason, message: str) -> ByteChunk:
         error=reason.value,
         error_message=message,
     )
-
-
-def _reason(text: str) -> Reason:
-    return Reason(text) if text in Reason.__members__ else Reason.INTERNAL

@@ -38,6 +38,8 @@ READER = f"{SNAPSHOT}reader/"
 PINNED = f"{SNAPSHOT}pinned/"
 INPUT = "/input/"
 """Is in the name for outputs that were fetched for another task."""
+LOG = "/log/"
+"""Is in the name for the log of a rank."""
 SAVED = "/saved"
 """Ends the name for the outputs of an interrupted run that its next run starts with."""
 FIRST_REVIEW_MS = 60_000

@@ -175,6 +175,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _AGENT + "AgentSessionService/Attach": frozenset({Role.NODE}),
     _AGENT + "SiteCacheService/ClaimInput": frozenset({Role.NODE}),
     _AGENT + "SiteCacheService/ReleaseInput": frozenset({Role.NODE}),
+    _AGENT + "LogService/AppendLog": frozenset({Role.NODE}),
     _AGENT + "InputService/ListInputFiles": frozenset({Role.NODE}),
     _METERING + "MeteringService/PullEntries": _LOG_READERS,
     _METERING + "MeteringService/GetLogCheckpoint": _LOG_READERS,

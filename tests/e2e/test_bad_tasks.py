@@ -17,8 +17,6 @@ CHILDREN = 1_000
 GIB = 1 << 30
 LARGE_FILE_BYTES = 128 << 20
 """Large enough that the test can observe the STAGING state."""
-MAX_LOG_BYTES = 16 << 20
-"""Default number of log bytes that an agent keeps."""
 
 
 async def test_a_missing_executable_is_the_users_error(user: User) -> None:
@@ -98,13 +96,15 @@ async def test_gigabyte_of_output_is_bounded_and_readable_by_offset(user: User) 
     script = f"yes 0123456 | head -c {GIB}; echo the end"
     ended = await user.wait(await user.submit(script, large=True))
     assert ended.state is TaskState.SUCCEEDED
-    assert sum(log.size for log in last_run(ended).logs) <= MAX_LOG_BYTES
     tail = await user.logs(ended, tail_bytes=64)
     assert tail.endswith(b"0123456\nthe end\n")
-    whole = await user.logs(ended)
-    assert len(whole) <= MAX_LOG_BYTES
-    assert whole.startswith(b"0123456\n")
-    end = GIB + len(b"the end\n")
+    end = 0
+    async for chunk in user.client.task_log(str(ended.name)):
+        assert chunk.offset == end, "each byte is there, or is counted by a marker"
+        assert chunk.data.startswith(b"0123456\n") or end
+        assert not chunk.omitted or b"[intertie: %d bytes omitted" % chunk.omitted in chunk.data
+        end = chunk.end
+    assert end == GIB + len(b"the end\n")
     assert await user.logs(ended, offset=end - 8) == b"the end\n"
 
 

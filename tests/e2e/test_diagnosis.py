@@ -81,14 +81,13 @@ async def test_the_log_decides_the_class_and_the_line_is_shown(user: User) -> No
         assert failure.message.endswith(line)
 
 
-async def test_a_restart_that_has_replaced_the_log_is_reported(
-    cluster: RealCluster, user: User, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_restart_continues_the_log(cluster: RealCluster, user: User) -> None:
     script = "echo 'Watchdog caught collective operation timeout: WorkNCCL(SeqNum=7)' >&2; exit 1"
     task = await user.wait(await user.submit(script, attempts=2))
-    assert await user.logs(task) == await user.logs(task)
-    assert caplog.text.count("run 1 was restarted in its region") == 1
-    assert "run 1 was restarted in its region" in cluster.cli("task", "logs", task.id).stderr
+    first, marker, second = cluster.cli("task", "logs", task.id).stderr.splitlines()
+    assert first == second
+    assert "run 1 was restarted in its region" in marker
+    assert "missing" not in marker
 
 
 async def test_the_cause_is_reported_although_its_victim_ends_first(user: User) -> None:

@@ -4,7 +4,6 @@ import asyncio
 import hashlib
 import json
 import random
-import re
 import subprocess
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -136,21 +135,6 @@ async def test_a_gang_fails_only_for_an_output_that_no_rank_wrote(user: User) ->
     assert "the output 2 was not written" in ended.message
 
 
-@pytest.mark.heavy
-async def test_a_gap_in_a_log_is_marked_with_its_size(cluster: RealCluster, user: User) -> None:
-    task = await user.submit("seq 2500000")
-    await user.wait(task)
-    whole = "".join(f"{i}\n" for i in range(1, 2_500_001))
-    for options in ((), ("--follow",)):
-        printed = cluster.cli("task", "logs", task.id, *options).stdout
-        head, omitted, tail = re.split(r"(?m)^\[intertie: (\d+) bytes omitted.*\n", printed)
-        assert whole.startswith(head.removesuffix("\n"))
-        assert whole.endswith(f"\n{tail}")
-        # A follower on a stalled machine shows the partial line, and a newline after it.
-        added = not whole.startswith(head) if options else 0
-        assert len(head) - added + int(omitted) + len(tail) == len(whole)
-
-
 async def test_a_failure_shows_the_stderr_of_the_rank_that_failed(
     cluster: RealCluster, user: User, tmp_path: Path
 ) -> None:
@@ -160,8 +144,13 @@ async def test_a_failure_shows_the_stderr_of_the_rank_that_failed(
     submitted = cluster.cli("submit", tmp_path / "task.yaml", "--wait", "-o", "name")
     assert submitted.returncode == 10
     assert "--rank 1):\n" + "".join(f"  {i}\n" for i in range(80, 100)) in submitted.stderr
-    logs = cluster.cli("task", "logs", submitted.stdout.strip(), "--rank", "1", "--tail", "1")
-    assert (logs.stdout, logs.stderr) == (f"{7:09000d}\n", "99\n")
+    read = ("task", "logs", submitted.stdout.strip())
+    assert cluster.cli(*read, "--rank=1", "--tail=1", "--stdout").stdout == f"{7:09000d}\n"
+    assert cluster.cli(*read, "--rank=1", "--tail=1", "--stderr").stdout == "99\n"
+    *_, last_line, hint = cluster.cli(*read).stderr.splitlines()
+    assert last_line == "rank 1 | 99"
+    command = hint.removeprefix("rank 1 failed first: intertie ").split()
+    assert cluster.cli(*command).stderr.endswith("\n98\n99\n")
 
 
 async def test_many_small_files_travel_in_bundles_on_every_hop(user: User, tmp_path: Path) -> None:

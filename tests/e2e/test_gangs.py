@@ -77,6 +77,7 @@ def test_rank_0_runs_commands_on_its_peer_and_follow_shows_both(
     expected = {*(f"rank 0 | {line}" for line in first), "rank 1 | 2/0"}
     assert set(done.stdout.splitlines()) == expected, done.stderr
     assert done.stderr.count("warning: run.command: `mpiexec` will not span the 2 nodes") == 1
-    tails = cluster.cli("task", "logs", "peers", "--follow", "--tail=1").stdout
+    assert "[intertie:" not in done.stderr
+    tails = cluster.cli("task", "logs", "peers", "--follow", "--tail=1", "--stdout").stdout
     assert sorted(tails.splitlines()) == ["rank 0 | 2/0", "rank 1 | 2/0"]
     assert cluster.cli("task", "logs", "peers", "--follow", "--rank=1").stdout == "2/0"

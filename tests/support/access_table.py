@@ -204,6 +204,7 @@ REGION_RPCS = [
     *_rows("PayloadService", "StorePayload GetPayload", NOBODY),
     *_rows("AgentSessionService", "Attach AwaitRanks", NOBODY),
     *_rows("SiteCacheService", "ClaimInput ReleaseInput", NOBODY),
+    *_rows("LogService", "AppendLog", NOBODY),
     *_rows("InputService", "ListInputFiles", NOBODY),
 ]
 """A region serves no member without a capability. `RPCS` has the rows for those."""

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -21,7 +22,7 @@ from devcluster.readiness import wait_ready
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.spec import OutputSpec, Resources, RunSpec, TaskSpec, Tolerance
-from intertie.model.states import OnDisconnect, RunState, TaskState
+from intertie.model.states import OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import Run, Task
 from intertie.sdk.client import Client
 from tests.support.forked_cli import cli_command
@@ -300,8 +301,23 @@ class User:
         return task_pids(str(task.name))
 
     async def logs(self, task: Task, stream: str = "stdout", **options: Any) -> bytes:
-        chunks = self.client.logs(str(task.name), stream=stream, **options)
-        return b"".join([chunk async for chunk in chunks])
+        """Return what the last start of the newest run has printed, or what `options` select."""
+        name = str(task.name)
+        chunks = self.client.log_chunks(name, stream=stream, **options)
+        whole = b"".join([chunk.data async for chunk in chunks])
+        run = (await self.client.get_task(name)).run
+        if run is None or run.placements < 2 or options.keys() - {"rank"}:
+            return whole
+        starts = [b""]
+        async for chunk in self.client.log_chunks(name, stream="combined", **options):
+            parts = re.split(rb"\[intertie: run \d+ was restarted.*\n", chunk.data)
+            first, *later = (part if chunk.stream == stream else b"" for part in parts)
+            starts[-1] += first
+            starts += later
+        # The marker of a start comes with its first output.
+        was_lost = any(failure.outcome is Outcome.LOST for failure in run.failures)
+        is_silent = was_lost and len(starts) < run.placements and run.outcome is None
+        return b"" if is_silent else starts[-1]
 
     async def wait_for_log(
         self, task: Task, text: bytes, within_s: float = WAIT_TIMEOUT_S, rank: int = 0

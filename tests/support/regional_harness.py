@@ -4,14 +4,18 @@ import asyncio
 import json
 import os
 import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from intertie.api.federation.v1 import blob_service_pb2_grpc, session_service_pb2_grpc
 from intertie.api.federation.v1.blob_service_pb2 import BlobScope
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
+from intertie.api.metering.v1 import metering_service_pb2_grpc
 from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
-from intertie.base.clock import SystemClock
+from intertie.base.clock import SystemClock, SystemIds
 from intertie.billing.metering.log.note import NoteKey
 from intertie.identity.authority import region_trust_pem
 from intertie.identity.load import IdentityDirectory
@@ -26,11 +30,11 @@ from serverlib.rpc.channels import monitored_channels
 from serverlib.rpc.server import Server
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.telemetry.registry import Metrics
-from tests.support.blob_table import RunBlobs
+from tests.support.blob_table import RunBlobs, open_service
 from tests.support.fakes.agent import FakeAgent
 from tests.support.fakes.federation import FakeFederation
 from tests.support.fakes.witness import FakeWitness
-from tests.support.pki import FederationPki
+from tests.support.pki import FederationPki, federation_pki
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
 
 REGION, JURISDICTION = "eu", "DE/DE-HE/fra1"
@@ -217,3 +221,30 @@ def commit_loop_of(application: Application) -> CommitLoop:
     """Return the commit loop of a running scheduler."""
     assert application._commit_loop is not None
     return application._commit_loop
+
+
+@asynccontextmanager
+async def open_harness(
+    path: Path, *, has_short_leases: bool = False
+) -> AsyncIterator[RegionHarness]:
+    """Start a fake federation, and yield a harness whose regions connect to it."""
+    clock = SystemClock()
+    pki = federation_pki(path / "pki", regions=[REGION, "us"])
+    federation = FakeFederation(clock, lease_ms=20_000 if has_short_leases else 180_000)
+    witness = FakeWitness(f"{pki.trust_domain}/witness", clock)
+    blobs = BlobStore(str(path / "federation-blobs"))
+    identity = IdentityDirectory(pki.directory("federation/r1"), pki.trust_domain)
+    server = Server(identity, pki.check(), clock=clock, ids=SystemIds(), metrics=Metrics())
+    session_service_pb2_grpc.add_FederationSessionServiceServicer_to_server(federation, server)
+    metering_service_pb2_grpc.add_MeteringServiceServicer_to_server(witness, server)
+    served = open_service(blobs)
+    blob_service_pb2_grpc.add_BlobServiceServicer_to_server(served, server)
+    port = server.listen("127.0.0.1:0")
+    await server.start()
+    created = RegionHarness(path, pki, federation, witness, blobs, server, f"127.0.0.1:{port}")
+    if has_short_leases:
+        created.overrides |= {"timing.agent_lease": "3s", "timing.unknown_after": "1s"}
+    try:
+        yield created
+    finally:
+        await created.close()

@@ -20,7 +20,9 @@ OTHER = "projects/other/tasks/" + TASK.rpartition("/")[2]
 async def test_on_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logs, "MAX_READS", 4)
     replies: list[AgentByteChunk] = []
-    reads = logs.LogReads(lambda *_: (RunDirectories(str(tmp_path)), True), replies.append, Mock())
+    reads = logs.LogReads(
+        lambda *_: (Mock(), RunDirectories(str(tmp_path)), True), Mock(), replies.append, Mock()
+    )
     for n, (task, wait_ms) in enumerate([*[(TASK, 30_000)] * 4, (OTHER, 0)]):
         reads.read(
             AgentRead(id=n, task=task, run=1, stream="stdout", offset=0, limit=1, wait_ms=wait_ms)
@@ -39,7 +41,12 @@ async def test_in_a_region(monkeypatch: pytest.MonkeyPatch) -> None:
         return []
 
     reader = run_reader.RunReader(
-        Mock(list_rows=list_rows), Mock(references=Mock(get=list_rows)), Mock(), Mock(), Mock()
+        Mock(list_rows=list_rows),
+        Mock(references=Mock(get=list_rows)),
+        Mock(),
+        Mock(),
+        Mock(),
+        Mock(),
     )
 
     async def read(task: str) -> str:

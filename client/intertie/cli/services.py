@@ -15,9 +15,9 @@ from intertie.cli.options import Format, Output, Project, Verbose, WaitTimeout
 from intertie.cli.printing import Column, RelatedList, View, print_lines, print_notice, print_result
 from intertie.cli.service_open import open_service
 from intertie.cli.tasks import inline
-from intertie.cli.tasks.files import member_log
 from intertie.cli.tasks.local_checks import warn_about_mistakes
 from intertie.cli.tasks.log_tail import show_stderr_tail
+from intertie.cli.tasks.logs import Since, Tail, Timestamps, log_query, member_log
 from intertie.cli.tasks.merged_logs import print_logs
 from intertie.cli.tasks.plan_view import print_price
 from intertie.cli.tasks.specs import Changes, TaskFile, read_task
@@ -37,7 +37,6 @@ from intertie.model.services import (
 )
 from intertie.model.spec import Kind, ServiceProtocol
 from intertie.sdk.ca_bundle import write_ca_bundle
-from intertie.sdk.calls.log_read import STREAMS
 from intertie.sdk.calls.services import DEFAULT_KEY
 from intertie.sdk.client import Client
 from intertie.sdk.contexts import config_path
@@ -343,21 +342,22 @@ def logs(
     ctx: typer.Context,
     name: Name,
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Stream the logs.")] = False,
-    tail: Annotated[int, typer.Option(min=0, help="Print only the last N lines of each log.")] = 0,
+    tail: Tail = -1,
+    since: Since = "",
+    timestamps: Timestamps = False,
     project: Project = "",
 ) -> None:
     """Print the logs of the live replicas, and of the last one that failed.
 
     Example: intertie service logs classify --tail 50
     """
-    if follow and tail:
-        raise invalid("--tail", "cannot be combined with --follow")
+    query = log_query(follow=follow, tail=tail, since=since, timestamps=timestamps)
 
     async def call(client: Client) -> None:
         service = await client.get_service(name)
         ids = [service.revisions[-1].failed_task, *(replica.task for replica in service.replicas)]
         tasks = [await client.find_task(id_) for id_ in dict.fromkeys(ids) if id_]
-        read = partial(member_log, client, STREAMS, 0, tail, follow)
+        read = partial(member_log, client, query)
         await print_logs(client, tasks, read, follow=follow)
 
     call_api(open_client(ctx, project), call)

@@ -247,6 +247,8 @@ class ByteChunk(Value, frozen=True, kw_only=True):
     error_message: str = ""
     end_offset: int = 0
     """Where the file ends at present, or 0 if that is unknown."""
+    index: bytes = b""
+    """For a log, the encoded spans of `data`. See `intertie.model.task_logs`."""
 
 
 class DataDeleted(Value, frozen=True, kw_only=True):
@@ -509,6 +511,7 @@ class ReadBytes(Value, frozen=True, kw_only=True):
     verify: bool = False
     since: str = ""
     until: str = ""
+    since_ms: int = 0
 
 
 class DeleteData(Value, frozen=True, kw_only=True):

@@ -20,6 +20,7 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import aclosing
+from datetime import datetime, timedelta
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
@@ -37,7 +38,7 @@ from intertie.api.federation.v1.secret_service_pb2_grpc import SecretServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.interfaces import IdSource
 from intertie.base.values import changed
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.sweep import SweepMember
 from intertie.model.arrays import member_id
 from intertie.model.condition import ServiceStatus
@@ -45,7 +46,7 @@ from intertie.model.debug import RankStats
 from intertie.model.dependencies import upstreams_of
 from intertie.model.inputs import uploaded_digests
 from intertie.model.lending import WhatIfReclaim
-from intertie.model.names import PIPELINE_LABEL, TaskName, full_name
+from intertie.model.names import PIPELINE_LABEL, full_name
 from intertie.model.outputs import TaskOutput
 from intertie.model.pool_overview import (
     PoolOverview,
@@ -57,6 +58,7 @@ from intertie.model.snapshot_choice import as_of_run, has_only_last_disk
 from intertie.model.spec import TaskSpec
 from intertie.model.storage import StorageReport
 from intertie.model.task import Plan, Run, Task, TaskEvent
+from intertie.model.task_logs import COMBINED, STREAMS
 from intertie.model.validate import with_defaults
 from intertie.rules.latency import Stats
 from intertie.rules.residency import Policy
@@ -74,9 +76,7 @@ from intertie.sdk.calls.debug import (
 )
 from intertie.sdk.calls.download import download_entries, max_run_bytes
 from intertie.sdk.calls.latency import measure, needs_measuring, with_measurements
-from intertie.sdk.calls.log_follow import follow, warn_if_restarted
-from intertie.sdk.calls.log_gaps import mark_gaps
-from intertie.sdk.calls.log_read import STREAMS, read_log
+from intertie.sdk.calls.log_read import decode_log, read_log, wait_for_run
 from intertie.sdk.calls.names import find_task
 from intertie.sdk.calls.outputs import download_outputs, list_outputs
 from intertie.sdk.calls.packing import Packed, pack
@@ -90,6 +90,13 @@ from intertie.sdk.calls.services import ServiceCalls
 from intertie.sdk.calls.status import get_pool_overview, get_status, get_storage
 from intertie.sdk.calls.submit import submit
 from intertie.sdk.calls.sweeps import read_sweep
+from intertie.sdk.calls.task_log import (
+    LogQuery,
+    TaskLogReader,
+    get_task_with_retries,
+    since_time_ms,
+    warn,
+)
 from intertie.sdk.calls.upload import OnProgress, Progress
 from intertie.sdk.calls.watch import OnTask, wait_all, watch
 from intertie.sdk.calls.workspaces import WorkspaceCalls
@@ -160,7 +167,6 @@ class Client(WorkspaceCalls, ServiceCalls):
         self._project = project
         self._beacons = dict(beacons or {})
         self._residency = ProjectResidency(self.connection, self._get_policy)
-        self._reported_restarts: set[str] = set()
 
     @classmethod
     def from_context(
@@ -774,48 +780,98 @@ class Client(WorkspaceCalls, ServiceCalls):
 
     # --- logs and outputs ------------------------------------------------------------------------
 
+    async def task_log(
+        self,
+        name: str,
+        *,
+        run: int = 0,
+        ranks: Sequence[int] | None = None,
+        streams: Sequence[str] = STREAMS,
+        since: str | timedelta | datetime | None = None,
+        tail: int | None = None,
+        timestamps: bool = False,
+        follow: bool = False,
+    ) -> AsyncGenerator[LogChunk, None]:
+        """Stream the log of a whole task. Each chunk has its run, rank, stream and time.
+
+        A line `[intertie: ...]` marks each gap. The logger `intertie.files` warns if an earlier
+        run, or the newest output on a node, cannot be read.
+
+        Args:
+            name: Full name of the task.
+            run: Run number. 0 selects all runs.
+            ranks: The ranks of a gang. None selects all.
+            streams: `stdout`, `stderr` or both.
+            since: Only output from this time on, or of the last duration such as `"5m"`.
+            tail: Only this many last lines of each rank. A progress bar shows only its last state.
+            timestamps: Begin each line with its time in RFC 3339.
+            follow: Keep reading until the task is final or held, or the selected run has ended.
+
+        Raises:
+            IntertieError: NOT_FOUND if there is no such run or rank; RESIDENCY_VIOLATION.
+        """
+        query = LogQuery(
+            run=run,
+            ranks=ranks,
+            streams=streams,
+            since_ms=since_time_ms(since, self.connection.clock.now().utc_ms),
+            tail=tail,
+            timestamps=timestamps,
+            follow=follow,
+        )
+        task = await (
+            get_task_with_retries(self.connection, name) if follow else self.get_task(name)
+        )
+        async with aclosing(TaskLogReader(self.connection, task, query).chunks()) as chunks:
+            async for chunk in chunks:
+                yield chunk
+
     async def logs(
         self,
         name: str,
         *,
         run: int = 0,
         stream: str = "stdout",
-        offset: int = 0,
+        offset: int | None = None,
         tail_bytes: int = 0,
         follow: bool = False,
         rank: int = 0,
+        since: str | timedelta | datetime | None = None,
+        tail: int | None = None,
+        timestamps: bool = False,
     ) -> AsyncIterator[bytes]:
-        """Stream the bytes of one log, resuming after a disconnect.
+        """Stream the bytes of one rank's `stdout`, `stderr`, or both as `combined`.
 
-        A line `[intertie: N bytes omitted; ...]` marks each gap in the log. If a restart within
-        the region has replaced the log, this warns once for each task, except with `tail_bytes`.
-
-        Args:
-            name: Full name of the task.
-            run: Run number. 0 selects the newest run.
-            stream: `stdout` or `stderr`.
-            offset: Absolute byte offset to start at.
-            tail_bytes: If positive, start this many bytes before the end instead.
-            follow: Keep reading until the run has ended.
-            rank: Rank within a gang.
+        The arguments are those of `task_log`. With `offset` or `tail_bytes`, this reads a single
+        run as `log_chunks` does.
         """
-        chunks = self.log_chunks(
-            name,
-            run=run,
-            stream=stream,
-            offset=offset,
-            tail_bytes=tail_bytes,
-            follow=follow,
-            rank=rank,
-        )
+        if offset is None and not tail_bytes:
+            chunks = self.task_log(
+                name,
+                run=run,
+                ranks=[rank],
+                streams=STREAMS if stream == COMBINED else [stream],
+                since=since,
+                tail=tail,
+                timestamps=timestamps,
+                follow=follow,
+            )
+        elif since is not None or tail is not None or timestamps:
+            field = "tail_bytes" if tail_bytes else "offset"
+            raise invalid(field, "cannot be combined with since, tail or timestamps")
+        else:
+            chunks = self.log_chunks(
+                name,
+                run=run,
+                stream=stream,
+                offset=offset or 0,
+                tail_bytes=tail_bytes,
+                follow=follow,
+                rank=rank,
+            )
         async with aclosing(chunks) as opened:
             async for chunk in opened:
                 yield chunk.data
-                run = chunk.run
-        if not tail_bytes and name not in self._reported_restarts:
-            task = await self.get_task(name)
-            if warn_if_restarted(task, run or (task.run.n if task.run else 0), was_followed=follow):
-                self._reported_restarts.add(name)  # A caller may poll the log.
 
     async def log_chunks(
         self,
@@ -828,20 +884,32 @@ class Client(WorkspaceCalls, ServiceCalls):
         follow: bool = False,
         rank: int = 0,
     ) -> AsyncGenerator[LogChunk, None]:
-        """Stream a log as `logs` does, with the run number and offset of each chunk."""
-        chunks = read_log(
-            self.connection,
-            await self.get_task(name),
-            run=run,
-            stream=stream,
-            offset=offset,
-            tail_bytes=tail_bytes,
-            follow=follow,
-            rank=rank,
+        """Stream one log of one run by its byte offsets, resuming after a disconnect.
+
+        Args:
+            name: Full name of the task.
+            run: Run number. 0 selects the newest run.
+            stream: `stdout`, `stderr` or `combined`.
+            offset: Absolute byte offset to start at.
+            tail_bytes: If positive, start this many bytes before the end instead.
+            follow: Keep reading until the run has ended.
+            rank: Rank within a gang.
+        """
+        task = await self.get_task(name)
+        if follow and not run and task.run is None:
+            task = await wait_for_run(self.connection, task)
+        run = run or (task.run.n if task.run is not None else 0)
+        request = pb.ReadTaskLogsRequest(
+            run=run, rank=rank, stream=stream, offset=offset, tail_bytes=tail_bytes, follow=follow
         )
-        async with aclosing(
-            mark_gaps(chunks, None if tail_bytes else offset, follow=follow)
-        ) as opened:
+        chunks = decode_log(
+            read_log(self.connection, task, request, warn),
+            LogChunk(run, stream, 0, b"", rank=rank),
+            None if tail_bytes else offset,
+            follow=follow,
+            by_time=False,
+        )
+        async with aclosing(chunks) as opened:
             async for chunk in opened:
                 yield chunk
 
@@ -852,7 +920,7 @@ class Client(WorkspaceCalls, ServiceCalls):
 
         `ranks` selects the ranks of a gang. Each chunk names its run, stream and rank.
         """
-        return follow(self.connection, TaskName.parse(name), streams, ranks)
+        return self.task_log(name, ranks=ranks, streams=streams, follow=True)
 
     async def list_outputs(self, name: str, *, run: int = 0) -> AsyncIterator[TaskOutput]:
         """Yield the declared outputs of a task, of all its runs and ranks, sorted by path.

@@ -152,7 +152,8 @@ class WatchBatch(Value, frozen=True):
 class LogChunk(Value, frozen=True):
     """Raw log bytes of one run, starting at the absolute `offset`.
 
-    If `omitted` is not 0, that many bytes are missing here and `data` is a marker line.
+    If `omitted` is not 0, that many bytes are missing here and `data` is a marker line. `time_ms`
+    is the UTC time of its first write, or 0 if version 0.5 has recorded it.
     """
 
     run: int
@@ -161,6 +162,7 @@ class LogChunk(Value, frozen=True):
     data: bytes
     omitted: int = 0
     rank: int = 0
+    time_ms: int = 0
 
     @property
     def end(self) -> int:

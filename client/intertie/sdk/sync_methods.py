@@ -11,6 +11,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
+from datetime import datetime, timedelta
 from pathlib import Path
 
 from intertie.formats.sweep import SweepMember
@@ -27,6 +28,7 @@ from intertie.model.services import Service
 from intertie.model.spec import DataItem, Replicas, TaskSpec
 from intertie.model.storage import StorageReport
 from intertie.model.task import Plan, Run, Task, TaskEvent, WorkspaceChanges
+from intertie.model.task_logs import STREAMS
 from intertie.model.workspaces import Workspace
 from intertie.rules.latency import Stats
 from intertie.sdk.calls.checkpoints import Checkpoint
@@ -34,7 +36,6 @@ from intertie.sdk.calls.debug import (
     ExecOutput,
     Terminal,
 )
-from intertie.sdk.calls.log_read import STREAMS
 from intertie.sdk.calls.packing import Packed
 from intertie.sdk.calls.records import RecordedTask
 from intertie.sdk.calls.save import SAVE_TIMEOUT_S
@@ -274,18 +275,47 @@ class SyncMethods:
         """Wait for several tasks, as `wait` does, and return them by full name."""
         return self._loop.run(self._client.wait_all(names, timeout_s=timeout_s, on_task=on_task))
 
+    def task_log(
+        self,
+        name: str,
+        *,
+        run: int = 0,
+        ranks: Sequence[int] | None = None,
+        streams: Sequence[str] = STREAMS,
+        since: str | timedelta | datetime | None = None,
+        tail: int | None = None,
+        timestamps: bool = False,
+        follow: bool = False,
+    ) -> Generator[LogChunk, None, None]:
+        """Stream the log of a whole task. Each chunk has its run, rank, stream and time."""
+        return self._loop.iterate(
+            self._client.task_log(
+                name,
+                run=run,
+                ranks=ranks,
+                streams=streams,
+                since=since,
+                tail=tail,
+                timestamps=timestamps,
+                follow=follow,
+            )
+        )
+
     def logs(
         self,
         name: str,
         *,
         run: int = 0,
         stream: str = "stdout",
-        offset: int = 0,
+        offset: int | None = None,
         tail_bytes: int = 0,
         follow: bool = False,
         rank: int = 0,
+        since: str | timedelta | datetime | None = None,
+        tail: int | None = None,
+        timestamps: bool = False,
     ) -> Iterator[bytes]:
-        """Stream the bytes of one log, resuming after a disconnect."""
+        """Stream the bytes of one rank's `stdout`, `stderr`, or both as `combined`."""
         return self._loop.iterate(
             self._client.logs(
                 name,
@@ -295,6 +325,9 @@ class SyncMethods:
                 tail_bytes=tail_bytes,
                 follow=follow,
                 rank=rank,
+                since=since,
+                tail=tail,
+                timestamps=timestamps,
             )
         )
 
@@ -309,7 +342,7 @@ class SyncMethods:
         follow: bool = False,
         rank: int = 0,
     ) -> Generator[LogChunk, None, None]:
-        """Stream a log as `logs` does, with the run number and offset of each chunk."""
+        """Stream one log of one run by its byte offsets, resuming after a disconnect."""
         return self._loop.iterate(
             self._client.log_chunks(
                 name,

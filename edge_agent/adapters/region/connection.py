@@ -9,6 +9,7 @@ import grpc.aio
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.direct import DirectStore
 from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceStub
+from intertie.api.agent.v1.log_service_pb2_grpc import LogServiceStub
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.api.agent.v1.site_cache_service_pb2_grpc import SiteCacheServiceStub
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
@@ -47,6 +48,10 @@ class RegionConnection:
     def session_stub(self) -> AgentSessionServiceStub:
         """Return the session stub. Call it for each stream, because the channel can change."""
         return self._stub(AgentSessionServiceStub)
+
+    def log_stub(self) -> LogServiceStub:
+        """Return the stub for the logs of runs on the current channel."""
+        return self._stub(LogServiceStub)
 
     def secret_stub(self) -> SecretServiceStub:
         """Return the secret stub on the current channel."""

@@ -1,7 +1,7 @@
 """Serve the region's long-polling reads of live logs.
 
-A waiting read polls the log files, so a run that has no readers costs nothing. The logs of purged
-runs are served from the region's blob store instead.
+A read of the combined stream makes the node send its new output at once. Only a region of version
+0.5 reads the bytes themselves from here. A waiting read polls the log files.
 """
 
 import asyncio
@@ -9,10 +9,12 @@ from collections.abc import Callable
 
 from edge_agent.run_files.directories import RunDirectories
 from edge_agent.staging.bulkhead import Bulkhead
+from edge_agent.staging.log_shipper import LogShipper
 from edge_agent.supervisor.logs import Chunk, LogReader
 from intertie.errors import IntertieError, Reason
-from intertie.model.agent_session import AgentByteChunk, AgentRead
+from intertie.model.agent_session import AgentByteChunk, AgentRead, StartRun
 from intertie.model.names import project_of
+from intertie.model.task_logs import COMBINED, STREAMS
 from serverlib.runtime.fair_limit import FairLimit
 
 MAX_CHUNK_BYTES = 512 << 10
@@ -20,10 +22,9 @@ MAX_WAIT_MS = 30_000
 MAX_READS = 512
 """One project can have half of them."""
 POLL_INTERVAL_S = 0.1
-STREAMS = ("stdout", "stderr")
 
-Find = Callable[[str, int], tuple[RunDirectories, bool] | None]
-"""Maps a task and run number to the run's directories and whether it is live, or to None."""
+Find = Callable[[str, int], tuple[StartRun, RunDirectories, bool] | None]
+"""Maps a task and run number to the run's command and directories, and whether it is live."""
 
 
 class LogReads:
@@ -31,14 +32,20 @@ class LogReads:
 
     Args:
         find: Locates the logs of a run.
+        shipper: Sends logs to the region.
         reply: Sends a chunk to the region.
         bulkhead: Records unexpected exceptions. They fail the read, not the run.
     """
 
     def __init__(
-        self, find: Find, reply: Callable[[AgentByteChunk], None], bulkhead: Bulkhead
+        self,
+        find: Find,
+        shipper: LogShipper,
+        reply: Callable[[AgentByteChunk], None],
+        bulkhead: Bulkhead,
     ) -> None:
         self._find = find
+        self._shipper = shipper
         self._bulkhead = bulkhead
         self._reply = reply
         self._limit = FairLimit(MAX_READS, "log reads in progress on this node")
@@ -68,21 +75,25 @@ class LogReads:
             self._reply(error_reply(request, Reason.INTERNAL, message))
 
     async def _wait(self, request: AgentRead) -> AgentByteChunk:
-        if request.stream not in STREAMS or request.limit < 1:
+        if request.stream not in (*STREAMS, COMBINED) or request.limit < 1:
             return error_reply(request, Reason.INVALID_FIELD, "invalid stream, offset or limit")
         remaining_s = min(request.wait_ms, MAX_WAIT_MS) / 1000
         while True:
             location = self._find(request.task, request.run)
             if location is None:
                 return error_reply(request, Reason.NOT_FOUND, "the run is not on this node")
-            directories, is_live = location
-            limit = min(request.limit, MAX_CHUNK_BYTES)
-            log = LogReader(directories.log(request.stream))
-            end = log.end()
-            offset = request.offset if request.offset >= 0 else max(0, end + request.offset)
-            chunk = log.read(offset, limit)
-            if chunk.data or not is_live or remaining_s <= 0:
-                return _chunk_reply(request, chunk, end, final=not chunk.data and not is_live)
+            command, directories, is_live = location
+            is_due = not is_live or remaining_s <= 0
+            if request.stream == COMBINED:
+                if await self._shipper.flush(command, request.offset) or is_due:
+                    return _chunk_reply(request, Chunk(request.offset, b""), 0, final=False)
+            else:
+                log = LogReader(directories.log(request.stream))
+                end = log.end()
+                offset = request.offset if request.offset >= 0 else max(0, end + request.offset)
+                chunk = log.read(offset, min(request.limit, MAX_CHUNK_BYTES))
+                if chunk.data or is_due:
+                    return _chunk_reply(request, chunk, end, final=not chunk.data and not is_live)
             await asyncio.sleep(min(POLL_INTERVAL_S, remaining_s))
             remaining_s -= POLL_INTERVAL_S
 

@@ -32,7 +32,7 @@ from edge_agent.supervisor.domain.events import (
     WorkFailed,
 )
 from edge_agent.supervisor.domain.events import FinalStats as FinalFacts
-from edge_agent.supervisor.logs import LogWriter
+from edge_agent.supervisor.logs import LogIndexWriter, LogWriter
 from edge_agent.supervisor.machine import members, memory, process, procfs, tmpdir
 from edge_agent.supervisor.machine.cgroup import MEMORY, PIDS, Backend, RunCgroup
 from edge_agent.supervisor.machine.members import RunIdentity
@@ -91,6 +91,7 @@ class RunProcess:
         self.error_fd: int | None = None
         self.streams: dict[int, LogWriter] = {}
         self.logs: tuple[LogWriter, ...] = ()
+        self.log_index: LogIndexWriter | None = None
         self.meter: DiskMeter | None = None
         self.egress_bytes: int | None = None
         self._is_connected = bool(spec.container and spec.container.network)
@@ -217,6 +218,9 @@ class Children:
             stdout = LogWriter(spec.stdout, spec.log_bytes, spec.masked)
             child_run.logs = (stdout,)
             child_run.logs = (stdout, LogWriter(spec.stderr, spec.log_bytes, spec.masked))
+            child_run.log_index = LogIndexWriter(spec.stdout, spec.log_bytes, _utc_ms)
+            for number, writer in enumerate(child_run.logs):
+                writer.on_write = partial(child_run.log_index.record, number)
             if warnings := spec.env.get(WARNINGS_VARIABLE):
                 child_run.logs[1].write(warnings.encode(errors="replace"))
             stage = "disk"
@@ -659,8 +663,14 @@ class Children:
             tmpdir.remove_link(child_run.mark)
         for writer in child_run.logs:
             writer.close()
+        if child_run.log_index is not None:
+            child_run.log_index.close()
         if child_run.group is not None:
             self._unremoved.append(child_run.group)
+
+
+def _utc_ms() -> int:
+    return time.clock_gettime_ns(time.CLOCK_REALTIME) // 1_000_000
 
 
 def _fork(exec_plan: process.ExecPlan | StartFailure) -> process.Child | StartFailure:

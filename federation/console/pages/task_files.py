@@ -2,20 +2,25 @@
 
 import codecs
 import re
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from contextlib import aclosing
 from urllib.parse import quote
 
 from starlette.responses import JSONResponse, Response, StreamingResponse
 
 from intertie.errors import IntertieError, Reason, error
+from intertie.formats.text import format_time
 from intertie.model.outputs import TaskOutput
 from intertie.model.task import Task
+from intertie.model.task_logs import STREAMS
 from intertie.sdk.calls.outputs import list_outputs, read_output
+from intertie.sdk.calls.task_log import LogQuery, TaskLogReader
 from intertie.sdk.client import Client
+from intertie.sdk.resources import LogChunk
 from serverlib.console.visit import Visit
 
 LOG_WINDOW_BYTES = 128 << 10
+LOG_LINES = 1_000
 MAX_OUTPUTS = 200
 MAX_LISTING_BYTES = 2 << 20
 """About 3,000 files. The listing is built in the event loop."""
@@ -29,43 +34,45 @@ def client_and_name(visit: Visit) -> tuple[Client, str]:
 
 
 async def read_log(visit: Visit) -> Response:
-    """Return what a log has after `offset`, or only its end if that is more than one window."""
+    """Return the last lines of a task's log, or of the selected run, rank and stream."""
     client, name = client_and_name(visit)
-    offset = visit.number("offset", 2**62)
+    stream = visit.query("stream", "")
+    query = LogQuery(
+        run=visit.number("run"),
+        ranks=[visit.number("rank")] if visit.query("rank", "") else None,
+        streams=[stream] if stream else STREAMS,
+        tail=LOG_LINES,
+        max_tail_bytes=LOG_WINDOW_BYTES,
+    )
+    notices: list[str] = []
     try:
-        is_complete = (await client.get_task(name)).is_final
-        start, data = await _read_window(visit, offset)
-        if len(data) >= LOG_WINDOW_BYTES:
-            start, data = await _read_window(visit, offset, LOG_WINDOW_BYTES)
+        task = await client.get_task(name)
+        reader = TaskLogReader(visit.connection, task, query, notices.append)
+        lines = [line async for line in reader.chunks()]
     except IntertieError as exc:
         if exc.entry.code == "PERMISSION_DENIED":
             raise
         return JSONResponse(
             {"error": exc.message, "final": exc.reason is Reason.RESIDENCY_VIOLATION}
         )
-    decoder = codecs.getincrementaldecoder("utf-8")("replace")
-    text = _TERMINAL_CODES.sub("", decoder.decode(data, is_complete))
-    end = start + len(data) - len(decoder.getstate()[0])  # A split character is read again.
-    text = re.sub(r"\r\n?", "\n", text)
-    return JSONResponse({"text": text, "start": start, "end": end, "final": is_complete})
-
-
-async def _read_window(visit: Visit, offset: int, tail_bytes: int = 0) -> tuple[int, bytes]:
-    client, name = client_and_name(visit)
-    run = visit.number("run")
-    rank = visit.number("rank")
-    stream = visit.query("stream", "stdout")
-    chunks = client.log_chunks(
-        name, run=run, rank=rank, stream=stream, offset=offset, tail_bytes=tail_bytes
+    texts = _log_texts(lines, task, has_times=bool(visit.query("times", "")))
+    text = "\n".join([*texts, *(f"[intertie: {notice}]" for notice in notices)])
+    return JSONResponse(
+        {"text": text, "skipped": bool(reader.shortened_ranks), "final": task.is_final}
     )
-    data = b""
-    async with aclosing(chunks):
-        async for chunk in chunks:
-            data += chunk.data
-            offset = chunk.end - len(data)
-            if len(data) >= LOG_WINDOW_BYTES:
-                break
-    return offset, data
+
+
+def _log_texts(lines: Sequence[LogChunk], task: Task, *, has_times: bool) -> Iterator[str]:
+    is_gang = any(len(run.nodes) > 1 for run in task.runs)
+    for number, line in enumerate(lines):
+        if number and lines[number - 1].run != line.run:
+            yield f"[intertie: run {line.run} begins]"
+        # The rest of a split character arrives later.
+        text = codecs.getincrementaldecoder("utf-8")("replace").decode(line.data, task.is_final)
+        text = _TERMINAL_CODES.sub("", text).rstrip("\r\n")
+        if has_times:
+            text = f"{format_time(line.time_ms, precise=True) or '-'} {text}"
+        yield f"rank {line.rank} | {text}" if is_gang else text
 
 
 async def _list(visit: Visit, task: Task) -> list[TaskOutput]:

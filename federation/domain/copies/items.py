@@ -126,7 +126,9 @@ def _payload(task: Task) -> Iterator[StoredItem]:
 def _results(task: Task) -> Iterator[StoredItem]:
     copied = {run.n for run in runs_with_outputs(task.runs)} if _copies_outputs(task) else set()
     for run in task.runs:
-        has_data = run.started_ms or run.logs or run.outputs or run.is_redacted
+        # `started_ms` is set only if all ranks of the last placement have started.
+        may_have_log = run.started_ms or run.placements > 1 or len(run.nodes) > 1
+        has_data = may_have_log or run.logs or run.outputs or run.is_redacted
         if run.state is RunState.ENDED and has_data:
             size = sum(tree.size for tree in run.outputs) + sum(log.size for log in run.logs)
             yield StoredItem(

@@ -29,6 +29,7 @@ from intertie.model.outputs import continued_runs, runs_with_outputs
 from intertie.model.snapshot_choice import with_selected
 from intertie.model.states import RunState
 from intertie.model.task import OutputTree, Run, Task
+from intertie.model.task_logs import COMBINED, STREAMS
 from intertie.transport.gateways import receive_report
 from serverlib.blobs.outputs import OutputFiles
 from serverlib.rpc.call import caller
@@ -38,7 +39,6 @@ CHUNK = 64 << 10
 FOLLOW_WAIT_MS = 5_000
 PAUSE_S = 0.1
 """Delay after an empty response, to avoid a busy loop if the region does not long-poll."""
-STREAMS = ("stdout", "stderr")
 
 
 class RegionReader(Protocol):
@@ -90,8 +90,8 @@ class FileReader:
         """Stream one log of one run; with `follow`, until the run has ended."""
         name = TaskName.parse(request.name)
         stream = request.stream or STREAMS[0]
-        if stream not in (*STREAMS, REPORT):
-            raise invalid("stream", f"{stream[:40]!r} is neither stdout nor stderr")
+        if stream not in (*STREAMS, COMBINED, REPORT):
+            raise invalid("stream", f"{stream[:40]!r} is not stdout, stderr or combined")
         for field, value in (("offset", request.offset), ("tail_bytes", request.tail_bytes)):
             if value < 0:
                 raise invalid(field, "must not be negative")
@@ -113,11 +113,15 @@ class FileReader:
             read = _read_request(
                 name, run, offset, stream=stream, rank=request.rank, wait_ms=wait_ms
             )
-            read = changed(read, relay=relay, reader=reader, for_copy=for_copy)
+            read = changed(
+                read, relay=relay, reader=reader, for_copy=for_copy, since_ms=request.since_ms
+            )
             async with aclosing(self._relay.stream(run.stored_at, read)) as responses:
                 async for response in responses:
                     if response.data:
-                        yield pb.ReadTaskLogsResponse(data=response.data, offset=response.offset)
+                        yield pb.ReadTaskLogsResponse(
+                            data=response.data, offset=response.offset, index=response.index
+                        )
             if response.final or (not response.data and (has_ended or not request.follow)):
                 return
             offset = response.next_offset

@@ -13,7 +13,7 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.identity.spiffe import Role
 from intertie.model.copies import COPY_CONSUMERS, RESULTS_COPY
-from intertie.model.federation_session import ReadBytes, RunUpdate
+from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
 from intertie.model.gateway import DIRECT, REPORT
 from intertie.model.task import OutputTree
 from serverlib.blobs.outputs import OutputFiles
@@ -23,12 +23,12 @@ from serverlib.rpc.layers.authorization import denied
 from serverlib.rpc.layers.capability import capability
 from serverlib.wire.tokens import Tokens
 
-CHUNK = 64 << 10
+CHUNK = 256 << 10
 FOLLOW_WAIT_MS = 2_000
 POLL_S = 1.0
 
-Stream = Callable[[ReadBytes], AsyncGenerator[tuple[int, bytes], None]]
-"""Checks residency, and yields the offset and data of each chunk."""
+Stream = Callable[[ReadBytes], AsyncGenerator[ByteChunk, None]]
+"""Checks residency, and yields the chunks that have data."""
 FindUrl = Callable[[ReadBytes], Awaitable[BlobUrl | None]]
 """Checks residency, and returns where the caller can read a blob from the data server."""
 LocateRuns = Callable[[pb.ListRunLocationsRequest], Awaitable[pb.ListRunLocationsResponse]]
@@ -58,9 +58,10 @@ class ResultServicer(TaskServiceServicer):
             _read(run, request.rank, -request.tail_bytes or request.offset),
             stream=request.stream or "stdout",
             wait_ms=FOLLOW_WAIT_MS if request.follow else 0,
+            since_ms=request.since_ms,
         )
-        async for offset, data in self._stream(read):
-            yield pb.ReadTaskLogsResponse(data=data, offset=offset)
+        async for chunk in self._stream(read):
+            yield pb.ReadTaskLogsResponse(data=chunk.data, offset=chunk.offset, index=chunk.index)
 
     async def _latest_run(self, *, wait: bool) -> int:
         request = pb.ListRunLocationsRequest(name=capability().resource)
@@ -113,8 +114,8 @@ class ResultServicer(TaskServiceServicer):
         if request.wants_url:
             yield pb.ReadTaskCheckpointResponse(url=await self._url_of(read))
             return
-        async for offset, data in self._stream(read):
-            yield pb.ReadTaskCheckpointResponse(data=data, offset=offset)
+        async for chunk in self._stream(read):
+            yield pb.ReadTaskCheckpointResponse(data=chunk.data, offset=chunk.offset)
 
 
 class _LocalOutputs:
@@ -137,7 +138,7 @@ class _LocalOutputs:
 
     async def stored(self, run: int) -> Sequence[OutputTree]:
         chunks = self._stream(changed(_read(run, 0, 0), stream=REPORT))
-        report = b"".join([data async for _, data in chunks])
+        report = b"".join([chunk.data async for chunk in chunks])
         return msgspec.json.decode(report, type=RunUpdate).outputs
 
     async def read_blob(
@@ -146,8 +147,8 @@ class _LocalOutputs:
         async with aclosing(
             self._stream(changed(_read(run, 0, offset), result_blob=sha256, verify=self._verify))
         ) as chunks:
-            async for _, data in chunks:
-                yield data
+            async for chunk in chunks:
+                yield chunk.data
 
 
 def _check_local(run: pb.RunLocation) -> None:

@@ -4,7 +4,6 @@
 const POLL_HEADER = "Intertie-Poll"; // see pacing.py
 const SLOW_POLL_MS = 10_000;
 const LOG_POLL_MS = 1500;
-const LOG_MAX_CHARACTERS = 400_000;
 const root = document.documentElement;
 
 // This runs before the first paint, so that a dark page does not flash.
@@ -125,10 +124,10 @@ class LogTail extends HTMLElement {
 
   async follow() {
     const form = this.querySelector("form");
-    const reader = (this.reader = { offset: 0, final: false });
+    const reader = (this.reader = { final: false });
     this.querySelector("pre").textContent = "";
     while (this.isConnected && reader === this.reader && !reader.final) {
-      const query = new URLSearchParams([...new FormData(form), ["offset", reader.offset]]);
+      const query = new URLSearchParams(new FormData(form));
       const options = { headers: { [POLL_HEADER]: "1" } };
       const request = document.hidden ? null : fetch(`${form.dataset.source}?${query}`, options);
       // After a failure the page shows its banner, and the next round tries again.
@@ -145,17 +144,15 @@ class LogTail extends HTMLElement {
     reader.final = part.final;
     problem.hidden = !part.error;
     problem.firstElementChild.textContent = part.error ?? "";
-    pre.hidden = Boolean(part.error) && !reader.offset;
+    pre.hidden = Boolean(part.error) && !pre.textContent;
     if (!part.text) return;
     const isAtEnd = pre.scrollTop + pre.clientHeight >= pre.scrollHeight - 8;
-    const skipped = `${this.dataset.skipped}\n`;
-    if (part.start > reader.offset) pre.append(reader.offset ? `\n${skipped}` : skipped);
-    pre.append(part.text);
-    if (pre.textContent.length > LOG_MAX_CHARACTERS) {
-      pre.textContent = skipped + pre.textContent.slice(-LOG_MAX_CHARACTERS / 2);
-    }
+    const text = part.skipped ? `${this.dataset.skipped}\n${part.text}` : part.text;
+    if (text === pre.textContent) return;
+    if (text.startsWith(pre.textContent)) pre.append(text.slice(pre.textContent.length));
+    else if (isAtEnd) pre.textContent = text;
+    else reader.final = false; // The lines must not move while the user reads earlier ones.
     if (isAtEnd) pre.scrollTop = pre.scrollHeight;
-    reader.offset = part.end;
   }
 }
 addEventListener("DOMContentLoaded", () => customElements.define("log-tail", LogTail));

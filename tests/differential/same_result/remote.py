@@ -6,8 +6,6 @@ import json
 import os
 import shutil
 import signal
-from collections.abc import AsyncGenerator
-from contextlib import aclosing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -144,14 +142,15 @@ class _Run:
         states = (TaskState.RUNNING, TaskState.FAILED)
         await self.user.wait_until(self.task, lambda task: task.state in states, "a start")
         stdout = b""
-        chunks = self.user.client.logs(str(self.task.name), follow=True)
-        assert isinstance(chunks, AsyncGenerator)
-        async with asyncio.timeout(RUN_TIMEOUT_S), aclosing(chunks):
-            async for chunk in chunks:
-                stdout += bytes(chunk)
-                if text in stdout:
-                    return stdout
-        return None
+
+        async def is_over() -> bool:
+            nonlocal stdout
+            run = last_run(await self.user.client.get_task(str(self.task.name)))
+            stdout = await self.user.logs(self.task)
+            return text in stdout or run.outcome is not None
+
+        await eventually(is_over, RUN_TIMEOUT_S, 0.2, what="the pause")
+        return stdout if text in stdout else None
 
     def _process(self) -> Path:
         """Return the program's directory in /proc."""

@@ -30,7 +30,7 @@ BUGS = {
     "edge_agent.snapshots.disk.TaskDisk.has_checkpoint": ("snapshot", "sleep 1000"),
     "edge_agent.staging.checkpoints.Snapshotter._upload": ("snapshot", "sleep 1000"),
     "edge_agent.staging.collector.read_outputs": ("outputs", "true"),
-    "edge_agent.staging.collector.log_pieces": ("logs", "true"),
+    "edge_agent.staging.log_shipper.LogShipper._send_rest": ("logs", "true"),
     "edge_agent.staging.collector.Collector.collect": ("collection", "true"),
     "edge_agent.diagnosis.failures.diagnose": ("diagnosis", "false"),
     "edge_agent.diagnosis.hangs.HangDetector._check": ("hang detection", "sleep 1000"),

@@ -214,9 +214,12 @@ async def test_truncated_log_is_readable_during_and_after_run(site: Site, pool: 
         assert (first.offset, first.data) == (0, whole[: len(first.data)]), state
         assert (last.offset, last.data) == (len(whole) - 600, whole[-600:]), state
         after = await pool.read(task, first.next_offset)
+        while after.data and after.offset == first.next_offset:  # Some was sent in time.
+            first = after
+            after = await pool.read(task, first.next_offset)
         assert after.offset > first.next_offset, "the middle was dropped"
         assert after.data == whole[after.offset :][: len(after.data)], state
-        assert last.final is (state == "ended")
+        assert last.final, f"a read that does not wait ends with the {state} log"
         if state == "live":
             (next(agent.state.rglob("work")) / "go").touch()
             await pool.state(task, "ENDED")

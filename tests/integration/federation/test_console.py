@@ -153,7 +153,7 @@ async def test_what_a_task_controls_is_never_html(
     log = eu.logs[name, "stdout"] = b"." * 3 * LOG_WINDOW_BYTES + HTML.encode() + "中".encode()[:2]
     part = (await web.get(f"/{name}/log")).json()
     assert part["text"].endswith(HTML)
-    assert (part["start"], part["end"]) == (len(log) - LOG_WINDOW_BYTES, len(log) - 2)
+    assert (part["text"], part["skipped"]) == (log[-LOG_WINDOW_BYTES:-2].decode(), True)
 
     data, path = HTML.encode(), "<img src=x>.html"
     await eu.end(name, outputs={path: data})

@@ -273,7 +273,8 @@ async def test_a_restart_that_has_replaced_the_log_is_shown(
     eu.runs[name] = replace(eu.runs[name], placements=2)
     await eu.end(name)
     await wait_for_state(tasks, name, "SUCCEEDED")
-    assert "was restarted" in (await web.get(f"/{name}")).text
+    eu.logs[name, "stdout"] = b"from version 0.5"
+    assert "was restarted" in (await web.get(f"/{name}/log")).text
 
 
 async def test_only_the_end_of_a_huge_log_is_read(
@@ -288,5 +289,5 @@ async def test_only_the_end_of_a_huge_log_is_read(
         part = (await web.get(f"/{name}/log")).json()
         logs.clear()
     assert part["text"].endswith("last")
-    assert (part["start"], part["end"]) == ((1 << 30) - LOG_WINDOW_BYTES, 1 << 30)
+    assert (len(part["text"]), part["skipped"]) == (LOG_WINDOW_BYTES, True)
     assert sum(isinstance(message, ReadBytes) for message in eu.received) < 20

@@ -53,7 +53,7 @@ async def test_live_log_is_read_from_the_node(harness: RegionHarness, spec: Task
     agent, task = await _running(harness, spec)
     agent.logs["stdout"] = b"hello world"
     chunk = await harness.federation.read("eu", _read_request(task, offset=6))
-    assert (chunk.data, chunk.next_offset, chunk.final, chunk.error) == (b"world", 11, False, "")
+    assert (chunk.data, chunk.next_offset, chunk.final, chunk.error) == (b"world", 11, True, "")
 
 
 async def test_finished_logs_and_outputs_are_read_from_the_region(
@@ -115,7 +115,7 @@ async def test_run_that_ends_during_a_read_is_read_from_the_region(
     log = await harness.blobs(task).put(b"all of it")
     reader = region._clients[0]._deps.reader
     assert isinstance(reader, RunReader)
-    ask_node = reader._read_from_node
+    ask_node = reader._log_reader._read_from_node
 
     async def ask_too_late(node: str, read: AgentRead) -> AgentByteChunk:
         agent.end(task, logs=(StoredFile(path="stdout", sha256=log, size=9),))
@@ -124,7 +124,7 @@ async def test_run_that_ends_during_a_read_is_read_from_the_region(
         gone: AgentByteChunk = await ask_node(node, read)
         return changed(gone, error=Reason.NOT_FOUND.value, error_message="not on this node")
 
-    reader._read_from_node = ask_too_late
+    reader._log_reader._read_from_node = ask_too_late
     chunk = await harness.federation.read("eu", _read_request(task))
     assert (chunk.data, chunk.final, chunk.error) == (b"all of it", True, "")
 
@@ -152,7 +152,7 @@ async def test_run_that_has_not_reached_its_node_has_an_empty_log(
             error_message="not on this node",
         )
 
-    reader._read_from_node = not_here
+    reader._log_reader._read_from_node = not_here
     chunk = await harness.federation.read("eu", _read_request(task))
     assert (chunk.data, chunk.final, chunk.error) == (b"", False, "")
 

@@ -129,7 +129,7 @@ async def test_expired_data_stays_until_the_federation_says_that_no_task_needs_i
         return [status] * len(runs)
 
     job.data._review._check_runs = check
-    retention = RunRetention(commit_loop, clock, 97 * DAY_MS, job.data.tasks)
+    retention = RunRetention(commit_loop, clock, 97 * DAY_MS, job.data.tasks, job.data.logs)
     unneeded, needed = StoredRunStatus(), StoredRunStatus(is_needed=True)
     for days, answer, stays in (
         (96, unneeded, 1),

@@ -330,6 +330,8 @@ class FakeAgent(Peer[FromRegionToAgent]):
             offset=start,
             next_offset=start + len(data),
             final=False,
+            # Like version 0.5, this agent only answers reads.
+            error="INVALID_FIELD" if read.stream == "combined" else "",
         )
 
 

@@ -18,6 +18,7 @@ import grpc.aio
 from intertie.api.federation.v1 import session_service_pb2 as pb
 from intertie.api.federation.v1.session_service_pb2_grpc import FederationSessionServiceStub
 from intertie.base.clock import SystemClock
+from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.grant import SignedGrant, verify_grant
 from intertie.model.federation_session import (
@@ -409,7 +410,11 @@ class FakeRegion(Peer[FromFederation]):
         )
 
     def _chunk(self, request: ReadBytes) -> ByteChunk:
+        if request.stream == "combined":  # Like version 0.5, this region has no index.
+            return changed(_no_bytes(request), error="INVALID_FIELD")
         data = self.logs.get((request.task, request.result_blob or request.stream))
+        if request.stream == "stderr" and (request.task, "stdout") in self.logs:
+            data = data or b""
         if data is None:
             return _no_bytes(request)
         start, chunk = byte_range(data, request.offset, request.limit)

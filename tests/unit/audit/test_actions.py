@@ -21,6 +21,7 @@ EXEMPT = {
     "TaskService/IssueCapability": "changes nothing; a capability for exec writes its own entry",
     "PayloadService/StorePayload": "has no effect without CreateTask",
     "BlobService/ReserveSpace": "changes only the lease of a run",
+    "LogService/AppendLog": "stores the output of a task",
     "AgentSessionService/AwaitRanks": "changes nothing",
     "SiteCacheService/ClaimInput": "changes only a cache",
     "SiteCacheService/ReleaseInput": "likewise",

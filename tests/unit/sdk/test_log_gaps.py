@@ -3,11 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from unittest.mock import Mock
 
-import pytest
-
-from intertie.sdk.calls.log_follow import warn_if_restarted
 from intertie.sdk.calls.log_gaps import mark_gaps
 from intertie.sdk.resources import LogChunk
 
@@ -26,11 +22,3 @@ async def test_follow_emits_unfinished_line_before_gap_marker() -> None:
         marker, rest = [chunk async for chunk in chunks]
     assert marker.data.startswith(b"\n[intertie: 97 bytes omitted")
     assert (marker.end, rest.offset, rest.data) == (104, 104, b"end")
-
-
-def test_only_a_restarted_run_gets_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    task = Mock(id="abc", runs=[Mock(n=1, placements=2), Mock(n=2, placements=1)])
-    warn_if_restarted(task, 2, was_followed=True)
-    assert not caplog.messages
-    warn_if_restarted(task, 1, was_followed=True)
-    assert "intertie task logs abc --run 1" in caplog.text

@@ -6,7 +6,7 @@ from contextlib import aclosing
 
 from intertie.cli.printing import write_log
 from intertie.model.task import Task
-from intertie.model.variants import max_nodes, with_variant
+from intertie.model.variants import max_nodes
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.client import Client
 from intertie.sdk.resources import LogChunk
@@ -32,7 +32,7 @@ async def print_logs(
                 task = await anext(runnable, None)
             if task is None:
                 return
-            with_rank = follow and len(all_ranks(task)) > 1
+            with_rank = len(all_ranks(task)) > 1
             await print_lines_of(read(task), name=task.display_name or task.id, with_rank=with_rank)
 
     max_ranks = max((len(all_ranks(task)) for task in tasks), default=1)
@@ -55,14 +55,6 @@ async def _runnable(client: Client, tasks: Sequence[Task], follow: bool) -> Asyn
 def all_ranks(task: Task) -> range:
     """Return the ranks that a run of a task can have. Only a gang has more than one."""
     return range(max_nodes(task.spec) if task.spec else 1)
-
-
-def run_ranks(task: Task, number: int) -> range:
-    """Return the ranks of the run with this number, or else of the latest run."""
-    run = next((run for run in task.runs if run.n == number), task.run)
-    if run is None or task.spec is None:
-        return all_ranks(task)
-    return range(max_nodes(with_variant(task.spec, run.variant)))
 
 
 async def print_lines_of(

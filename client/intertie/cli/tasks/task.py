@@ -49,7 +49,7 @@ class _Commands(LazyGroup):
     """Loads slow-to-import subcommands lazily, so that `task list` stays fast."""
 
     entries: Mapping[str, CommandEntry] = {
-        "logs": CommandEntry("intertie.cli.tasks.files", "logs", "Print the logs of a task."),
+        "logs": CommandEntry("intertie.cli.tasks.logs", "logs", "Print the log of a task."),
         "outputs": CommandEntry("intertie.cli.tasks.files", "outputs", "List or download outputs."),
         "top": CommandEntry(
             "intertie.cli.tasks.debug", "top", "Show the live usage of a running task."

@@ -1,4 +1,4 @@
-"""Mark missing bytes in a log. A node keeps only the start and the end of a long log."""
+"""Mark missing bytes in a log. A flood of output, or a very long log, loses its middle."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -81,7 +81,7 @@ class _LineBuffer:
             start = held.data.find(b"\n") + 1
             omitted = held.offset + start - self._emitted
             marker = b"" if self._at_line_start else b"\n"
-            marker += b"[intertie: %d bytes omitted; the node keeps the start and end of a log]\n"
+            marker += b"[intertie: %d bytes omitted; the output was too fast or too long]\n"
             ready.append(
                 changed(held, offset=self._emitted, data=marker % omitted, omitted=omitted)
             )

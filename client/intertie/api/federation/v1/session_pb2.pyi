@@ -313,7 +313,7 @@ class RunInventory(_message.Message):
     def __init__(self, id: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[InventoryEntry, _Mapping]]] = ..., last: bool = ..., restored: bool = ...) -> None: ...
 
 class ByteChunk(_message.Message):
-    __slots__ = ("id", "data", "offset", "next_offset", "final", "error", "error_message", "end_offset")
+    __slots__ = ("id", "data", "offset", "next_offset", "final", "error", "error_message", "end_offset", "index")
     ID_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -322,6 +322,7 @@ class ByteChunk(_message.Message):
     ERROR_FIELD_NUMBER: _ClassVar[int]
     ERROR_MESSAGE_FIELD_NUMBER: _ClassVar[int]
     END_OFFSET_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
     id: int
     data: bytes
     offset: int
@@ -330,7 +331,8 @@ class ByteChunk(_message.Message):
     error: str
     error_message: str
     end_offset: int
-    def __init__(self, id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., final: bool = ..., error: _Optional[str] = ..., error_message: _Optional[str] = ..., end_offset: _Optional[int] = ...) -> None: ...
+    index: bytes
+    def __init__(self, id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., final: bool = ..., error: _Optional[str] = ..., error_message: _Optional[str] = ..., end_offset: _Optional[int] = ..., index: _Optional[bytes] = ...) -> None: ...
 
 class FederationHello(_message.Message):
     __slots__ = ("replica", "software", "protocol", "generation", "shard_epoch", "regions_trust_pem", "refuses_simulated_devices")
@@ -570,7 +572,7 @@ class InventoryRequest(_message.Message):
     def __init__(self, id: _Optional[int] = ...) -> None: ...
 
 class ReadBytes(_message.Message):
-    __slots__ = ("id", "task", "run", "rank", "stream", "offset", "limit", "wait_ms", "relay", "reader", "checkpoint_blob", "for_copy", "result_blob", "reader_region", "verify", "since", "until")
+    __slots__ = ("id", "task", "run", "rank", "stream", "offset", "limit", "wait_ms", "relay", "reader", "checkpoint_blob", "for_copy", "result_blob", "reader_region", "verify", "since", "until", "since_ms")
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
@@ -588,6 +590,7 @@ class ReadBytes(_message.Message):
     VERIFY_FIELD_NUMBER: _ClassVar[int]
     SINCE_FIELD_NUMBER: _ClassVar[int]
     UNTIL_FIELD_NUMBER: _ClassVar[int]
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
     id: int
     task: str
     run: int
@@ -605,7 +608,8 @@ class ReadBytes(_message.Message):
     verify: bool
     since: str
     until: str
-    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., checkpoint_blob: _Optional[str] = ..., for_copy: bool = ..., result_blob: _Optional[str] = ..., reader_region: _Optional[str] = ..., verify: bool = ..., since: _Optional[str] = ..., until: _Optional[str] = ...) -> None: ...
+    since_ms: int
+    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., checkpoint_blob: _Optional[str] = ..., for_copy: bool = ..., result_blob: _Optional[str] = ..., reader_region: _Optional[str] = ..., verify: bool = ..., since: _Optional[str] = ..., until: _Optional[str] = ..., since_ms: _Optional[int] = ...) -> None: ...
 
 class PolicyUpdate(_message.Message):
     __slots__ = ("revision", "sha256", "body")

@@ -499,7 +499,7 @@ class ListRunsResponse(_message.Message):
     def __init__(self, runs: _Optional[_Iterable[_Union[_task_pb2.Run, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class ReadTaskLogsRequest(_message.Message):
-    __slots__ = ("name", "run", "rank", "stream", "offset", "tail_bytes", "follow", "consumer")
+    __slots__ = ("name", "run", "rank", "stream", "offset", "tail_bytes", "follow", "consumer", "since_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
@@ -508,6 +508,7 @@ class ReadTaskLogsRequest(_message.Message):
     TAIL_BYTES_FIELD_NUMBER: _ClassVar[int]
     FOLLOW_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     run: int
     rank: int
@@ -516,15 +517,18 @@ class ReadTaskLogsRequest(_message.Message):
     tail_bytes: int
     follow: bool
     consumer: str
-    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., tail_bytes: _Optional[int] = ..., follow: bool = ..., consumer: _Optional[str] = ...) -> None: ...
+    since_ms: int
+    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., tail_bytes: _Optional[int] = ..., follow: bool = ..., consumer: _Optional[str] = ..., since_ms: _Optional[int] = ...) -> None: ...
 
 class ReadTaskLogsResponse(_message.Message):
-    __slots__ = ("data", "offset")
+    __slots__ = ("data", "offset", "index")
     DATA_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     offset: int
-    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ...) -> None: ...
+    index: bytes
+    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., index: _Optional[bytes] = ...) -> None: ...
 
 class ListTaskOutputsRequest(_message.Message):
     __slots__ = ("parent", "page_size", "page_token", "all_runs", "run")

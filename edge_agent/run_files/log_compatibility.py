@@ -1,9 +1,14 @@
-"""Upload sources for logs."""
+"""Upload logs to a region of version 0.5. Delete this module when 0.5 is no longer supported."""
 
+import asyncio
 import hashlib
 from dataclasses import dataclass
 
+from edge_agent.run_files.blobs import RegionBlobs
+from edge_agent.run_files.directories import RunDirectories
 from edge_agent.supervisor.logs import LogReader
+from intertie.model.task import StoredFile
+from intertie.model.task_logs import STREAMS
 
 _STEP_BYTES = 256 << 10
 
@@ -20,6 +25,20 @@ class LogPiece:
     def read(self, offset: int, limit: int) -> bytes:
         """Return up to `limit` bytes, starting at `offset` within this piece."""
         return self.reader.read(self.start + offset, min(limit, self.size - offset)).data
+
+
+async def upload_whole_logs(
+    blobs: RegionBlobs, directories: RunDirectories
+) -> tuple[StoredFile, ...]:
+    """Upload what the node has of an ended run's streams. Raises IntertieError or OSError."""
+    stored: list[StoredFile] = []
+    for stream in STREAMS:
+        pieces = await asyncio.to_thread(log_pieces, directories.log(stream))
+        await blobs.upload(pieces)
+        stored += [
+            StoredFile(path=stream, sha256=p.sha256, size=p.size, start=p.start) for p in pieces
+        ]
+    return tuple(stored)
 
 
 def log_pieces(base: str) -> list[LogPiece]:
