@@ -156,7 +156,7 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
     async def ListCredentials(
         self, request: pb.ListCredentialsRequest, context: Context
     ) -> pb.ListCredentialsResponse:
-        found = await self._visible()
+        found = list(filter(self._may_see, await self._known()))
         size = page_size(request.page_size, 100)
         page, token = self._tokens.paginate("credentials", (), request.page_token, found, size)
         return pb.ListCredentialsResponse(credentials=map(self._to_pb, page), next_page_token=token)
@@ -165,8 +165,9 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
         self, request: pb.RevokeCredentialRequest, context: Context
     ) -> pb.Credential:
         id_ = request.name.removeprefix("credentials/")
-        credential = next((each for each in await self._visible() if each.id == id_), None)
-        if credential is None:
+        credential = next((each for each in await self._known() if each.id == id_), None)
+        # Whoever sent an invitation can withdraw it, also after a thief has used it.
+        if credential is None or not (self._may_see(credential) or self._has_invited(credential)):
             message = f"{request.name[:80]} does not exist."
             raise error(Reason.NOT_FOUND, message, remedy="Run intertie auth credential list.")
         reason = check_reason(request.reason)
@@ -250,17 +251,20 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
             fill_timestamp(credential.newest.issued_ms, message.issue_time)
         return message
 
-    async def _visible(self) -> list[StoredCredential]:
-        known = [*await self._credentials.all(), *await self._credentials.invitations()]
-        return list(filter(self._may_see, known))
+    async def _known(self) -> list[StoredCredential]:
+        return [*await self._credentials.all(), *await self._credentials.invitations()]
+
+    def _has_invited(self, credential: StoredCredential) -> bool:
+        if credential.kind is not CredentialKind.TOKEN or credential.creator != str(caller()):
+            return False
+        return is_manager(self._members.tasks, caller(), caller().project or "")
 
     def _may_see(self, credential: StoredCredential) -> bool:
         subject = credential.newest.subject
         if caller().role is Role.ADMIN or subject == str(caller()):
             return True
-        # Whoever sent an invitation can withdraw it, also after a thief has used it.
-        if credential.kind is CredentialKind.TOKEN and credential.creator == str(caller()):
-            return is_manager(self._members.tasks, caller(), caller().project or "")
+        if credential.is_invitation:
+            return self._has_invited(credential)
         if credential.kind is not CredentialKind.SERVICE:
             return False
         return is_manager(self._members.tasks, caller(), self._members.member_of(subject).project)

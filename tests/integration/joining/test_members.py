@@ -83,8 +83,11 @@ def test_a_spare_invitation_does_not_give_away_a_name_in_use(harness: JoinHarnes
     invite = "project member invite bob --project demo -o name"
     first, *spares = (run(harness, by, invite).stdout.strip() for by in ("mia", "mia", "admin"))
     harness.join(first, config="bob.toml")
-    (credential,) = harness.json("auth", "credential", "list", config="bob.toml")["credentials"]
-    run(harness, "admin", f"auth credential revoke {credential['name']} --reason lost")
+    listed = harness.json("auth", "credential", "list", config="bob.toml")["credentials"]
+    assert [each["state"] for each in listed] == ["active", "invited", "invited"]
+    revoke = f"auth credential revoke {listed[0]['name']} --reason lost"
+    run(harness, "ann", revoke, Reason.NOT_FOUND)
+    run(harness, "mia", revoke)
     for spare in spares:
         harness.join(spare, expect=error(Reason.ALREADY_EXISTS, "").entry.exit)
     harness.join(run(harness, "admin", invite).stdout.strip())
