@@ -92,6 +92,8 @@ def move_into_place(directory: Path) -> None:
 
 def mark_joint_restore(lab: LabSettings) -> None:
     """If both servers are about to start from backups, record that neither can resync the other."""
+    if not (lab.config("federation").exists() and lab.config("region").exists()):
+        return
     marker = lab.state("federation") / RESTORED
     if marker.exists() and (lab.state("region") / RESTORED).exists():
         with acting_as(service_user(marker.parent)):
