@@ -127,7 +127,7 @@ class DataPlane:
             self.source,
             direct,
             nodes.is_attached,
-            self.checkpoints.has_received,
+            self.checkpoints.wait_for_blob,
             self._older,
         )
         self.observer = PoolObserver(commit_loop, clock, config.timing.heartbeat)

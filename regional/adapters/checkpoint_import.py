@@ -10,7 +10,7 @@ from collections.abc import (
     AsyncGenerator,
     Mapping,
 )
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from weakref import WeakValueDictionary
@@ -42,6 +42,7 @@ from serverlib.runtime.commit_loop import CommitLoop
 MAX_BACKOFF_S = 2.0
 """Short, so that a link which is up for a few seconds at a time still carries data."""
 FIRST_REPORT_S, REPORT_S = 0.5, 3.0
+_START_POLL_S = 0.1
 _RATE_REPORTS = 10
 """The rate is the average over this many reports."""
 
@@ -94,10 +95,20 @@ class CheckpointImport:
             self._imports[run.key] = task
             task.add_done_callback(lambda _: self._imports.pop(run.key))
 
-    def has_received(self, rank: RegionRank, sha256: str) -> bool:
-        """Return whether the unfinished import of a rank's run has verified a blob."""
-        status = self._statuses.get((changed(rank, rank=0) if rank.rank else rank).key)
-        return status is not None and sha256 in status.progress.received
+    async def wait_for_blob(self, rank: RegionRank, sha256: str) -> bool:
+        """Wait briefly until the import of a rank's run has verified a blob. Return if it has."""
+        status = self._statuses.get(changed(rank, rank=0).key)
+        if status is None:
+            await asyncio.sleep(_START_POLL_S)
+            return False
+        progress = status.progress
+        if sha256 not in progress.received:
+            arrival = progress.arrivals.setdefault(sha256, asyncio.Event())
+            arrival.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(REPORT_S):
+                    await arrival.wait()
+        return sha256 in progress.received
 
     async def close(self) -> None:
         """Cancel all transfers. They resume when they are started again."""

@@ -303,23 +303,24 @@ class RunReader:
 
     async def _check_blob(self, request: ReadBytes, digest: str) -> Callable[[], None]:
         """Raise an error unless the task has a blob and it may be sent. Return the second check."""
-        reference: Reference | None = None
         is_for_move = request.checkpoint_blob and request.reader_region and not request.for_copy
         try:
             reference = await self._reference_with(request, digest, may_sync=not is_for_move)
         except IntertieError:
             if not is_for_move:
                 raise
-            if not await self._data.wait_for_upload(request.task, digest):
-                reference = await self._reference_with(request, digest)
-        if reference is not None and (copy := copy_of(reference)):
+            if writer := await self._data.wait_for_upload(request.task, digest):
+                self._egress.check(writer, request)
+                return partial(self._egress.check, writer, request)
+            reference = await self._reference_with(request, digest)
+        if copy := copy_of(reference):
             check = partial(
                 self._egress.check_copy, request.task, constraints_of_copy(copy), request
             )
         else:
             check = partial(self._egress.check, await self._find_run(request), request)
         check()
-        if reference is not None and request.checkpoint_blob and not request.offset:
+        if request.checkpoint_blob and not request.offset:
             await self._keep_snapshot(request, reference)
         return check
 

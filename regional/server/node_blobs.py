@@ -6,7 +6,15 @@ belongs to its own runs, and a pilot that has ended sees nothing.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Container,
+    Iterable,
+    Iterator,
+    Sequence,
+)
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -56,7 +64,7 @@ class NodeBlobs:
     source: BlobSource
     direct: DirectTransfers
     is_attached: Callable[[str], bool]
-    has_imported: Callable[[RegionRank, str], bool]
+    wait_for_import: Callable[[RegionRank, str], Awaitable[bool]]
     older_snapshots: OlderSnapshots
 
     def __post_init__(self) -> None:
@@ -183,11 +191,11 @@ class _RunCaller(_NodeCaller):
 
     async def has_just_arrived(self, sha256: str) -> bool:
         while self._is_importing():
-            if self._nodes.has_imported(self._rank, sha256):
+            if await self._nodes.wait_for_import(self._rank, sha256):
                 return True
-            await asyncio.sleep(_POLL_S)
-        may_be_uploading = bool(self._rank.preparation or self._rank.placement.pinned)
-        return may_be_uploading and await self._nodes.data.wait_for_upload(self._rank.task, sha256)
+        if not (self._rank.preparation or self._rank.placement.pinned):
+            return False
+        return await self._nodes.data.wait_for_upload(self._rank.task, sha256) is not None
 
     def _current(self) -> RegionRank | None:
         kind = PREPARATION if self._rank.preparation else RUN

@@ -88,6 +88,8 @@ class TransferProgress:
     """The digests of the complete blobs among `done_bytes`."""
     repairs: set[str] = field(default_factory=set)
     """The digests of damaged or missing blobs, which still count towards the store's limits."""
+    arrivals: WeakValueDictionary[str, asyncio.Event] = field(default_factory=WeakValueDictionary)
+    """Wakes the readers that wait for a digest to be in `received`."""
 
 
 class _Received(set[str]):
@@ -151,6 +153,8 @@ class Puller:
             del present[sha256]
         await self.references.put(lease, present)  # An interrupted pull may have had other trees.
         progress.received = set(present)
+        for waiting in list(progress.arrivals.values()):
+            waiting.set()
         progress.total_bytes = sum(sizes.values())
         progress.skipped_bytes = sum(present.values())
         progress.done_bytes = progress.skipped_bytes
@@ -174,6 +178,8 @@ class Puller:
                             await self._receive(reference, source.read, sha256, sizes[sha256])
                     received.add(sha256)
                     progress.received.add(sha256)
+                    if arrival := progress.arrivals.get(sha256):
+                        arrival.set()
 
         trees = _manifests(reference)
         await work(tree for tree in trees if tree not in present)

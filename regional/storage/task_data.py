@@ -46,7 +46,7 @@ FIRST_REVIEW_MS = 60_000
 _PAGE = 500
 _UPLOAD_WAIT_S = 20.0
 """Readers give up after 30 s without an answer."""
-_UPLOAD_POLL_S = 2.0
+_UPLOAD_POLL_S = 5.0
 
 _decode = decoder(RegionRank)
 
@@ -129,8 +129,11 @@ class TaskData:
         if arrival := self._arrivals.get((rank.task, sha256)):
             arrival.set()
 
-    async def wait_for_upload(self, task: str, sha256: str) -> bool:
-        """Wait until a task has a blob. Return False once it is not uploading its last snapshot.
+    async def wait_for_upload(self, task: str, sha256: str) -> RegionRank | None:
+        """Wait until a task has a blob, for as long as it is uploading its last snapshot.
+
+        Returns:
+            A rank that is uploading, or None once there is none.
 
         Raises:
             IntertieError: UNREACHABLE after some time. The reader then asks again.
@@ -140,17 +143,16 @@ class TaskData:
         arrival = self._arrivals.setdefault((task, sha256), asyncio.Event())
         while ranks := self._uploading(task):
             arrival.clear()
-            blobs = self.references.blobs.of(ranks[0].project)
-            async with blobs.lock(sha256):  # A blob gets its reference before its file appears.
-                (stat,) = await blobs.stat([sha256])
-            if stat.exists and await self._has_blob(ranks, sha256):
-                return True
+            if await self._has_blob(ranks, sha256):
+                # A blob gets its reference before its file appears.
+                async with self.references.blobs.of(ranks[0].project).lock(sha256):
+                    return ranks[0]
             if now_s() >= until_s:
                 raise error(Reason.UNREACHABLE, "The node has not uploaded that chunk yet.")
             with suppress(TimeoutError):
                 async with asyncio.timeout(_UPLOAD_POLL_S):
                     await arrival.wait()
-        return False
+        return None
 
     def _uploading(self, task: str) -> list[RegionRank]:
         rows = self._commit_loop.runtime.view.values(RUN)
@@ -164,7 +166,7 @@ class TaskData:
     async def _has_blob(self, ranks: Sequence[RegionRank], sha256: str) -> bool:
         if await self.references.referenced_by(map(self.lease, ranks), [sha256]):
             return True
-        snapshots = await self.owned(ranks[0].task, OF_RUN)
+        snapshots = await self.snapshots(ranks[0].task)
         return bool(await self.references.referenced_by(snapshots, [sha256]))
 
     async def owned(self, task: str, prefix: str = "") -> list[Reference]:

@@ -27,7 +27,7 @@ from regional.domain.scheduler.placement import RankPlacement
 from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
 
-_REVIEW_MS = 500
+_REVIEW_MS = 1_000
 _INTERRUPTIONS = frozenset({Outcome.EVICTED, Outcome.PREEMPTED, Outcome.RECLAIMED})
 
 

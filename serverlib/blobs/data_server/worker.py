@@ -51,6 +51,7 @@ _READ_BYTES = 1 << 20
 _WRITE_BYTES = 4 << 20
 """What a thread gets at once. Each connection can take this much memory."""
 _MAX_PIECES = 1024
+_REPORT_S = 1.0
 _RANGE = re.compile(r"bytes=(\d{1,19})-")
 
 
@@ -161,9 +162,17 @@ class _Worker(BoundedHttpServer):
         download = self._client.get(job.route, job.path, 0, job.ticket.size)
 
         async def pieces() -> AsyncIterator[bytes]:
+            now_s = asyncio.get_running_loop().time
+            reported_s = now_s()
+            new_bytes = 0
             async for data in download:
-                answer.write(b"%d\n" % len(data))
+                new_bytes += len(data)
+                if now_s() - reported_s >= _REPORT_S:
+                    answer.write(b"%d\n" % new_bytes)
+                    reported_s = now_s()
+                    new_bytes = 0
                 yield data
+            answer.write(b"%d\n" % new_bytes)
 
         with closing(answer):
             try:
