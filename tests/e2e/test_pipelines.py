@@ -42,7 +42,7 @@ def test_a_matrix_is_one_thing_to_follow_list_retry_and_download(
     assert "4 members: 3 succeeded, 1 failed" in first.stderr
     assert "grid[1] | oops" in first.stderr
     failed = cluster.cli("task", "list", "grid", "--state", "FAILED").stdout.splitlines()[1:]
-    assert [line.split()[:3] for line in failed] == [["grid[1]", "LR=0.10", "SEED=2"]]
+    assert [line.split()[:3] for line in failed] == [["grid[1]", "0.10", "2"]]
 
     retried = cluster.cli("task", "retry", "grid", "--wait")
     assert retried.returncode == 0, retried.stderr

@@ -1,6 +1,8 @@
 """The usage of a task over all its runs, and its packages."""
 
 from collections.abc import Callable, Sequence
+from itertools import pairwise
+from statistics import fmean
 
 from starlette.responses import Response
 
@@ -17,17 +19,19 @@ async def show_record(visit: Visit) -> Response:
     task = await client.get_task(name)
     record = await client.task_record(task) if task.payload is None else RecordedTask()
     resources = current_spec(task).resources.filled()
+    lines = {
+        "cpu": _steps(record.usage, lambda point: point.cores),
+        "memory": _steps(record.usage, lambda point: point.memory or None),
+        "devices": _steps(record.usage, _device_percent),
+        "device_memory": _steps(record.usage, lambda point: point.device_memory),
+    }
     return visit.render(
         "tasks/record.html",
         record=record,
         total=combined(record.usage) if record.usage else None,
         limits={"cpu": resources.cpu / 1000, "memory": resources.memory},
-        lines={
-            "cpu": _steps(record.usage, lambda point: point.cores),
-            "memory": _steps(record.usage, lambda point: point.memory or None),
-            "devices": _steps(record.usage, _device_percent),
-            "device_memory": _steps(record.usage, lambda point: point.device_memory),
-        },
+        lines=lines,
+        means={key: _mean(line) for key, line in lines.items() if line},
     )
 
 
@@ -48,3 +52,14 @@ def _steps(
             line.append((point.start_ms, None))
         line += [(point.start_ms, value), (point.end_ms, value)]
     return line
+
+
+def _mean(line: Sequence[tuple[int, float | None]]) -> float:
+    """Return the mean of a line over time, without its gaps."""
+    values = []
+    weights = []
+    for (start_ms, value), (end_ms, following) in pairwise(line):
+        if value is not None and following is not None:
+            values.append(value)
+            weights.append(max(1, end_ms - start_ms))
+    return fmean(values, weights)

@@ -165,7 +165,9 @@ TASKS: View[Task] = View(
         Column(
             "REGION", lambda task: ",".join(task.members.regions) if task.members else task.region
         ),
-        Column("DEVICES", lambda task: format_accelerators(current_spec(task))),
+        Column(
+            "DEVICES", lambda task: format_accelerators(current_spec(task)) if task.spec else ""
+        ),
         Column("AGE", lambda task: format_age(task.created_ms)),
         Column("EXIT", lambda task: format_number(task.exit_code), wide=True),
         Column("REASON", _status, brief=True),
