@@ -23,6 +23,7 @@ from intertie.model.spec import Resources, RunSpec, TaskSpec
 from intertie.model.task import Task
 from tests.support.cluster import User, connect, make_cluster
 from tests.support.node_logs import LogFiles, NodeLogs
+from tests.support.process_log import create_process_log
 from tests.support.regional_harness import RegionHarness, open_harness
 from tests.support.waiting import eventually
 
@@ -35,6 +36,8 @@ import os, sys, time
 for block in range(int(sys.argv[1]) * 128):
     os.write(1, b"%063d\\n" % block * 128)
 time.sleep(62)
+while not os.path.getsize(sys.argv[2]):
+    time.sleep(0.2)
 print("recent\\n" * 100, end="")
 """
 
@@ -47,12 +50,15 @@ async def read_ms(user: User, task: Task, options: dict[str, Any]) -> float:
     return (time.perf_counter() - started) * 1000
 
 
-async def measure_reads(out: Report, user: User) -> None:
+async def measure_reads(out: Report, user: User, signal: Path) -> None:
     """Report the medians, which alternate between the two logs, and the first reads."""
     tasks = []
-    for mib, disk in ((1, 1 << 20), (1024, 10 << 30)):
-        spec = user.spec("", command=("python3", "-c", PRINT, str(mib)))
+    for mib, disk in ((1, 64 << 20), (1024, 10 << 30)):
+        spec = user.spec("", command=("python3", "-c", PRINT, str(mib), str(signal)))
         tasks.append(await user.create(changed(spec, resources=changed(spec.resources, disk=disk))))
+    await user.wait_running(tasks[1])
+    await eventually(lambda: user.logs(tasks[1], offset=(1 << 30) - 1), 600, 2, what="the upload")
+    await asyncio.to_thread(signal.write_text, "print the last lines")
     await user.wait_all(tasks, 600)
     ratios = []
     queries: dict[str, dict[str, Any]] = {"tail": {"tail": 100}, "since": {"since": "1m"}}
@@ -95,7 +101,7 @@ async def measure_region(out: Report, harness: RegionHarness) -> None:
     resources = Resources(cpu=10, memory=16 << 20, disk=16 << 20)
     for _ in range(RUNS):
         harness.federation.assign("eu", TaskSpec(run=RunSpec(command=("x",)), resources=resources))
-    await eventually(lambda: sum(len(a.runs) for a in agents) == RUNS, what="all runs")
+    await eventually(lambda: sum(len(a.runs) for a in agents) == RUNS, 200, what="all runs")
     await asyncio.sleep(2)
     out.add(Figure("region_cpu_silent", await cores_used(region, [], 5), "cores"))
     files, shippers = [], []
@@ -105,6 +111,7 @@ async def measure_region(out: Report, harness: RegionHarness) -> None:
         files += [node.files(command) for command in commands]
         shippers.append(asyncio.create_task(node.shipper().run(commands.copy)))
     cores = await cores_used(region, files, 2 * INTERVAL_S)
+    out.add(Figure("region_cpu_1000_runs", cores, "cores", "under 0.2"))
     await cancel_and_wait(*shippers)
     for task in list(harness.federation.updates):
         read = ReadBytes(
@@ -112,7 +119,6 @@ async def measure_region(out: Report, harness: RegionHarness) -> None:
         )
         stored = (await harness.federation.read("eu", read)).end_offset // len(LINE)
         assert stored >= 2 * INTERVAL_S - 30, "the region is at most 30 s behind"
-    out.add(Figure("region_cpu_1000_runs", cores, "cores", "under 0.2"))
 
 
 async def measure(out: Report) -> None:
@@ -126,7 +132,7 @@ async def measure(out: Report) -> None:
     try:
         await asyncio.to_thread(cluster.up, 1)
         async with connect(cluster) as user:
-            await measure_reads(out, user)
+            await measure_reads(out, user, create_process_log(cluster.layout.root))
     finally:
         cluster.end()
 

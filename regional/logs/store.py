@@ -6,8 +6,9 @@ blobs have a reference below `TASK/results/N/`, so they are counted, copied and 
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from weakref import WeakValueDictionary
 
 from intertie.base.codec import decoder, encode_body
@@ -37,6 +38,7 @@ from regional.logs.segments import (
 from regional.storage.task_data import LOG, RESULTS, id_of, task_of
 from serverlib.blobs.references import Reference, StorageClass
 from serverlib.blobs.space import SMALL_BYTES, StoreSpace
+from serverlib.blobs.store import uninterrupted
 
 HEAD, BLOCK, SEGMENT = "log_head", "log_block", "log_segment"
 """Row kinds. The scope of blocks and segments is the key of their rank."""
@@ -162,7 +164,8 @@ class RunLogs:
             IntertieError: QUOTA_EXCEEDED if the store is full; INVALID_FIELD for a bad index;
                 NOT_FOUND if the rank has ended, or a later placement has written.
         """
-        async with self.lock(rank.key):
+
+        async def store(block: LogBlock) -> RankLogHead:
             head = await self.head(rank.key)
             current = self.live_rank(rank.key)
             if current is None or not head.accepts(rank, current):
@@ -177,6 +180,17 @@ class RunLogs:
                 self._space.release(reference)
             block = with_ordered_times(block, skew_ms, max(1, head.last_ms), self._now_ms())
             return await self._append(rank, head, block, is_last=is_last)
+
+        return await self._locked(rank.key, partial(store, block))
+
+    async def _locked(self, key: str, change: Callable[[], Awaitable[RankLogHead]]) -> RankLogHead:
+        """A commit can outlive a cancelled caller, so the lock must too."""
+
+        async def run() -> RankLogHead:
+            async with self.lock(key):
+                return await change()
+
+        return await uninterrupted(run())
 
     async def _append(
         self, rank: RegionRank, head: RankLogHead, block: LogBlock, *, is_last: bool = False
@@ -284,7 +298,8 @@ class RunLogs:
 
         That rest was acknowledged and is small, so it does not wait for space.
         """
-        async with self.lock(rank.key):
+
+        async def store() -> RankLogHead:
             head = await self.head(rank.key)
             if head.is_sealed or not head.placement:
                 return head
@@ -298,6 +313,8 @@ class RunLogs:
             reference = self._reference(rank)
             await self.references.update(reference, expires_ms=reference.expires_ms)
             return await self._write_segment(rank, changed(head, is_sealed=True))
+
+        return await self._locked(rank.key, store)
 
     async def _append_uploaded(self, rank: RegionRank, head: RankLogHead) -> RankLogHead:
         """Add the rest of what an agent of version 0.5 has uploaded at the end."""

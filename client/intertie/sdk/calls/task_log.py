@@ -164,7 +164,9 @@ class TaskLogReader:
         except IntertieError as exc:
             may_pass = exc.reason is Reason.NOT_FOUND or is_unavailable(exc)
             if may_pass and is_newest and self._query.follow:
-                return
+                if self._query.tail is None or not (run.started_ms or self._offsets):
+                    return  # Following it waits, and continues where this read has stopped.
+                raise
             if may_pass and not (run.placements or run.node) and len(self._runs()) > 1:
                 return  # It has never had a node.
             if is_newest:
@@ -207,12 +209,12 @@ class TaskLogReader:
         chunks = decode_log(responses, first, offset, follow=follow, by_time=has_times)
         async with aclosing(chunks):
             async for chunk in chunks:
-                self._offsets[source] = chunk.end
                 if not chunk.time_ms:
                     if 0 < run.ended_ms < query.since_ms:
                         return
                     self._notify_of_old_version(run)
                 yield chunk
+                self._offsets[source] = chunk.end  # Until now, an error could have discarded it.
 
     def _open(
         self,
