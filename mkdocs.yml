@@ -80,6 +80,7 @@ nav:
           - See what a task ran and used: tasks/task-record.md
           - Ports, copies and SSH: tasks/connect.md
           - Use images and Python packages: tasks/environments.md
+          - Install system packages and extensions: tasks/builds.md
           - Upload files and get results: tasks/files.md
           - See and free stored data: tasks/storage.md
           - Read data sets and weights: tasks/datasets.md

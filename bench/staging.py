@@ -12,11 +12,12 @@ from collections.abc import AsyncIterator, Callable
 from bench.harness import Figure, Report
 from bench.staging_inputs import site_cache_figures, small_object_figures
 from bench.staging_mount import mount_figures
-from bench.staging_software import environment_figures, image_figures
+from bench.staging_software import build_figures, environment_figures, image_figures
 
 PARTS: dict[str, Callable[[float], AsyncIterator[Figure]]] = {
     "image": image_figures,
     "environment": environment_figures,
+    "build": build_figures,
     "objects": small_object_figures,
     "site": site_cache_figures,
     "mount": mount_figures,

@@ -6,8 +6,10 @@ The agent's own staging steps run in the real sandbox, with all cores, as podman
 import asyncio
 import os
 import random
+import statistics
 import sysconfig
 import tempfile
+import time
 from collections.abc import AsyncIterator, Awaitable, Iterator
 from contextlib import contextmanager
 from importlib import metadata
@@ -16,7 +18,9 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 from bench.harness import Figure
-from intertie.model.spec import PythonSpec
+from intertie.model.spec import BuildSpec, PythonSpec, RunSpec, TaskSpec
+from intertie.model.states import TaskState
+from tests.support.cluster import connect
 from tests.support.podman import Podman
 from tests.support.python_builds import publish_installed
 from tests.support.registry import (
@@ -28,12 +32,14 @@ from tests.support.registry import (
     running_registry,
     write_wheel,
 )
+from tests.support.software_cluster import software_cluster
 from tests.support.software_node import SoftwareNode, marker, software_node
 from tools.environment import TOOLS, WHEELS
 
 IMAGE_BYTES = 1_500_000_000
 IMAGE_FILES = 60_000
 LAYERS = 6
+STARTS = 9
 _SMALL_FILE_BYTES = 8_000
 
 
@@ -93,6 +99,32 @@ async def image_figures(scale: float = 1.0) -> AsyncIterator[Figure]:
         warm_s, text = await _measure(node.stage(image=image))
         assert await node.shell(await node.stage(image=image), "cat /marker") == "2"
         yield Figure("new_layer_vs_cold", warm_s / cold_s, "x", text)
+
+
+async def build_figures(scale: float = 1.0) -> AsyncIterator[Figure]:
+    """Run `true` in a cached image, from submission to its end, with and without a cached layer.
+
+    The layer has a sixth of the image's files: 10,000 at the scale 1.
+    """
+    with software_cluster({"west": 1}) as site:
+        site.registry.push("app", busybox_layer(), *_layers(scale))
+        plain = RunSpec(image=f"{site.registry.address}/app", command=("true",))
+        build = BuildSpec(script="cp -R /opt/lib/site-packages/p0 /built")
+        built = RunSpec(image=plain.image, command=("test", "-d", "/built"), build=build)
+        async with connect(site.cluster) as user:
+
+            async def start(run: RunSpec) -> float:
+                started = time.perf_counter()
+                task = await user.wait(await user.create(TaskSpec(run=run)), 600)
+                assert task.state is TaskState.SUCCEEDED, task.message
+                return time.perf_counter() - started
+
+            await start(built)
+            os.sync()
+            pairs = [(await start(plain), await start(built)) for _ in range(STARTS)]
+    plain_s, built_s = map(statistics.median, zip(*pairs, strict=True))
+    text = f"{built_s:.2f} s; without a build {plain_s:.2f} s; medians of {STARTS}"
+    yield Figure("cached_build_vs_plain", built_s / plain_s, "x", text)
 
 
 def publish_packages(index: Path) -> None:

@@ -30,6 +30,7 @@ from edge_agent.data.inputs import InputStep, with_input_space
 from edge_agent.data.remote import RemoteInputs
 from edge_agent.data.site_cache import MAX_UPLOADS, SiteInput
 from edge_agent.data.transfers import Transfers
+from edge_agent.data.uploads import write_uploads
 from edge_agent.data.user_caches import UserCaches
 from edge_agent.data.volumes import PathMonitor
 from edge_agent.devices.monitor import DeviceMonitor
@@ -76,11 +77,13 @@ from edge_agent.snapshots.pinned_disks import PinnedDisks
 from edge_agent.software.conda import cuda_version
 from edge_agent.software.driver_check import DriverCheckStep
 from edge_agent.software.images import ImageStep
-from edge_agent.software.python import PythonStep
+from edge_agent.software.python import PipStep, PythonStep
+from edge_agent.staging.build_layer import LayerStep, WriteFiles
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.checkpoints import CheckpointUploader
 from edge_agent.staging.collector import Collector
 from edge_agent.staging.crashes import CrashRecords
+from edge_agent.staging.layer_output import BuildLogs
 from edge_agent.staging.log_shipper import LogShipper
 from edge_agent.staging.overlap import StagingSteps
 from edge_agent.staging.preparer import Preparer
@@ -655,7 +658,8 @@ class Application:
             partial(list_input_files, connection),
             has_sandbox=not self.support.sandbox,
         )
-        steps = self._steps(task_settings, inputs, connection)
+        write_files = partial(write_uploads, cache, self.directory_cache, blobs)
+        steps = self._steps(task_settings, inputs, connection, write_files)
         stager = Stager(
             self.directories,
             trees,
@@ -683,7 +687,11 @@ class Application:
         return stager
 
     def _steps(
-        self, tasks: TaskSettings, inputs: InputStep, region: RegionConnection
+        self,
+        tasks: TaskSettings,
+        inputs: InputStep,
+        region: RegionConnection,
+        write_files: WriteFiles,
     ) -> StagingSteps:
         settings = self.settings
         sandbox = self.sandbox
@@ -691,6 +699,7 @@ class Application:
         assert sandbox is not None, "not started"
         assert self._capability is not None, "not started"
         assert self._user_caches is not None, "not started"
+        assert self._site is not None, "not started"
         host_path = ":".join((*tasks.task_path, SYSTEM_PATH))
         has_sandbox = not sandbox.unavailable
         self._run_api = RunApiSockets(region, self._run_named, self.directories, has_sandbox)
@@ -704,6 +713,16 @@ class Application:
                 PythonStep(
                     settings.python, sandbox, cache, host_path, cuda_version(self._capability)
                 ),
+                LayerStep(
+                    settings.python,
+                    sandbox,
+                    cache,
+                    tasks.devices.values(),
+                    write_files,
+                    self._site.explain_staging,
+                    BuildLogs(settings.log_bytes),
+                ),
+                PipStep(settings.python, sandbox),
                 DriverCheckStep(
                     self._capability, with_python=True, checks_setup=not sandbox.unavailable
                 ),
@@ -866,6 +885,7 @@ class Application:
             tags = {**capability.sandbox_tags, LINKS: "true"}
             if self.supervisor.predates_sharing:
                 tags["gang_directories"] = "own"  # It has outlived the upgrade of the agent.
+                tags["build_layers"] = "false"  # It would refuse a log that a build has begun.
             capability = changed(capability, sandbox_tags=tags)
         return AgentHello(
             node=self.settings.node,

@@ -363,12 +363,14 @@ def _directory(text: str) -> str:
 
 
 class PythonSection(Section):
-    """How the node builds the environments of `run.python` (docs/tasks/environments.md)."""
+    """How the node builds `run.python` and `run.build` (docs/tasks/environments.md)."""
 
     wheel_dir: Annotated[str, AfterValidator(_directory)] = Field(
         default="", description="World-readable directory of wheels, searched with the index."
     )
-    max_size: Bytes = Field(default=32 << 30, gt=0, description="Maximum size of an environment.")
+    max_size: Bytes = Field(
+        default=32 << 30, gt=0, description="Maximum size of an environment or a layer."
+    )
     timeout: Millis = Field(default=millis("1h"), gt=0, description="Maximum time of one build.")
 
     def as_settings(self) -> PythonSettings:

@@ -118,7 +118,8 @@ class ProviderSection(Section):
             architecture=self.architecture,
             devices=nominal_devices(self.accelerators),
             software=self.software,
-            sandbox_tags={"gang_directories": "shared"},  # Until a pilot has reported otherwise.
+            # Until a pilot has reported otherwise.
+            sandbox_tags={"gang_directories": "shared", "build_layers": "true"},
         )
         return ProviderPolicy(
             name=name,

@@ -203,6 +203,8 @@ class EffectDispatcher:
             result = changed(result, message=problem.value, evidence=Evidence.NODE_DISK)
         if isinstance(result, StagingFailed) and result.evidence in _BLAMES_TASK:
             await self._check_host(effect.key)  # After a change, the next agent stages it again.
+        if isinstance(result, StagingFailed) and effect.command.execution.build is not None:
+            await self._collector.send_build_log(effect.command)
         self._post(result)
 
     def _report_waits(self, key: RunKey, progress: ProgressSink = lambda _: None) -> None:

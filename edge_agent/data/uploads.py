@@ -5,6 +5,7 @@ and stays in the directory cache.
 """
 
 import asyncio
+from collections.abc import Collection
 from functools import partial
 from pathlib import Path
 
@@ -24,25 +25,36 @@ _FIELD = "run.files"
 
 
 async def write_uploads(
-    chunks: ChunkCache, directories: DirectoryCache, region: RegionBlobs, run: StagingContext
+    chunks: ChunkCache,
+    directories: DirectoryCache,
+    region: RegionBlobs,
+    run: StagingContext,
+    root: Path | None = None,
+    paths: Collection[str] | None = None,
 ) -> list[FileRef]:
-    """Write the upload, and return its entries. Raises as `FileStager.write`."""
+    """Write the upload, and return its entries. Raises as `FileStager.write`.
+
+    By default, `root` is the work directory, and `paths` are those of all entries.
+    """
     refs = run.command.execution.files
     if not refs:
         return []
-    work = Path(run.directories.work)
+    work = root or Path(run.directories.work)
     files = FileStager(chunks, region, run, _FIELD)
     large = [ref for ref in refs if ref.is_file and ref.size > CHUNK_BYTES]
     small = tuple(ref for ref in refs if not ref.is_tree and ref.size <= CHUNK_BYTES)
     entries = await files.add(Manifest(files=small))
     for tree in (ref for ref in refs if ref.is_tree):
         entries += await files.open(tree.sha256)
+    if paths is not None:
+        entries = [ref for ref in entries if ref.path in paths]
+        large = [ref for ref in large if ref.path in paths]
     await files.write(work, entries, run.uid, run.command.disk - tree_size(large))
     if large:
         writer = TreeWriter(work, large, run.uid)
         on_written = files.meter(tree_size(large))
         for ref in writer.files:
-            await _write_large(directories, region, run, writer, ref)
+            await _write_large(directories, region, run, writer, ref, may_link=root is None)
             on_written(ref.size)
         await asyncio.to_thread(writer.finish)
     return [*entries, *large]
@@ -54,6 +66,8 @@ async def _write_large(
     run: StagingContext,
     writer: TreeWriter,
     ref: FileRef,
+    *,
+    may_link: bool,
 ) -> None:
     async def download(directory: Path) -> None:
         await region.download(ref.sha256, ref.size, directory / ref.sha256)
@@ -69,7 +83,9 @@ async def _write_large(
     )
     field = next((field for field, item in items if digest_of(item) == ref.sha256), _FIELD)
     # A task with the agent's user could change the cache through a hard link.
-    copy = partial(writer.copy, ref, link=run.uid is not None or command.is_preparation)
+    copy = partial(
+        writer.copy, ref, link=may_link and (run.uid is not None or command.is_preparation)
+    )
     try:
         cached = await cache.get(run, DirectorySpec(field, [ref.sha256], owner=command.task), build)
     except IntertieError as exc:

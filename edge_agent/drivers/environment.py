@@ -12,7 +12,7 @@ from edge_agent.drivers.peers import peer_variables, processes_per_node
 from edge_agent.run_files.directories import INSIDE, RunDirectories
 from edge_agent.run_files.shared import path_in_run, shared_entries
 from edge_agent.run_files.steps import Image, Prepared
-from edge_agent.sandbox.image import ImageError, resolve
+from edge_agent.sandbox.image import ImageError, find_shell
 from edge_agent.sharing.settings import SETUP_ENDED
 from edge_agent.snapshots.disk_rules import restores_after_setup
 from edge_agent.software.conda import RUN_SCRIPTS
@@ -34,6 +34,11 @@ from intertie.model.variables import expand_arguments, expand_variables
 FIRST_PORT = 10_000
 PORTS = 20_000
 """The range stays below the ephemeral ports of Linux (32768), which outgoing connections use."""
+SLOW_SETUP_S = 60
+_SLOW_SETUP_HINT = (
+    "hint: run.setup took over a minute, and runs again for each attempt. Move installations to "
+    "run.build, which a node runs once on top of run.image, and then caches."
+)
 _SETUP = (
     # In a subshell, because the shell would remember the path of this python3 for the command.
     # The environment of a workspace exists already, with links to the Python of another node.
@@ -42,6 +47,7 @@ _SETUP = (
     f"python3 -I {SETUP_SCRIPT} {SETUP_VENV}); "
     f"check() (if [ -f {SETUP_CHECK_SCRIPT} ] && command -v python3 >/dev/null; then "
     f'python3 {SETUP_CHECK_SCRIPT} "$@"; fi); INTERTIE_PACKAGES=$(check); '
+    "IFS=. read -r INTERTIE_SETUP_START _ </proc/uptime; "
     '"$0" -e -c "$1" || { set -- $?; echo "run.setup failed with exit code $1" >&2; exit $1; }; '
     f'check "${SETUP_CHECK_VARIABLE}" "$INTERTIE_PACKAGES" || exit; '
     f"unset {SETUP_CHECK_VARIABLE}; "
@@ -50,8 +56,15 @@ _SETUP = (
 
 
 def handover_script(command: StartRun, directories: RunDirectories) -> str:
-    """Return the task's part of `setup_handover`, given its paths as it sees them."""
+    """Return what follows the setup (see `setup_handover`), given paths as the task sees them."""
     script = f": > {shlex.quote(directories.setup_ended)}; " if command.execution.setup else ""
+    is_first_start = command.run == 1 and command.token.sub <= 1 and command.rank == 0
+    if command.execution.setup and is_first_start:
+        script = (
+            "IFS=. read -r INTERTIE_SETUP_END _ </proc/uptime; "
+            f"[ $((INTERTIE_SETUP_END - INTERTIE_SETUP_START)) -le {SLOW_SETUP_S} ] || "
+            f"echo {shlex.quote(_SLOW_SETUP_HINT)} >&2; {script}"
+        )
     if restores_after_setup(command):
         if command.rank > 0 and (shared := shared_entries(command)):
             lookup = f"{directories.root}/{path_in_run(shared[0])}{SETUP_ENDED}"
@@ -113,9 +126,7 @@ def _command_warning(execution: RunSpec, image: Image | None) -> str:
 
 def shell_of(image: Image | None) -> str:
     """Return the path of bash in an image or on the node, or else that of sh."""
-    root = image.rootfs if image is not None else ("/",)
-    candidates = (f"{directory}/bash" for directory in SYSTEM_PATH.split(":"))
-    return next((path for path in candidates if resolve(root, path).is_file()), "/bin/sh")
+    return find_shell(image.rootfs if image is not None else ("/",))
 
 
 def search_path(prepared: Prepared, task_path: Sequence[str], fallback: str) -> str:

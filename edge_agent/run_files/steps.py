@@ -6,7 +6,7 @@ so the task driver can read it even after a restart of the agent.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from dataclasses import field as dataclass_field
 from pathlib import Path
@@ -20,6 +20,7 @@ from edge_agent.run_files.progress import ProgressSink
 from edge_agent.supervisor.container.layers import Layers
 from intertie.base.values import Value, field
 from intertie.model.agent_session import StartRun
+from intertie.model.spec import FileRef
 
 
 class Mount(Value, frozen=True, kw_only=True):
@@ -62,6 +63,8 @@ class Prepared(Value, frozen=True, kw_only=True):
     """What the staging steps add to a run. `path` has the directories that go first in PATH."""
 
     image: Image | None = None
+    layer: str = ""
+    """The ID of the layer of `run.build`, which is the image's topmost. Each build has its own."""
     device_edits: tuple[ContainerEdits, ...] = ()
     mounts: tuple[Mount, ...] = ()
     buckets: tuple[BucketMount, ...] = ()
@@ -105,6 +108,8 @@ class StagingContext:
     """Reports the digest of the run's image, which all other ranks and attempts then use."""
     inputs_staged: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)
     """Waits until the inputs are in the work directory. Other steps write there only then."""
+    upload: Sequence[FileRef] = ()
+    """The entries of the run's own files."""
     secrets: Mapping[str, str] = dataclass_field(default_factory=dict, repr=False)
     """The values of `run.secrets` by name. Keep them in memory: never put one in `Prepared`, a
     file or a command line. The stager masks them in the messages of errors that a step raises."""

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from edge_agent.sandbox.host import read_text
 from edge_agent.supervisor.container.layers import Layers, follow, names_in
+from intertie.base.programs import SYSTEM_PATH
 from intertie.errors import invalid
 
 _MAX_GROUPS = 1024
@@ -57,6 +58,12 @@ def read_file(rootfs: Layers, path: str) -> str:
     """Return the text of a regular file of the image, or "" if there is none."""
     file = resolve(rootfs, path)
     return read_text(file) if file.is_file() else ""
+
+
+def find_shell(rootfs: Layers) -> str:
+    """Return the path of bash in the image, or else that of sh."""
+    candidates = (f"{directory}/bash" for directory in SYSTEM_PATH.split(":"))
+    return next((path for path in candidates if resolve(rootfs, path).is_file()), "/bin/sh")
 
 
 def find_user(rootfs: Layers, text: str) -> SandboxUser:

@@ -31,6 +31,7 @@ from edge_agent.sandbox import host, image, oci, site
 from edge_agent.sandbox.connections import ConnectionLog
 from edge_agent.sandbox.egress import SUBNET, EgressPolicy, IpNetwork
 from edge_agent.sandbox.image import SandboxUser
+from edge_agent.sandbox.kept_layer import finish_layer
 from edge_agent.sandbox.limits import MIN_PIDS, HelperLimits
 from edge_agent.sandbox.nat import (
     MixedGang,
@@ -566,6 +567,45 @@ class Sandbox:
         finally:
             await asyncio.to_thread(remove_tree, directory)
 
+    async def run_in_layer(
+        self,
+        command: ContainerCommand,
+        layer: Path,
+        *,
+        rootfs: Layers,
+        limits: HelperLimits,
+        mounts: Sequence[Mount],
+        policy: EgressPolicy | None,
+        on_output: Callable[[bytes], None],
+    ) -> HelperResult:
+        """Run a helper as the root of an image, and keep its changes. See `run_helper`.
+
+        `layer` is a directory of `helper_uid` in a private parent. If the helper succeeds, it
+        becomes a layer for the top of `rootfs`. `on_output` receives the bytes of both streams.
+        """
+        state_dir = tempfile.mkdtemp(prefix="helper-", dir=layer.parent)
+        try:
+            spec = self.describe(
+                state_dir=state_dir,
+                uid=self.helper_uid,
+                user=SandboxUser("root", 0, 0, "/root"),
+                has_range=self.has_image_users,
+                rootfs=rootfs,
+                network=self.network,
+                policy=policy,
+                shm_bytes=64 << 20,
+                run=limits.run,
+                mounts=self._helper_binds(mounts, has_image=True),
+            )
+            Path(spec.writable_layer).symlink_to(layer)
+            command = command._replace(env={**_HELPER_VARIABLES, **command.env})
+            result = await self._run(command, spec, self.helper_uid, limits, b"", None, on_output)
+            if not result.code:
+                await asyncio.to_thread(finish_layer, layer, spec, self.helper_uid)
+            return result
+        finally:
+            await asyncio.to_thread(remove_tree, state_dir)
+
     def _helper_binds(self, mounts: Sequence[Mount], *, has_image: bool) -> list[oci.Config]:
         own = [] if has_image else self._agent_files
         return [*own, *self.host_mounts(writable=False), *map(bind, mounts)]
@@ -593,6 +633,7 @@ class Sandbox:
         limits: HelperLimits,
         stdin: bytes,
         on_line: Callable[[str], None] | None,
+        on_output: Callable[[bytes], None] = lambda _: None,
     ) -> HelperResult:
         name = self._cgroup_prefix + secrets.token_hex(6)
         cpu_millis = min(limits.cpu_millis, self._max_cpu_millis)
@@ -615,7 +656,7 @@ class Sandbox:
                 stack.callback(self._helper_states.discard, spec.state_dir)
             request["control"] = control_fd
             with os.fdopen(memory_file(json.dumps(request)), "rb") as file:
-                result = await _run_monitor(file.fileno(), control_fd, stdin, on_line)
+                result = await _run_monitor(file.fileno(), control_fd, stdin, on_line, on_output)
         if result.code < 0:  # The monitor was killed before it could clean up.
             await asyncio.to_thread(remove_helper_groups, CgroupFs(), self._cgroup, name)
         limits.check(result.code)
@@ -704,7 +745,11 @@ def _etc_files(user: SandboxUser, rootfs: Layers | None, *, has_range: bool) -> 
 
 
 async def _run_monitor(
-    request_fd: int, control_fd: int | None, stdin: bytes, on_line: Callable[[str], None] | None
+    request_fd: int,
+    control_fd: int | None,
+    stdin: bytes,
+    on_line: Callable[[str], None] | None,
+    on_output: Callable[[bytes], None],
 ) -> HelperResult:
     """Run the monitor of a helper (`container/limited_helper.py`), which kills it on SIGTERM."""
     with os.fdopen(memory_file(), "wb") as file:
@@ -720,7 +765,7 @@ async def _run_monitor(
         )
     try:
         stdout, stderr = await asyncio.gather(
-            _read(process.stdout, on_line), _read(process.stderr, on_line)
+            _read(process.stdout, on_line, on_output), _read(process.stderr, on_line, on_output)
         )
         code = await process.wait()
     except BaseException:
@@ -734,11 +779,14 @@ async def _run_monitor(
 
 
 async def _read(
-    stream: asyncio.StreamReader | None, on_line: Callable[[str], None] | None
+    stream: asyncio.StreamReader | None,
+    on_line: Callable[[str], None] | None,
+    on_output: Callable[[bytes], None],
 ) -> bytes:
     assert stream is not None, "the stream is a pipe"
     kept, partial = bytearray(), b""
     while data := await stream.read(1 << 16):
+        on_output(data)
         kept += data
         if len(kept) > MAX_OUTPUT_BYTES:
             del kept[:-MAX_OUTPUT_BYTES]

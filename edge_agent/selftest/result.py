@@ -187,6 +187,7 @@ def advertise(
         "images": "false" if support.images or is_offline else "true",
         "guests": "false" if is_missing and not settings.guests_without_sandbox else "true",
     }
+    tags["build_layers"] = tags["images"]  # A layer is the overlay that each image runs in.
     problems = {**node.problems, **support.problems}
     if why := unenforced_limit(settings, support):
         tags["guests"] = "false"

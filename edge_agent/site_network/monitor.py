@@ -138,7 +138,7 @@ class SiteMonitor:
         if run.succeeded or run.evidence.keys() - {Evidence.LEFTOVERS}:
             return ""
         sources = self._relay.recent_sources(proxy_user(run.command))
-        script = changed(run.command.execution, python=None)
+        script = changed(run.command.execution, python=None, build=None)
         if not self._sandbox.site.proxy and PACKAGES in sources_of(script, ()):
             sources.add(PACKAGES)
         return await self._find_outage(sources & self._configured)

@@ -21,8 +21,8 @@ _REMEDIES = {
     ),
     "ModuleNotFoundError": (
         "If a package needs another one to build, as flash-attn needs torch, move it from "
-        "run.python to run.setup: `pip install --no-build-isolation PACKAGE`. Keep what it needs "
-        "in run.python, with setuptools."
+        "run.python to run.build, or to run.setup if the task has no image: `pip install "
+        "--no-build-isolation PACKAGE`. Keep what it needs in run.python, with setuptools."
     ),
 }
 

@@ -45,6 +45,7 @@ from intertie.base.programs import SYSTEM_PATH, program
 from intertie.base.system_trust import system_ca_file
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.agent_session import StartRun
 from intertie.model.egress import EgressRule
 from intertie.model.names import project_of
 from intertie.model.run_conditions import ProgressStep, StagingProgress
@@ -75,7 +76,7 @@ _NO_PROJECT = ("--no-project", "--no-config")
 _MAX_MESSAGE_CHARS = 1_500
 _INDEX_VARIABLES = frozenset({"UV_INDEX_URL", "UV_DEFAULT_INDEX"})
 _INTERPRETER_SOURCES = ("https://github.com", "https://releases.astral.sh")
-_WORKER_VARIABLES = (
+WORKER_VARIABLES = (
     "CMAKE_BUILD_PARALLEL_LEVEL",
     "MAX_JOBS",  # For PyTorch's extensions.
     "UV_CONCURRENT_BUILDS",
@@ -178,7 +179,7 @@ class PythonBuilder:
         """Find or build an environment, or only the project layer for the one in `base`."""
         command = build.run.command
         # What a build without a network has written must not reach a build with one.
-        has_network = self._offline_servers(build) is None
+        has_network = not self._is_offline(build)
         user = (project_of(command.task), command.principal)
         family = ("packages", *user, build.request.python.cache_key, str(has_network))
         # Without a sandbox, Python itself adds bytecode to the environment.
@@ -350,7 +351,7 @@ class PythonBuilder:
         text = f"run.python: {step} failed: {_shortened(message)}"
         if await self._is_source_down(build, message):
             raise error(Reason.UNREACHABLE, text, remedy=self._sandbox.settings.egress_remedy)
-        if self._offline_servers(build) is not None:
+        if self._is_offline(build):
             text += "\nThe task has no network, so conda reaches only the site's mirror."
         raise error(Reason.INVALID_FIELD, text)
 
@@ -370,7 +371,7 @@ class PythonBuilder:
                 text = f"run.python: uv failed: {_shortened(message)}"
                 raise error(Reason.UNREACHABLE, text, remedy=self._sandbox.settings.egress_remedy)
         text = f"run.python: uv failed: {_shortened(message)}"
-        if outage.is_network_error(message) and self._offline_servers(build) is not None:
+        if outage.is_network_error(message) and self._is_offline(build):
             text += "\nThe task has no network, so its build reaches only the node's package index."
         elif mirror := server_of(self._sandbox.site.mirrors.get(PACKAGES, "")):
             text += (
@@ -395,7 +396,7 @@ class PythonBuilder:
         origins = outage.origins_in(" ".join(sources)).union(build.plan.origins)
         if not (url := outage.failed_url(message, origins)):
             return False
-        servers = self._offline_servers(build)
+        servers = offline_servers(sandbox, build.run.command)
         if servers is not None and server_of(url) not in servers:
             return False  # The request itself could carry the task's data out.
         argv, limits = (*_PROBE, url), build_limits(build.run)
@@ -491,7 +492,7 @@ class PythonBuilder:
             env["PATH"] = ":".join((*job.activation.path, env.get("PATH", SYSTEM_PATH)))
         max_bytes, _ = build_size_limit(build.run.command.disk, self._settings.max_bytes)
         limits = changed(build_limits(build.run), disk_bytes=max_bytes)
-        policy = await self._egress_policy(build)
+        policy = await egress_policy(self._sandbox, build.run.command)
         try:
             if self._sandbox.unavailable:
                 on_host = _host_paths(mounts)
@@ -523,23 +524,13 @@ class PythonBuilder:
             message = f"run.python: the build did not start: {exc.strerror}"
             raise error(Reason.UNREACHABLE, message) from None
 
-    def _offline_servers(self, build: PythonBuild) -> list[EgressRule] | None:
-        """Return the servers that a build may reach if its task has no network, or else None."""
-        settings = self._sandbox.settings
-        if NO_NETWORK not in (build.run.command.execution.network, settings.network):
-            return None
-        return index_servers(self._sandbox.variables())
-
     def _operator_variables(self, build: PythonBuild) -> dict[str, str]:
         """Return them without uv's index, which `sources` chooses."""
-        scope = "" if self._offline_servers(build) is None else INDEX_ONLY
-        env = self._sandbox.variables(proxy_user(build.run.command) + scope)
+        env = site_variables(self._sandbox, build.run.command)
         return env | dict.fromkeys(_INDEX_VARIABLES & env.keys(), "")
 
-    async def _egress_policy(self, build: PythonBuild) -> EgressPolicy | None:
-        servers = self._offline_servers(build)
-        project = project_of(build.run.command.task)
-        return None if servers is None else await self._sandbox.policy_for(servers, project)
+    def _is_offline(self, build: PythonBuild) -> bool:
+        return offline_servers(self._sandbox, build.run.command) is not None
 
     def sources(self, build: PythonBuild) -> tuple[list[str], dict[str, str]]:
         """Return uv's options and variables for the operator's index and wheel directory.
@@ -566,7 +557,7 @@ class PythonBuilder:
         return {
             **{name: value for name, value in base.items() if not name.startswith("UV_")},
             **({"SSL_CERT_FILE": f"{TOOLS}/ca.pem"} if has_ca else {}),
-            **dict.fromkeys(_WORKER_VARIABLES, str(build_limits(build.run).workers)),
+            **dict.fromkeys(WORKER_VARIABLES, str(build_limits(build.run).workers)),
             **self._operator_variables(build),
             **self.sources(build)[1],
             **build.variables,
@@ -622,6 +613,25 @@ def build_limits(run: StagingContext) -> HelperLimits:
     is_small = run.command.memory < Resources().filled().memory
     min_bytes = MIN_BUILD_BYTES if is_small else DEFAULT_BUILD_MEMORY_BYTES
     return HelperLimits.of(run.command, "run.python", min_bytes)
+
+
+def offline_servers(sandbox: Sandbox, command: StartRun) -> list[EgressRule] | None:
+    """Return the servers that a build may reach if its task has no network, or else None."""
+    if NO_NETWORK not in (command.execution.network, sandbox.settings.network):
+        return None
+    return index_servers(sandbox.variables())
+
+
+def site_variables(sandbox: Sandbox, command: StartRun) -> dict[str, str]:
+    """Return the operator's variables for a build."""
+    scope = "" if offline_servers(sandbox, command) is None else INDEX_ONLY
+    return sandbox.variables(proxy_user(command) + scope)
+
+
+async def egress_policy(sandbox: Sandbox, command: StartRun) -> EgressPolicy | None:
+    """Return the policy of a build, or None for that of its project."""
+    servers = offline_servers(sandbox, command)
+    return None if servers is None else await sandbox.policy_for(servers, project_of(command.task))
 
 
 def _uv_message(output: str) -> str:

@@ -28,7 +28,8 @@ class DriverCheckStep:
     """The staging step that compares a run's software with its devices.
 
     Attributes:
-        with_python: Whether it checks the runs with `run.python`. The others are checked earlier.
+        with_python: Whether it checks the runs with `run.python` or `run.build`. The others are
+            checked earlier.
         checks_setup: Whether it adds the check after `run.setup`, which needs a sandbox.
     """
 
@@ -42,7 +43,7 @@ class DriverCheckStep:
         device = next((d for d in self.node.devices if d.index in command.devices), None)
         if device is None or command.skips_driver_check:
             return prepared
-        if self.with_python == (command.execution.python is not None):
+        if self.with_python == bool(command.execution.python or command.execution.build):
             prepared = await asyncio.to_thread(check_driver, prepared, device, self.node)
         # A workspace must start in any case, or its user could not remove the package.
         if self.checks_setup and command.execution.setup and command.workspace is None:
@@ -128,9 +129,14 @@ def _compat_directory(image: Image) -> str:
 
 def _packages_in(image: Image) -> Iterator[str]:
     """Yield the wheels and conda packages of the first Python in the image's PATH."""
+    for prefix in image_prefixes(image.rootfs, image.env):
+        yield from packages_below(image, prefix)
+
+
+def packages_below(image: Image, prefix: str) -> Iterator[str]:
+    """Yield the wheels and conda packages of one environment, as `NAME-VERSION`. Blocks."""
     root = image.rootfs
-    for prefix in image_prefixes(root, image.env):
-        yield from (name.removesuffix(".json") for name in list_names(root, f"{prefix}/conda-meta"))
-        for site in site_directories(root, prefix):
-            names = list_names(root, site)
-            yield from (n.removesuffix(".dist-info") for n in names if n.endswith(".dist-info"))
+    yield from (name.removesuffix(".json") for name in list_names(root, f"{prefix}/conda-meta"))
+    for site in site_directories(root, prefix):
+        names = list_names(root, site)
+        yield from (n.removesuffix(".dist-info") for n in names if n.endswith(".dist-info"))

@@ -9,6 +9,7 @@ import asyncio
 import os
 import re
 import shutil
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -45,8 +46,10 @@ from intertie.model.variables import expand_variables
 SETUP_SCRIPT = f"{TOOLS}/setup_venv.py"
 SETUP_VENV = "/intertie/scratch/.venv"
 HOME_VENV = "/intertie/checkpoint/.local/share/intertie/venv"
+LAYER_VENV = "/opt/intertie/venv"
+"""Where `run.build` installs on top of `run.python`, whose own environment is read-only."""
 _GLIBC_LOADERS = ("/lib64/ld-linux-x86-64.so.2", "/lib/ld-linux-aarch64.so.1")
-_BUILD_VARIABLE = re.compile(
+BUILD_VARIABLE = re.compile(
     r"(PIP|UV)_((EXTRA_)?INDEX_URL|FIND_LINKS)|PIP_TRUSTED_HOST|UV_(DEFAULT_INDEX|INSECURE_HOST)"
     r"|UV_INDEX(_\w+_(USERNAME|PASSWORD))?|(C|CPP|CXX|LD)FLAGS|CMAKE_\w+|TORCH_CUDA_ARCH_LIST"
     r"|SETUPTOOLS_SCM_\w+|CONDA_OVERRIDE_\w+|(CONDA|MAMBA)_CHANNEL_ALIAS"
@@ -81,26 +84,7 @@ class PythonStep:
         execution = run.command.execution
         if execution.python is not None:
             prepared = await self._add_environment(run, execution.python, prepared)
-        if needs_pip(run.command) and not self._sandbox.unavailable:
-            is_writable = prepared.image is not None and execution.python is None
-            is_writable &= run.command.workspace is None  # Changes to the image are not kept.
-            prepared = self._allow_pip(prepared, "" if is_writable else setup_venv_of(run.command))
         return prepared
-
-    def _allow_pip(self, prepared: Prepared, venv: str) -> Prepared:
-        """Give pip the operator's packages, and a virtual environment unless `venv` is empty."""
-        settings = self._settings
-        mounts = list(prepared.mounts)
-        env = dict(prepared.env)
-        path = prepared.path
-        if settings.wheel_dir:
-            mounts.append(Mount(source=settings.wheel_dir, target=f"{TOOLS}/wheels"))
-            env["PIP_FIND_LINKS"] = f"{TOOLS}/wheels"
-        if venv:
-            script = Path(__file__).with_name("setup_venv.py")
-            mounts.append(Mount(source=str(script), target=SETUP_SCRIPT))
-            env["VIRTUAL_ENV"], path = venv, (f"{venv}/bin", *path)
-        return changed(prepared, mounts=tuple(mounts), env=env, path=path)
 
     async def _add_environment(
         self, run: StagingContext, python: PythonSpec, prepared: Prepared
@@ -193,7 +177,7 @@ class PythonStep:
             uid=run.uid if self._sandbox.unavailable else self._sandbox.helper_uid,
         )
         plan, result = await self._builder.plan(run, request)
-        names = {*plan.variables, *filter(_BUILD_VARIABLE.fullmatch, known)}
+        names = {*plan.variables, *filter(BUILD_VARIABLE.fullmatch, known)}
         build = PythonBuild(
             run=run,
             request=request,
@@ -221,6 +205,37 @@ class PythonStep:
         """An environment links to its interpreter, so it is invalid when that is replaced."""
         path = shutil.which("python3", path=self._host_path)
         return f"{Path(path).resolve()} {Path(path).stat().st_mtime_ns}" if path else ""
+
+
+@dataclass(frozen=True, slots=True)
+class PipStep:
+    """The staging step that lets a run install packages on top of all its cached software."""
+
+    settings: PythonSettings
+    sandbox: Sandbox
+
+    async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
+        """See `needs_pip`."""
+        if not needs_pip(run.command) or self.sandbox.unavailable:
+            return prepared
+        is_writable = prepared.image is not None and run.command.execution.python is None
+        is_writable &= run.command.workspace is None  # Changes to the image are not kept.
+        return with_pip(prepared, self.settings, "" if is_writable else setup_venv_of(run.command))
+
+
+def with_pip(prepared: Prepared, settings: PythonSettings, venv: str) -> Prepared:
+    """Give pip the operator's packages, and a virtual environment unless `venv` is empty."""
+    mounts = list(prepared.mounts)
+    env = dict(prepared.env)
+    path = prepared.path
+    if settings.wheel_dir:
+        mounts.append(Mount(source=settings.wheel_dir, target=f"{TOOLS}/wheels"))
+        env["PIP_FIND_LINKS"] = f"{TOOLS}/wheels"
+    if venv:
+        script = Path(__file__).with_name("setup_venv.py")
+        mounts.append(Mount(source=str(script), target=SETUP_SCRIPT))
+        env["VIRTUAL_ENV"], path = venv, (f"{venv}/bin", *path)
+    return changed(prepared, mounts=tuple(mounts), env=env, path=path)
 
 
 def setup_venv_of(command: StartRun) -> str:

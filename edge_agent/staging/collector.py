@@ -61,6 +61,9 @@ from intertie.tree.reader import RefusedError, TreeReader
 
 _log = logger(__name__)
 
+_BUILD_LOG_TIMEOUT_S = 30
+"""A run whose build has failed holds its devices until its log is sent."""
+
 
 class Collector:
     """Handles `Collect` effects. All processes of the run must be dead."""
@@ -103,6 +106,12 @@ class Collector:
         finally:
             shipping.cancel()
             await asyncio.gather(shipping, return_exceptions=True)
+
+    async def send_build_log(self, command: StartRun) -> None:
+        """Send the log of a run that will not start. If that fails, the region marks the gap."""
+        with suppress(IntertieError, OSError):
+            async with asyncio.timeout(_BUILD_LOG_TIMEOUT_S):
+                await self._shipper.finish(command)
 
     async def _collect(self, request: Collect, shipping: Awaitable[bool]) -> Collected:
         key, directories = request.key, self._directories.for_run(request.key)

@@ -18,7 +18,7 @@ from edge_agent.run_files.steps import Prepared
 from edge_agent.sandbox.image import resolve
 from edge_agent.sandbox.python_paths import image_prefixes, list_names, real_path, site_directories
 from edge_agent.software.builder import LAYER, LOCAL, ROOT, VENV
-from edge_agent.software.python import setup_venv_of
+from edge_agent.software.python import LAYER_VENV, setup_venv_of
 from edge_agent.supervisor.container.layers import Layers
 from edge_agent.supervisor.container.spec import WRITABLE_LAYER
 from edge_agent.supervisor.masking import mask_text
@@ -63,9 +63,10 @@ def installed_software(
             packages += _python_packages(root, site, origin, secrets)
         for package in (*packages, *_conda_packages(root, prefix, origin)):
             found.setdefault(package.name, package)
-    if not found:
+    layer = Prepared.read(directories).layer
+    if not (found or layer):
         return None
-    return InstalledSoftware(python=python, packages=tuple(found.values())).bounded()
+    return InstalledSoftware(python=python, packages=tuple(found.values()), layer=layer).bounded()
 
 
 def _prefixes(
@@ -77,6 +78,8 @@ def _prefixes(
         top, _, venv = setup_venv_of(command).removeprefix(f"{INSIDE.root}/").partition("/")
         yield (f"{directories.root}/{top}",), venv, PackageOrigin.SETUP
         yield (directories.work,), ".local", PackageOrigin.SETUP
+    if prepared.image is not None and prepared.layer:
+        yield prepared.image.rootfs, LAYER_VENV, PackageOrigin.IMAGE
     sources = {mount.target: mount.source for mount in prepared.mounts if not mount.is_external}
     if LOCAL in sources:
         yield (sources[LOCAL],), LAYER.removeprefix(LOCAL), PackageOrigin.PROJECT

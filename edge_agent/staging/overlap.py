@@ -107,7 +107,8 @@ class Overlap:
                     for step in steps:
                         prepared = await step.prepare(replace(run, progress=report), prepared)
                 finally:
-                    if after is not None and run.command.execution.python is not None:
+                    execution = run.command.execution
+                    if after is not None and (execution.python or execution.build):
                         self.build_ms = round((now_s() - started_s) * 1000)
             return prepared
 

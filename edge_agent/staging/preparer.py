@@ -53,7 +53,8 @@ class _Job:
 
     def update(self) -> PreparationUpdate:
         command = self.request.command
-        cpu_ms = self.preparation.cpu_used_ms()["run.python"]
+        used_ms = self.preparation.cpu_used_ms()
+        cpu_ms = used_ms["run.python"] + used_ms["run.build"]
         return PreparationUpdate(task=command.task, token=command.token, build_cpu_ms=cpu_ms)
 
 

@@ -154,7 +154,7 @@ class Stager:
 
     async def fill_caches(self, run: StagingContext) -> None:
         """Cache the files, image, inputs and environment of a preparation. See `StagingStep`."""
-        await self._write_files(run)
+        run = replace(run, upload=await self._write_files(run))
         await Overlap(replace(run, secrets=await self._secrets.get(run.command))).run(self._steps)
 
     async def prefetch_snapshot(self, run: StagingContext) -> None:
@@ -191,7 +191,7 @@ class Stager:
             await asyncio.to_thread(_undo_restore, directories)
         files = await self._write_files(context)
         prefetch = partial(self.prefetch_snapshot, replace(context, progress=lambda _: None))
-        overlap = Overlap(context)
+        overlap = Overlap(replace(context, upload=files))
         try:
             secrets.update(await self._secrets.get(start, progress))
             prepared = await overlap.run(self._steps, prefetch)

@@ -52,13 +52,17 @@ class Chunk(NamedTuple):
 
 
 class LogWriter:
-    """Appends to a stream. Only the supervisor writes logs. `masked` values never reach the disk.
+    """Appends to a stream. `masked` values never reach the disk.
+
+    With `resume`, it continues an existing stream, such as the output of a run's build.
 
     Raises:
         OSError: The directory is missing, or the stream already exists.
     """
 
-    def __init__(self, base: str, cap_bytes: int, masked: Sequence[str] = ()) -> None:
+    def __init__(
+        self, base: str, cap_bytes: int, masked: Sequence[str] = (), *, resume: bool = False
+    ) -> None:
         self._masker = Masker(masked) if masked else None
         self._base = base
         self._head_bytes = max(cap_bytes // 4, 1)
@@ -71,6 +75,12 @@ class LogWriter:
         self.offset = 0
         """Total bytes that the task has written, including dropped ones."""
         os.stat(os.path.dirname(base))
+        for segment in LogReader(base).segments() if resume else ():
+            self.offset = segment.end
+            if not segment.size:  # A write has failed, and the next segment may need its name.
+                os.unlink(segment.path)
+            elif segment.start:
+                self._tails.append(segment.path)
         if os.path.lexists(self._next_path()):
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), base)
 

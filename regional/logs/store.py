@@ -308,6 +308,8 @@ class RunLogs:
             if not head.is_complete:
                 text = f"the last output of run {rank.token.epoch.n} may be missing: "
                 text += "its node was lost, or the region was full"
+                if rank.variant_spec.run.build is not None and not rank.placement.started_ms:
+                    text += ", or the run was stopped during its build"
                 head = changed(head, is_complete=True)
                 head = await self._write_marker(rank, head, text, rank.result.ended_ms)
             reference = self._reference(rank)

@@ -157,7 +157,7 @@ CASES = {
     "all-releases-after-requirement": pip("alpha --all-releases=:all:"),
     "option-after-requirement": pip("alpha --pre --no-index"),
     "undeclared-build-dependency": pip(
-        "alpha\n./ext", {"ext/setup.py": "import alpha"}, error="run.python to run.setup"
+        "alpha\n./ext", {"ext/setup.py": "import alpha"}, error="run.python to run.build"
     ),
     "no-binary": pip("--no-binary alpha\nalpha", error="No solution"),
     "hashes": pip("alpha==1.0 \\\n  --hash=sha256:ALPHA_HASH"),

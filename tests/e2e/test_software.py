@@ -1,7 +1,10 @@
 """Images and Python environments on real processes, with a real registry."""
 
+import asyncio
 import json
 import re
+import shutil
+import sys
 import tempfile
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -19,8 +22,9 @@ from intertie.sdk.pool import PoolClient
 from tests.support.canaries import files_with
 from tests.support.cluster import User, last_run
 from tests.support.conda import local_channel, needs_micromamba
+from tests.support.functions import run_script
 from tests.support.inside import PIPELINE, submitter
-from tests.support.python_builds import tiny_project, write_files
+from tests.support.python_builds import publish_installed, tiny_project, write_files
 from tests.support.registry import (
     CREDENTIALS,
     SYSTEM_PYTHON,
@@ -282,6 +286,107 @@ async def test_pip_in_the_command_sees_the_environment(site: SoftwareCluster, us
 
 
 @pytest.mark.heavy
+async def test_a_build_gets_only_what_it_names(
+    site: SoftwareCluster, user: User, tmp_path: Path
+) -> None:
+    write_files(tmp_path, {"src/kernel": "one\n", "train": "1"})
+    for name in ("NAMED", "UNNAMED"):
+        await user.client.set_secret(name, f"value-of-{name}")
+    text = f"""
+        placement: {{only: [east]}}
+        resources: {{accelerators: "H100:1", cpu: 0.5, memory: 128MiB, disk: 64MiB}}
+        run:
+          image: {site.registry.address}/busybox
+          workdir: .
+          env: {{MODE: fast, RATE: first}}
+          secrets: [NAMED, UNNAMED]
+          command: [cat, /seen]
+          build:
+            files: [./src/]
+            script: |
+              exec > /seen
+              cat /proc/sys/kernel/random/uuid src/kernel; ls; find /dev -name 'gpu*'
+              env | grep -o -e ^.*NAMED= -e ^RATE  # $NAMED
+              echo $MODE $TORCH_CUDA_ARCH_LIST"""
+    first = await output(user, await submit(user, text, tmp_path))
+    assert first.splitlines()[1:] == ["one", "src", "NAMED=", "fast 9.0"]
+    write_files(tmp_path, {"src/kernel": "one\n", "train": "22"})
+    assert await output(user, await submit(user, text.replace("first", "next"), tmp_path)) == first
+    write_files(tmp_path, {"src/kernel": "two\n"})
+    assert "two" in await output(user, await submit(user, text, tmp_path))
+
+
+@pytest.mark.heavy
+async def test_one_build_serves_a_task_a_workspace_a_service_and_a_function(
+    site: SoftwareCluster, user: User, tmp_path: Path
+) -> None:
+    site.registry.push("built", busybox_layer(), python_layer())
+    for name in ("alpha", "beta", "gamma"):
+        write_wheel(site.wheels, name)
+    publish_installed(tmp_path / "index", "pip")
+    for wheel in tmp_path.glob("index/pip/*"):
+        shutil.copy(wheel, site.wheels)
+    write_files(tmp_path, {"extra.txt": "beta"})
+    script = "alpha; pip install -r extra.txt; cat /proc/sys/kernel/random/uuid > /stamp"
+    build = {"script": script, "files": ["extra.txt"]}
+    run = {"image": f"{site.registry.address}/built", "python": ["alpha", "pip"], "build": build}
+    resources = {"cpu": 0.5, "memory": "256MiB", "disk": "64MiB"}
+    common = {"placement": {"only": ["east"]}, "resources": resources}
+
+    def text(run: object, **fields: object) -> str:
+        return json.dumps({"run": run, **common, **fields})
+
+    command = ["sh", "-c", "python -c 'import alpha, beta, gamma' && cat /stamp"]
+    task = text({**run, "setup": "pip install -q gamma", "command": command})
+    stamp = await output(user, await submit(user, task, tmp_path))
+    forced = parse_spec(task.encode(), changes={"run.build.cache_key": "v2"})
+    assert await output(user, await user.create(forced, base=tmp_path)) != stamp
+
+    client = user.client
+    workspace = parse_spec(text(run, name="built", kind="workspace").encode())
+    await client.create_workspace(workspace, base=tmp_path)
+    name = str((await client.wait_for_workspace("built")).task.name)
+    printed = [each.stdout async for each in client.exec(name, ["sh", "-c", "beta; cat /stamp"])]
+    await client.delete_workspace("built")
+    assert b"".join(printed).decode() == f"beta 1.0\n{stamp}"
+
+    server = ["sh", "-c", f"grep {stamp.strip()} /stamp && exec python3 -m http.server $PORT"]
+    service = text({**run, "command": server}, name="web", kind="service", service={})
+    await client.wait_for_service("web", (await submit(user, service, tmp_path)).id)
+    await client.delete_service("web")
+
+    source = f"""
+        import os; os.chdir({str(tmp_path)!r})
+        @intertie.function(
+            image={run["image"]!r}, requirements={run["python"]}, build={build}, **{common}
+        )
+        def read():
+            import beta
+            return open("/stamp").read()
+        print(read.remote(), end="")"""
+    if sys.version.startswith(SYSTEM_PYTHON.resolve().name.removeprefix("python")):
+        assert (await asyncio.to_thread(run_script, site.cluster, source))[0] == stamp
+
+
+@pytest.mark.heavy
+async def test_the_output_of_a_build_is_live_and_masked(site: SoftwareCluster, user: User) -> None:
+    await user.client.set_secret("TOKEN", "value-of-token")
+    run = f"image: {site.registry.address}/busybox, command: [id], secrets: [TOKEN]"
+    task = await submit(user, f"run: {{{run}, build: 'echo using $TOKEN; sleep 600'}}")
+    await user.wait_until(task, lambda found: "using ***" in str(found.run), "the build's line")
+    assert await user.logs(task, "stderr") == b"using ***\n"
+
+    task = await user.wait(await submit(user, f"run: {{{run}, build: 'seq 2000; exit 3'}}"))
+    assert "exit code 3" in task.message
+    assert (await user.logs(task, "stderr")).split() == [b"%d" % n for n in range(1, 2001)]
+
+    run = run.replace("[id]", "[sh, -c, 'echo ran >&2']")
+    task = await user.wait(await submit(user, f"run: {{{run}, build: echo built}}"))
+    assert await user.logs(task, "stderr") == b"built\nran\n"
+    shown = await asyncio.to_thread(site.cluster.cli, "task", "show", task.id)
+    assert re.search(r"(?i)build layer:? +[0-9a-f]{16}", shown.stdout), shown.stdout
+
+
 async def test_a_python_environment_on_a_variants_image(site: SoftwareCluster, user: User) -> None:
     write_wheel(site.wheels, "beta")
     site.registry.push("python", busybox_layer(), python_layer())

@@ -22,6 +22,7 @@ class Podman:
     """Runs containers as root. `directory` must have a short path."""
 
     def __init__(self, directory: Path, driver: str = "vfs") -> None:
+        self._namespace = ("unshare", "-m") if driver == "overlay" else ()
         self._command = (
             *("podman", f"--root={directory}/root", f"--runroot={directory}/run"),
             *(f"--tmpdir={directory}/tmp", f"--storage-driver={driver}", "--events-backend=none"),
@@ -34,9 +35,15 @@ class Podman:
         # The overlay driver leaves a mount behind.
         subprocess.run(("unshare", "-m", *self._command, *pull), capture_output=True, check=True)
 
+    def build(self, directory: Path, name: str) -> None:
+        """Build the Containerfile of a directory, with the host's network."""
+        options = ("--tls-verify=false", "--network=host", "--layers=false", *_RUN[-2:])
+        command = ("unshare", "-m", *self._command, "build", *options, "-t", name, directory)
+        subprocess.run(command, check=True)
+
     def run(self, *arguments: str, stop: bool = False) -> tuple[int, str, str]:
         """Return the exit code, stdout and stderr. With `stop`, stop it after its first line."""
-        command = (*self._command, *_RUN, "--name=test", "--replace", *arguments)
+        command = (*self._namespace, *self._command, *_RUN, "--name=test", "--replace", *arguments)
         pipe = subprocess.PIPE
         with subprocess.Popen(command, stdout=pipe, stderr=pipe, bufsize=0) as process:
             assert process.stdout is not None

@@ -225,6 +225,7 @@ class Registry:
             "os": "linux",
             "config": {"Env": ["PATH=/usr/local/bin:/usr/bin:/bin"], **config},
             "rootfs": {"type": "layers", "diff_ids": [each.diff_id for each in layers]},
+            "history": [{} for _ in layers],  # `podman build` needs it.
         }
         manifest = {
             "config": self._push_blob(name, "config.v1+json", json.dumps(image).encode()),

@@ -54,7 +54,8 @@ measures them. |
 | `deployment`, `numa_nodes` | They are what the agent sees. A hypervisor can hide both. |
 | `task_isolation`, `task_network`, `gang_network`, `guests` | A sandbox shares the node's kernel, \
 and does not hide a task from the operator. |
-| `images`, `device_images`, `image_users`, `python_builds`, `conda_builds`, `services`, \
+| `images`, `device_images`, `image_users`, `python_builds`, `conda_builds`, \
+`build_layers`, `services`, \
 `shared_ports` | The agent reports what it can do. |
 | `reaches_*` | The agent [probes its sources](../operate/closed-sites.md#when-a-source-is-down). |
 """

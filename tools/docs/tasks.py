@@ -79,6 +79,7 @@ _SECTIONS: Mapping[str, str] = {
     "Link": "connect",
     "RunSpec": "run",
     "PythonSpec": "run.python",
+    "BuildSpec": "run.build",
     "FileRef": "run.files",
     "Variant": "run.variants",
     "When": "run.variants.when",

@@ -181,6 +181,7 @@ def _spec(root: YamlNode, source: str) -> TaskSpec:
             root.value.setdefault("run", YamlNode({}, root.line))
         _wrap_shell_command(root.value.get("run"))
         _expand_python(root.value.get("run"))
+        _expand_build(root.value.get("run"))
         _expand_variants(root)
         _mark_merged_gangs(root)
     try:
@@ -281,6 +282,7 @@ def _expand_variants(root: YamlNode) -> None:
         return
     for i, node in enumerate(variants.value):
         _expand_python(node)
+        _expand_build(node)
         variant = _fields_of(node)
         variant.setdefault("when", YamlNode({}, node.line))
         for section, parent in (("resources", task), ("gang", task), ("python", run)):
@@ -332,6 +334,26 @@ def _expand_python(run: YamlNode | None) -> None:
     run.value["python"] = YamlNode(parts, python.line)
 
 
+def _expand_build(run: YamlNode | None) -> None:
+    """Accept a script as the short form of `run.build`, and paths such as `./kernels/`."""
+    fields = _fields_of(run)
+    build = fields.get("build")
+    if build is None or build.value is None:
+        return
+    parts = dict(build.value) if isinstance(build.value, dict) else {"script": build}
+    if "cache_key" in parts:
+        parts["cache_key"] = _as_text(parts["cache_key"])
+    if (files := parts.get("files")) and isinstance(files.value, list):
+        parts["files"] = YamlNode(list(map(_plain_path, files.value)), files.line)
+    fields["build"] = YamlNode(parts, build.line)
+
+
+def _plain_path(node: YamlNode) -> YamlNode:
+    if not isinstance(node.value, str):
+        return node
+    return YamlNode(node.value.removesuffix("/").removeprefix("./"), node.line)
+
+
 def _with_override(root: YamlNode, path: str, value: YamlNode) -> YamlNode:
     """Return the tree with `value` set at `path`, creating missing parents."""
     steps = _STEP.findall(path)
@@ -349,6 +371,8 @@ def _put(node: YamlNode, steps: Sequence[tuple[str, str]], value: YamlNode, path
     if name and isinstance(inside, dict):
         if name == "python" and rest:
             _expand_python(node)
+        if name == "build" and rest:
+            _expand_build(node)
         below = inside.get(name, YamlNode(None, node.line))
         if name == "accelerators" and rest:
             below = _long_accelerators(below)

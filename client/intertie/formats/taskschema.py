@@ -130,6 +130,7 @@ def _object(model: Any, definitions: dict[str, Any]) -> dict[str, Any]:  # noqa:
             "description": command.pop("description"),
             "anyOf": [command, {"type": "string"}],
         }
+        properties["build"]["anyOf"].append({"type": "string"})
         properties["python"]["anyOf"] += [
             {"type": "string"},
             {"type": "number"},

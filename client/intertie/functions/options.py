@@ -13,11 +13,11 @@ from intertie.functions.shipping import PYTHON_VERSION
 from intertie.model.inputs import LOCAL, REMOTE, items_of
 from intertie.model.spec import PythonSpec, RunSpec
 from intertie.model.units import parse_millis
-from intertie.sdk.calls.packing import python_files
+from intertie.sdk.calls.packing import build_files, python_files
 
 _SHORT_FORMS = {
     **{name: ("resources", name) for name in ("accelerators", "cpu", "memory", "disk")},
-    **{name: ("run", name) for name in ("image", "secrets", "env")},
+    **{name: ("run", name) for name in ("image", "build", "secrets", "env")},
     "requirements": ("run", "python"),
     "within": ("residency", "within"),
 }
@@ -95,6 +95,7 @@ class FunctionOptions:
         run = self.spec.run
         uris = [item.uri for _, item in items_of(self.spec)]
         paths = [self.base / run.workdir / name for name in python_files(run)]
+        paths += [self.base / run.workdir / name for name in build_files(run)]
         paths += [self.base / ref.path for ref in run.files]
         paths += [self.base / uri.removeprefix(LOCAL) for uri in uris if uri.startswith(LOCAL)]
         return [*paths, self.base / run.workdir] if run.workdir else paths

@@ -4,6 +4,7 @@ A preparation is free, so it has no grant and no usage records. It is identified
 prepares and by its number, which counts the preparations of the task.
 """
 
+from intertie.model.builds import named_variables
 from intertie.model.spec import TaskSpec
 from intertie.model.task import CheckpointRef
 from intertie.model.variants import with_variant
@@ -36,6 +37,8 @@ def is_staging_secret(name: str, spec: TaskSpec) -> bool:
     for index in range(max(1, len(spec.run.variants))):
         run = with_variant(spec, index).run
         if name.startswith(_GIT_PREFIXES) and (run.python or spec.payload):
+            return True
+        if run.build and name in named_variables(run, run.build.script):
             return True
         texts = [value for key, value in run.env.items() if key.startswith(_STAGING_PREFIXES)]
         texts += run.python.requirements if run.python else ()

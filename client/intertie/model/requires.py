@@ -24,6 +24,7 @@ _NUMBER = re.compile(r"[0-9]+(?:\.[0-9]+)?")
 
 IMAGES = "images"
 DEVICE_IMAGES = "device_images"
+BUILD_LAYERS = "build_layers"
 CONDA_BUILDS = "conda_builds"
 PYTHON_BUILDS = "python_builds"
 SERVICES = "services"

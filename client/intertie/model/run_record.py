@@ -48,6 +48,8 @@ class InstalledSoftware(Value, frozen=True, kw_only=True):
     python: str = ""
     packages: tuple[InstalledPackage, ...] = ()
     omitted: int = 0
+    layer: str = ""
+    """The ID of the layer of `run.build`."""
 
     def bounded(self) -> "InstalledSoftware":
         """Return a copy with the first packages that fit into `MAX_SOFTWARE_BYTES`."""
@@ -60,7 +62,13 @@ class InstalledSoftware(Value, frozen=True, kw_only=True):
                 break
             kept.append(each)
         omitted = max(0, self.omitted) + len(self.packages) - len(kept)
-        return changed(self, python=self.python[:16], packages=tuple(kept), omitted=omitted)
+        return changed(
+            self,
+            python=self.python[:16],
+            layer=self.layer[:32],
+            packages=tuple(kept),
+            omitted=omitted,
+        )
 
 
 class UsagePoint(Value, frozen=True, kw_only=True):

@@ -132,6 +132,8 @@ def sources_of(run: RunSpec, inputs: Iterable[DataItem]) -> list[str]:
     """Return the sources that a run needs. Any server of the task's own choice needs `PROXY`."""
     uris = [item.uri for item in inputs]
     script = " ".join((run.setup, *run.command, *(run.python.requirements if run.python else ())))
+    if run.build is not None:
+        script += f" {run.build.script}"
     sources = set()
     if run.python is not None or _PIP_INSTALL.search(script):
         sources.add(PROXY if _OWN_INDEX.search(script) else PACKAGES)

@@ -192,6 +192,14 @@ class PythonSpec(Value, frozen=True, kw_only=True):
         return self.file.endswith((".yml", ".yaml"))
 
 
+class BuildSpec(Value, frozen=True, kw_only=True):
+    """A script whose changes to the image are cached as a layer (docs/tasks/builds.md)."""
+
+    script: str = ""
+    files: tuple[str, ...] = ()
+    cache_key: str = ""
+
+
 class Variant(Value, frozen=True, kw_only=True):
     """One way to run a task, on certain hardware or software (docs/tasks/variants.md).
 
@@ -204,6 +212,7 @@ class Variant(Value, frozen=True, kw_only=True):
     resources: Resources | None = None
     name: str = ""
     python: PythonSpec | None = None
+    build: BuildSpec | None = None
     setup: str = ""
     env: Mapping[str, str] = field(default_factory=dict)
     gang: Gang | None = None
@@ -223,6 +232,7 @@ class RunSpec(Value, frozen=True, kw_only=True):
     entrypoint: tuple[str, ...] = ()
     image_pull_secret: str = ""
     python: PythonSpec | None = None
+    build: BuildSpec | None = None
     setup: str = ""
     variants: tuple[Variant, ...] = ()
     workdir: str = ""

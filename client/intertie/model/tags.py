@@ -109,6 +109,7 @@ TAGS: Mapping[str, Tag] = {
     "python_builds": Tag(
         Flag(), "The node can build the environment of `run.python`.", default="true"
     ),
+    "build_layers": Tag(Flag(), "The node can keep the layer of `run.build`.", default="false"),
     "conda_builds": Tag(Flag(), "The node has micromamba, for `environment.yml`.", default="false"),
     **{
         tag: Tag(Flag(), f"False while the node cannot reach the source `{name}`.", default="true")
@@ -193,6 +194,7 @@ SANDBOX_TAGS = (
     "image_users",
     "python_builds",
     "conda_builds",
+    "build_layers",
     *SOURCE_TAGS.values(),
     "bucket_mounts",
     "input_space",

@@ -30,6 +30,7 @@ def with_variant(spec: TaskSpec, index: int) -> TaskSpec:
             command=variant.command or run.command,
             image=variant.image or run.image,
             python=variant.python or run.python,
+            build=variant.build or run.build,
             setup=variant.setup or run.setup,
             env={**run.env, **variant.env} if variant.env else run.env,
             variants=(),

@@ -91,8 +91,8 @@ def _fill_layer(spec: ContainerSpec, owner: int, users: ImageIdMap, groups: Imag
     os.lchown(layer, users.root, groups.root)
     files = {*spec.files, *spec.links}
     mounts = (each["destination"] for each in spec.config["mounts"] if each["type"] != "bind")
-    of_root = _with_parents((*files, *mounts))
-    paths = sorted(of_root | _with_parents(spec.directories))
+    of_root = with_parents((*files, *mounts))
+    paths = sorted(of_root | with_parents(spec.directories))
     for number, path in enumerate(paths):
         found = status_of((layer,), path)
         is_usable = found is not None and stat.S_ISDIR(found.st_mode) and path not in files
@@ -114,7 +114,8 @@ def _fill_layer(spec: ContainerSpec, owner: int, users: ImageIdMap, groups: Imag
             os.lchown(layer + path, owner, owner)
 
 
-def _with_parents(paths: Iterable[str]) -> set[str]:
+def with_parents(paths: Iterable[str]) -> set[str]:
+    """Return absolute paths and all their parents, except the root."""
     names = ((f"/{name}" for name in path.split("/") if name) for path in paths)
     return {parent for each in names for parent in itertools.accumulate(each)}
 

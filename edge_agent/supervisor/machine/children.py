@@ -217,10 +217,13 @@ class Children:
             stage = "logs"
             stdout = LogWriter(spec.stdout, spec.log_bytes, spec.masked)
             child_run.logs = (stdout,)
-            child_run.logs = (stdout, LogWriter(spec.stderr, spec.log_bytes, spec.masked))
+            stderr = LogWriter(spec.stderr, spec.log_bytes, spec.masked, resume=True)
+            child_run.logs = (stdout, stderr)
             child_run.log_index = LogIndexWriter(spec.stdout, spec.log_bytes, _utc_ms)
             for number, writer in enumerate(child_run.logs):
                 writer.on_write = partial(child_run.log_index.record, number)
+            if stderr.offset:  # The output of the run's build comes before all other.
+                child_run.log_index.record(1, stderr.offset)
             if warnings := spec.env.get(WARNINGS_VARIABLE):
                 child_run.logs[1].write(warnings.encode(errors="replace"))
             stage = "disk"

@@ -8,6 +8,7 @@ from intertie.model.inputs import VOLUME, VOLUME_UNAVAILABLE
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
 from intertie.model.requires import (
     BUCKET_MOUNTS,
+    BUILD_LAYERS,
     CONDA_BUILDS,
     DEVICE_IMAGES,
     GANG_NETWORK,
@@ -64,6 +65,10 @@ _TAG_ADVICE = {
     DEVICE_IMAGES: (
         "The closest node cannot give its accelerators to an image: remove `run.image`, or "
         f"{_DOCTOR}"
+    ),
+    BUILD_LAYERS: (
+        "The closest node cannot keep the layer of `run.build`, which needs images and version "
+        f"0.6: use `run.setup`, or {_DOCTOR}"
     ),
     CONDA_BUILDS: f"The closest node has no micromamba for conda: use an image, or {_DOCTOR}",
     PYTHON_BUILDS: f"The closest node cannot build `run.python`: {_DOCTOR}",

@@ -529,7 +529,7 @@ def _spec_key(spec: TaskSpec) -> tuple[object, ...]:
 def _variants_key(spec: TaskSpec, pinned: int | None) -> tuple[object, ...]:
     """Return what routing reads of the variants, so that their commands do not split a class."""
     variants = (
-        (v.name, v.when, v.resources, v.gang, v.speed, bool(v.image), v.python is None)
+        (v.name, v.when, v.resources, v.gang, v.speed, bool(v.image), not v.python, not v.build)
         for v in spec.run.variants
     )
     return (pinned, spec.requires, bool(spec.run.image), *variants)

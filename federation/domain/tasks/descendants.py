@@ -33,8 +33,9 @@ ALLOWED_FIELDS: Mapping[str, str] = {
     "resume_from accept_writers allow_submit outputs residency tolerance objective budget estimate "
     "priority payload",
     "RunSpec": "command shell image entrypoint image_pull_secret python setup variants workdir "
-    "files env secrets secret_scope network timeout cwd user caches",
-    "Variant": "when command image resources name python setup env gang speed",
+    "files env secrets secret_scope network timeout cwd user caches build",
+    "Variant": "when command image resources name python setup env gang speed build",
+    "BuildSpec": "script files cache_key",
     "PythonSpec": "requirements file version extras groups cache_key",
     "Resources": "cpu memory disk shm architecture accelerators",
     "Accelerators": "count memory model vendor fraction isolation min_bandwidth min_tflops "

@@ -31,7 +31,7 @@ from intertie.model.token import Epoch
 _REVIEW_NS = 1_000 * NS_PER_MS
 _LIFETIME_NS = MAX_PREPARATION_MS * NS_PER_MS
 _MAX_WHILE_QUEUED = 2
-_BUILD_LIMITED = "; the run builds run.python, because this hour's free build time is used up"
+_BUILD_LIMITED = "; the run builds its software, because this hour's free build time is used up"
 
 
 @dataclass(slots=True)

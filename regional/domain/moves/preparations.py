@@ -99,11 +99,12 @@ class NodePreparations:
         """Prepare one rank on each node. `head` is rank 0, with the preparation's number."""
         assert head.task not in self._by_task, "a task has at most one preparation"
         now = self.effects.now
+        has_build = bool(head.variant_spec.run.python or head.variant_spec.run.build)
         preparation = self._by_task[head.task] = _Preparation(
             head=head,
             session_id=self.session.id,
             started_ns=now.boot_ns,
-            is_build_limited=bool(head.variant_spec.run.python) and self._count_build(head, 0),
+            is_build_limited=has_build and self._count_build(head, 0),
             is_importing=needs_import([head], self.region),
         )
         for number, node in enumerate(nodes):
@@ -233,7 +234,8 @@ class NodePreparations:
             run = rank.run
             command = start_command(run, 0, self.zone_paths, [run])
             if preparation.is_build_limited:
-                command = changed(command, execution=changed(command.execution, python=None))
+                execution = changed(command.execution, python=None, build=None)
+                command = changed(command, execution=execution)
             message = PrepareRun(
                 command=changed(command, cpu=preparation.cpu), limit_ms=MAX_PREPARATION_MS
             )

@@ -148,6 +148,7 @@ def _software_fields(task: Task, record: RecordedTask) -> Iterator[tuple[str, st
         yield "image name", spec.run.image
     yield "image", task.run.image_digest if task.run else ""
     if (software := record.software) is not None:
+        yield "build layer", software.layer
         yield "python", software.python
         count = len(software.packages) + software.omitted
         if count > _SHOWN_PACKAGES:

@@ -69,6 +69,8 @@ def _outer_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
     yield "tolerance.retry_on_exit_codes", spec.tolerance.retry_on_exit_codes, limits.MAX_EXIT_CODE
     if run.python is not None:
         yield from _python_lists("run.python", run.python)
+    if run.build is not None:
+        yield "run.build.files", run.build.files, MAX_LIST
     if spec.checkpoint is not None:
         yield "checkpoint.shards", spec.checkpoint.shards, MAX_LIST
         yield "checkpoint.ignore", spec.checkpoint.ignore, MAX_LIST
@@ -101,6 +103,8 @@ def _inner_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
         yield from _gang_lists(f"{field}.gang", variant.gang)
         if variant.python is not None:
             yield from _python_lists(f"{field}.python", variant.python)
+        if variant.build is not None:
+            yield f"{field}.build.files", variant.build.files, MAX_LIST
         if variant.resources is not None:
             yield from _resource_lists(f"{field}.resources", variant.resources)
             conditions += len(variant.resources.accelerators.model)

@@ -6,6 +6,7 @@ from intertie.model.inputs import MOUNT, cached_bytes, items_of, rounded_mib, vo
 from intertie.model.pool import LEVELS, ResourceRequest
 from intertie.model.requires import (
     BUCKET_MOUNTS,
+    BUILD_LAYERS,
     CONDA_BUILDS,
     DEVICE_IMAGES,
     GANG_NETWORK,
@@ -92,6 +93,7 @@ def requirements(spec: TaskSpec) -> tuple[str, ...]:
         PRIVATE_GANG: spec.connect and spec.gang is not None and spec.gang.nodes > 1,
         PYTHON_BUILDS: run.python is not None,
         CONDA_BUILDS: run.python is not None and run.python.is_conda,
+        BUILD_LAYERS: run.build is not None,
         INTERNET: run.network == "internet",
         GANG_NETWORK: spec.gang is not None and spec.gang.nodes > 1,
     }

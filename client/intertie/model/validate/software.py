@@ -1,10 +1,11 @@
-"""Validation of a task's image, Python environment and setup script."""
+"""Validation of a task's image, Python environment, build and setup script."""
 
 import re
 from collections.abc import Iterator
 
+from intertie.model.builds import builds_of, variables_in
 from intertie.model.images import parse_image
-from intertie.model.spec import PythonSpec, RunSpec
+from intertie.model.spec import BuildSpec, PythonSpec, RunSpec
 from intertie.model.texts import relative_path_error, text_error
 from intertie.model.validate.violations import Violations
 
@@ -33,6 +34,7 @@ def check_software(run: RunSpec, violations: Violations) -> Iterator[None]:
         violations.add("run.image_pull_secret", "must be the name of a secret, not its value")
     texts = {"run.entrypoint": " ".join(run.entrypoint), "run.setup": run.setup}
     texts |= {f"run.variants[{i}].setup": each.setup for i, each in enumerate(run.variants)}
+    texts |= {f"{field}.script": build.script for field, build in builds_of(run).items()}
     for field, text in texts.items():
         if problem := text_error(text):
             violations.add(field, problem)
@@ -54,6 +56,30 @@ def _check_environments(run: RunSpec, violations: Violations) -> Iterator[None]:
         if variant.python is not None:
             _check_python(f"run.variants[{i}].python", variant.python, violations)
             yield
+    for field, build in builds_of(run).items():
+        _check_build(field, build, violations)
+        yield
+    pairs = [(each.build or run.build, each.image or run.image) for each in run.variants]
+    if any(build and not image for build, image in pairs or [(run.build, run.image)]):
+        remedy = "Set run.image, for example to python:3.12."
+        violations.contradiction("run.build", "needs run.image", remedy=remedy)
+
+
+def _check_build(path: str, build: BuildSpec, violations: Violations) -> None:
+    if not build.script.strip():
+        violations.add(f"{path}.script", "must not be empty")
+    names = variables_in(build.script[:MAX_SETUP_BYTES])
+    if of_run := [name for name in names if name.startswith("INTERTIE_")]:
+        violations.add(
+            f"{path}.script",
+            f"cannot use ${min(of_run)[:80]}, because a build serves many runs; move that line to "
+            f"run.setup, or list uploaded files in {path}.files",
+        )
+    if build.cache_key and not _EXTRA_NAME.fullmatch(build.cache_key):
+        violations.add(f"{path}.cache_key", "must be a name of at most 100 characters, such as v2")
+    for i, file in enumerate(build.files):
+        if file != "." and (problem := relative_path_error(file)):
+            violations.add(f"{path}.files[{i}]", problem)
 
 
 def _always_has_image(run: RunSpec) -> bool:

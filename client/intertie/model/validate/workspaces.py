@@ -1,6 +1,7 @@
 """Validation of `kind: workspace` and the `workspace` section."""
 
 from intertie.errors import invalid
+from intertie.model.builds import is_within
 from intertie.model.dependencies import TASK
 from intertie.model.names import SERVICE
 from intertie.model.spec import (
@@ -49,7 +50,9 @@ def check_workspace(spec: TaskSpec, violations: Violations) -> None:
     # The file of an environment is uploaded in `run.files`, and may include other files.
     pythons = (spec.run.python, *(variant.python for variant in spec.run.variants))
     has_python_file = any(python and python.file for python in pythons)
-    if spec.run.workdir or (spec.run.files and not has_python_file):
+    build_files = spec.run.build.files if spec.run.build else ()
+    has_other_files = any(not is_within(file.path, build_files) for file in spec.run.files)
+    if spec.run.workdir or (has_other_files and not has_python_file):
         violations.contradiction("run.workdir", "would be outside the saved home", remedy=copy)
     settings = spec.workspace or WorkspaceSpec()
     check_duration("workspace.idle_timeout", settings.idle_timeout, violations)

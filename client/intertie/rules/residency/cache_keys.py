@@ -11,6 +11,7 @@ import hashlib
 from collections.abc import Mapping
 from functools import lru_cache
 
+from intertie.model.builds import builds_of
 from intertie.model.inputs import MOUNT, VOLUME, items_of
 from intertie.model.spec import TaskSpec
 from intertie.rules.residency.constraints import constraints_of
@@ -53,6 +54,9 @@ def source_digests(spec: TaskSpec) -> Mapping[str, str]:
             sources["run.image"] = images
         if pythons := list(filter(None, (run.python, *(each.python for each in run.variants)))):
             sources["run.python"] = " ".join((images, *map(repr, pythons)))
+    if builds := builds_of(run):
+        recipe = "run.build" if is_restricted else repr(builds)
+        sources["run.build"] = f"{sources.get('run.image')} {sources.get('run.python')} {recipe}"
     return {field: _hash(source) for field, source in sources.items()}
 
 

@@ -15,6 +15,7 @@ from intertie.base.values import changed, fallback, fields
 from intertie.model.dependencies import split_task_uri, task_uri
 from intertie.model.inputs import BLOB, REMOTE, VOLUME, class_of, items_of
 from intertie.model.spec import (
+    BuildSpec,
     CheckpointSpec,
     DataItem,
     FileRef,
@@ -49,6 +50,11 @@ def _any_image(image: str) -> str:
 def _any_python(python: PythonSpec | None) -> PythonSpec | None:
     """Keep whether it is a conda environment, which only some nodes can build."""
     return python and PythonSpec(file="withheld.yml" if python.is_conda else "")
+
+
+def _any_build(build: BuildSpec | None) -> BuildSpec | None:
+    """Keep whether it has files, because a workspace may upload only those."""
+    return build and BuildSpec(script="-", files=build.files and (".",))
 
 
 def _any_uri(uri: str) -> str:
@@ -91,6 +97,7 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
         "command": lambda _: ("-",),
         "image": _any_image,
         "python": _any_python,
+        "build": _any_build,
         "files": _total_size,
     },
     Variant: {
@@ -99,6 +106,7 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
         "env": None,
         "image": _any_image,
         "python": _any_python,
+        "build": _any_build,
     },
     Gang: {"shared": lambda shared: shared and (".",)},
     DataItem: {"uri": _any_uri, "path": None},

@@ -11,6 +11,7 @@ from pathlib import Path, PurePosixPath
 from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model.arrays import with_size
+from intertie.model.builds import builds_of, is_within
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.inputs import BLOB, LOCAL, TREE_FILE, items_of, path_of
 from intertie.model.manifest import tree_size
@@ -77,11 +78,19 @@ def _pack_files(spec: TaskSpec, base: Path, blobs: dict[FileRef, Source]) -> tup
         files[ref.path] = ref
         if file is not None:
             blobs[ref] = file
-    if run.workdir:
+    if not run.workdir:
+        for path, field in build_files(run).items():
+            if (base / path).is_dir():
+                remedy = "Set run.workdir, or list the files in it."
+                raise invalid(field, f"{path} is a directory", remedy=remedy)
+            files[path] = _read(field, path, base)
+            blobs[files[path]] = base / path
+    else:
         with (
             DigestCache(workdir, _WORKDIR) as cache,
             list_directory(workdir, _WORKDIR, cache) as (tree, listing),
         ):
+            _check_build_files(run, [*listing, *files.values()])
             if entries := [entry for entry in listing if entry.path not in files]:
                 _check_workdir(spec, entries, list(files.values()))
                 sha256 = _add_tree(pack_entries(tree, entries, _WORKDIR, cache), workdir, blobs)
@@ -125,6 +134,23 @@ def python_files(run: RunSpec) -> dict[str, str]:
             fields |= {str(path): f"{section}.python.file" for path in paths}
     listed = {ref.path for ref in run.files}
     return {path: field for path, field in fields.items() if path not in listed}
+
+
+def build_files(run: RunSpec) -> dict[str, str]:
+    """Return the paths that builds need and `run.files` lacks, each with its field."""
+    return {
+        path: f"{field}.files"
+        for field, build in builds_of(run).items()
+        for path in build.files
+        if not any(ref.is_tree or is_within(ref.path, [path]) for ref in run.files)
+    }
+
+
+def _check_build_files(run: RunSpec, uploaded: Sequence[FileRef]) -> None:
+    for path, field in build_files(run).items():
+        if not any(is_within(ref.path, [path]) for ref in uploaded):
+            remedy = "Correct the path, or change .intertieignore or .gitignore."
+            raise invalid(field, f"{path} is not in the upload of run.workdir", remedy=remedy)
 
 
 def _pack_items(

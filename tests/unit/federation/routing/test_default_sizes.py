@@ -16,7 +16,7 @@ from intertie.model.lending import UNLIMITED, Lending, ProjectCap, Quantity
 from intertie.model.money import Money
 from intertie.model.pool import Location, NodeCapability, NodeClass, NodesAt, ResourceRequest
 from intertie.model.sharing import with_exact_directories
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import BuildSpec, TaskSpec
 from intertie.model.task import Plan
 from intertie.model.units import GIB
 from intertie.model.validate.requests import resource_requests
@@ -188,6 +188,17 @@ def test_routing_adds_unified_memory_to_the_hosts(
     router = harness.core.router
     assert not router.could_ever(router.classes.of(large, (), "p"), harness.clock.now())
     assert _plan(harness, _spec(accelerators, {"memory": "20GiB"})).chosen
+
+
+@pytest.mark.parametrize("tags", [{}, {"build_layers": "false"}], ids=["0.5", "0.6"])
+def test_plan_says_that_no_node_keeps_layers(harness: CoreHarness, tags: dict[str, str]) -> None:
+    (c,) = _classes(LARGE)
+    harness.connect(classes=(changed(c, tags=tags),))
+    spec = _spec({"count": 1}, {})
+    built = changed(spec, run=changed(spec.run, image="app", build=BuildSpec(script="make")))
+    plan = reply(harness.handle(PlanTask(correlation_id=8, spec=built)), Plan)
+    assert "cannot keep the layer of `run.build`" in plan.remedy
+    assert _plan(harness, changed(built, run=changed(built.run, build=None, setup="make"))).chosen
 
 
 @pytest.mark.parametrize("version", ["0.5", "0.6 without FUSE"])

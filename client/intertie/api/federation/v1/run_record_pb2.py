@@ -24,21 +24,21 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n+intertie/api/federation/v1/run_record.proto\x12\x1aintertie.api.federation.v1\"\x9b\x01\n\x0bRecordedRun\x12?\n\x08software\x18\x01 \x01(\x0b\x32-.intertie.api.federation.v1.InstalledSoftware\x12\x35\n\x05usage\x18\x02 \x03(\x0b\x32&.intertie.api.federation.v1.UsagePoint\x12\x14\n\x0c\x64\x65vice_model\x18\x03 \x01(\t\"t\n\x11InstalledSoftware\x12\x0e\n\x06python\x18\x01 \x01(\t\x12>\n\x08packages\x18\x02 \x03(\x0b\x32,.intertie.api.federation.v1.InstalledPackage\x12\x0f\n\x07omitted\x18\x03 \x01(\x05\"y\n\x10InstalledPackage\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x39\n\x06origin\x18\x03 \x01(\x0e\x32).intertie.api.federation.v1.PackageOrigin\x12\x0b\n\x03url\x18\x04 \x01(\t\"\xc2\x01\n\nUsagePoint\x12\x10\n\x08start_ms\x18\x01 \x01(\x03\x12\x0e\n\x06\x65nd_ms\x18\x02 \x01(\x03\x12\x0e\n\x06run_ms\x18\x03 \x01(\x03\x12\x0e\n\x06\x63pu_ms\x18\x04 \x01(\x03\x12\x14\n\x0cmemory_bytes\x18\x05 \x01(\x03\x12\x11\n\tdevice_ms\x18\x06 \x01(\x03\x12\x0f\n\x07\x62usy_ms\x18\x07 \x01(\x03\x12 \n\x13\x64\x65vice_memory_bytes\x18\x08 \x01(\x03H\x00\x88\x01\x01\x42\x16\n\x14_device_memory_bytes*\xb9\x01\n\rPackageOrigin\x12\x1e\n\x1aPACKAGE_ORIGIN_UNSPECIFIED\x10\x00\x12\x18\n\x14PACKAGE_ORIGIN_SETUP\x10\x01\x12\x1a\n\x16PACKAGE_ORIGIN_PROJECT\x10\x02\x12\x1e\n\x1aPACKAGE_ORIGIN_ENVIRONMENT\x10\x03\x12\x18\n\x14PACKAGE_ORIGIN_CONDA\x10\x04\x12\x18\n\x14PACKAGE_ORIGIN_IMAGE\x10\x05\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n+intertie/api/federation/v1/run_record.proto\x12\x1aintertie.api.federation.v1\"\x9b\x01\n\x0bRecordedRun\x12?\n\x08software\x18\x01 \x01(\x0b\x32-.intertie.api.federation.v1.InstalledSoftware\x12\x35\n\x05usage\x18\x02 \x03(\x0b\x32&.intertie.api.federation.v1.UsagePoint\x12\x14\n\x0c\x64\x65vice_model\x18\x03 \x01(\t\"\x83\x01\n\x11InstalledSoftware\x12\x0e\n\x06python\x18\x01 \x01(\t\x12>\n\x08packages\x18\x02 \x03(\x0b\x32,.intertie.api.federation.v1.InstalledPackage\x12\x0f\n\x07omitted\x18\x03 \x01(\x05\x12\r\n\x05layer\x18\x04 \x01(\t\"y\n\x10InstalledPackage\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\t\x12\x39\n\x06origin\x18\x03 \x01(\x0e\x32).intertie.api.federation.v1.PackageOrigin\x12\x0b\n\x03url\x18\x04 \x01(\t\"\xc2\x01\n\nUsagePoint\x12\x10\n\x08start_ms\x18\x01 \x01(\x03\x12\x0e\n\x06\x65nd_ms\x18\x02 \x01(\x03\x12\x0e\n\x06run_ms\x18\x03 \x01(\x03\x12\x0e\n\x06\x63pu_ms\x18\x04 \x01(\x03\x12\x14\n\x0cmemory_bytes\x18\x05 \x01(\x03\x12\x11\n\tdevice_ms\x18\x06 \x01(\x03\x12\x0f\n\x07\x62usy_ms\x18\x07 \x01(\x03\x12 \n\x13\x64\x65vice_memory_bytes\x18\x08 \x01(\x03H\x00\x88\x01\x01\x42\x16\n\x14_device_memory_bytes*\xb9\x01\n\rPackageOrigin\x12\x1e\n\x1aPACKAGE_ORIGIN_UNSPECIFIED\x10\x00\x12\x18\n\x14PACKAGE_ORIGIN_SETUP\x10\x01\x12\x1a\n\x16PACKAGE_ORIGIN_PROJECT\x10\x02\x12\x1e\n\x1aPACKAGE_ORIGIN_ENVIRONMENT\x10\x03\x12\x18\n\x14PACKAGE_ORIGIN_CONDA\x10\x04\x12\x18\n\x14PACKAGE_ORIGIN_IMAGE\x10\x05\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.run_record_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_PACKAGEORIGIN']._serialized_start=672
-  _globals['_PACKAGEORIGIN']._serialized_end=857
+  _globals['_PACKAGEORIGIN']._serialized_start=688
+  _globals['_PACKAGEORIGIN']._serialized_end=873
   _globals['_RECORDEDRUN']._serialized_start=76
   _globals['_RECORDEDRUN']._serialized_end=231
-  _globals['_INSTALLEDSOFTWARE']._serialized_start=233
-  _globals['_INSTALLEDSOFTWARE']._serialized_end=349
-  _globals['_INSTALLEDPACKAGE']._serialized_start=351
-  _globals['_INSTALLEDPACKAGE']._serialized_end=472
-  _globals['_USAGEPOINT']._serialized_start=475
-  _globals['_USAGEPOINT']._serialized_end=669
+  _globals['_INSTALLEDSOFTWARE']._serialized_start=234
+  _globals['_INSTALLEDSOFTWARE']._serialized_end=365
+  _globals['_INSTALLEDPACKAGE']._serialized_start=367
+  _globals['_INSTALLEDPACKAGE']._serialized_end=488
+  _globals['_USAGEPOINT']._serialized_start=491
+  _globals['_USAGEPOINT']._serialized_end=685
 # @@protoc_insertion_point(module_scope)

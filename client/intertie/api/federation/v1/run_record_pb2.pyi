@@ -33,14 +33,16 @@ class RecordedRun(_message.Message):
     def __init__(self, software: _Optional[_Union[InstalledSoftware, _Mapping]] = ..., usage: _Optional[_Iterable[_Union[UsagePoint, _Mapping]]] = ..., device_model: _Optional[str] = ...) -> None: ...
 
 class InstalledSoftware(_message.Message):
-    __slots__ = ("python", "packages", "omitted")
+    __slots__ = ("python", "packages", "omitted", "layer")
     PYTHON_FIELD_NUMBER: _ClassVar[int]
     PACKAGES_FIELD_NUMBER: _ClassVar[int]
     OMITTED_FIELD_NUMBER: _ClassVar[int]
+    LAYER_FIELD_NUMBER: _ClassVar[int]
     python: str
     packages: _containers.RepeatedCompositeFieldContainer[InstalledPackage]
     omitted: int
-    def __init__(self, python: _Optional[str] = ..., packages: _Optional[_Iterable[_Union[InstalledPackage, _Mapping]]] = ..., omitted: _Optional[int] = ...) -> None: ...
+    layer: str
+    def __init__(self, python: _Optional[str] = ..., packages: _Optional[_Iterable[_Union[InstalledPackage, _Mapping]]] = ..., omitted: _Optional[int] = ..., layer: _Optional[str] = ...) -> None: ...
 
 class InstalledPackage(_message.Message):
     __slots__ = ("name", "version", "origin", "url")

@@ -197,7 +197,7 @@ class Parameter(_message.Message):
     def __init__(self, name: _Optional[str] = ..., values: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RunSpec(_message.Message):
-    __slots__ = ("command", "shell", "image", "entrypoint", "image_pull_secret", "python", "setup", "variants", "workdir", "cwd", "user", "caches", "files", "env", "secrets", "secret_scope", "network", "timeout")
+    __slots__ = ("command", "shell", "image", "entrypoint", "image_pull_secret", "python", "build", "setup", "variants", "workdir", "cwd", "user", "caches", "files", "env", "secrets", "secret_scope", "network", "timeout")
     class EnvEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -211,6 +211,7 @@ class RunSpec(_message.Message):
     ENTRYPOINT_FIELD_NUMBER: _ClassVar[int]
     IMAGE_PULL_SECRET_FIELD_NUMBER: _ClassVar[int]
     PYTHON_FIELD_NUMBER: _ClassVar[int]
+    BUILD_FIELD_NUMBER: _ClassVar[int]
     SETUP_FIELD_NUMBER: _ClassVar[int]
     VARIANTS_FIELD_NUMBER: _ClassVar[int]
     WORKDIR_FIELD_NUMBER: _ClassVar[int]
@@ -229,6 +230,7 @@ class RunSpec(_message.Message):
     entrypoint: _containers.RepeatedScalarFieldContainer[str]
     image_pull_secret: str
     python: PythonSpec
+    build: BuildSpec
     setup: str
     variants: _containers.RepeatedCompositeFieldContainer[Variant]
     workdir: str
@@ -241,7 +243,7 @@ class RunSpec(_message.Message):
     secret_scope: str
     network: str
     timeout: _duration_pb2.Duration
-    def __init__(self, command: _Optional[_Iterable[str]] = ..., shell: bool = ..., image: _Optional[str] = ..., entrypoint: _Optional[_Iterable[str]] = ..., image_pull_secret: _Optional[str] = ..., python: _Optional[_Union[PythonSpec, _Mapping]] = ..., setup: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[Variant, _Mapping]]] = ..., workdir: _Optional[str] = ..., cwd: _Optional[str] = ..., user: _Optional[str] = ..., caches: _Optional[_Iterable[str]] = ..., files: _Optional[_Iterable[_Union[FileRef, _Mapping]]] = ..., env: _Optional[_Mapping[str, str]] = ..., secrets: _Optional[_Iterable[str]] = ..., secret_scope: _Optional[str] = ..., network: _Optional[str] = ..., timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    def __init__(self, command: _Optional[_Iterable[str]] = ..., shell: bool = ..., image: _Optional[str] = ..., entrypoint: _Optional[_Iterable[str]] = ..., image_pull_secret: _Optional[str] = ..., python: _Optional[_Union[PythonSpec, _Mapping]] = ..., build: _Optional[_Union[BuildSpec, _Mapping]] = ..., setup: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[Variant, _Mapping]]] = ..., workdir: _Optional[str] = ..., cwd: _Optional[str] = ..., user: _Optional[str] = ..., caches: _Optional[_Iterable[str]] = ..., files: _Optional[_Iterable[_Union[FileRef, _Mapping]]] = ..., env: _Optional[_Mapping[str, str]] = ..., secrets: _Optional[_Iterable[str]] = ..., secret_scope: _Optional[str] = ..., network: _Optional[str] = ..., timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class PythonSpec(_message.Message):
     __slots__ = ("requirements", "file", "version", "extras", "groups", "cache_key")
@@ -258,6 +260,16 @@ class PythonSpec(_message.Message):
     groups: _containers.RepeatedScalarFieldContainer[str]
     cache_key: str
     def __init__(self, requirements: _Optional[_Iterable[str]] = ..., file: _Optional[str] = ..., version: _Optional[str] = ..., extras: _Optional[_Iterable[str]] = ..., groups: _Optional[_Iterable[str]] = ..., cache_key: _Optional[str] = ...) -> None: ...
+
+class BuildSpec(_message.Message):
+    __slots__ = ("script", "files", "cache_key")
+    SCRIPT_FIELD_NUMBER: _ClassVar[int]
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    CACHE_KEY_FIELD_NUMBER: _ClassVar[int]
+    script: str
+    files: _containers.RepeatedScalarFieldContainer[str]
+    cache_key: str
+    def __init__(self, script: _Optional[str] = ..., files: _Optional[_Iterable[str]] = ..., cache_key: _Optional[str] = ...) -> None: ...
 
 class FileRef(_message.Message):
     __slots__ = ("path", "sha256", "size_bytes", "mode", "mtime_ns", "directory", "symlink", "hardlink")
@@ -280,7 +292,7 @@ class FileRef(_message.Message):
     def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ...) -> None: ...
 
 class Variant(_message.Message):
-    __slots__ = ("when", "command", "image", "resources", "name", "python", "setup", "env", "gang", "speed_millis")
+    __slots__ = ("when", "command", "image", "resources", "name", "python", "build", "setup", "env", "gang", "speed_millis")
     class EnvEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -294,6 +306,7 @@ class Variant(_message.Message):
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     PYTHON_FIELD_NUMBER: _ClassVar[int]
+    BUILD_FIELD_NUMBER: _ClassVar[int]
     SETUP_FIELD_NUMBER: _ClassVar[int]
     ENV_FIELD_NUMBER: _ClassVar[int]
     GANG_FIELD_NUMBER: _ClassVar[int]
@@ -304,11 +317,12 @@ class Variant(_message.Message):
     resources: Resources
     name: str
     python: PythonSpec
+    build: BuildSpec
     setup: str
     env: _containers.ScalarMap[str, str]
     gang: Gang
     speed_millis: int
-    def __init__(self, when: _Optional[_Union[VariantCondition, _Mapping]] = ..., command: _Optional[_Iterable[str]] = ..., image: _Optional[str] = ..., resources: _Optional[_Union[Resources, _Mapping]] = ..., name: _Optional[str] = ..., python: _Optional[_Union[PythonSpec, _Mapping]] = ..., setup: _Optional[str] = ..., env: _Optional[_Mapping[str, str]] = ..., gang: _Optional[_Union[Gang, _Mapping]] = ..., speed_millis: _Optional[int] = ...) -> None: ...
+    def __init__(self, when: _Optional[_Union[VariantCondition, _Mapping]] = ..., command: _Optional[_Iterable[str]] = ..., image: _Optional[str] = ..., resources: _Optional[_Union[Resources, _Mapping]] = ..., name: _Optional[str] = ..., python: _Optional[_Union[PythonSpec, _Mapping]] = ..., build: _Optional[_Union[BuildSpec, _Mapping]] = ..., setup: _Optional[str] = ..., env: _Optional[_Mapping[str, str]] = ..., gang: _Optional[_Union[Gang, _Mapping]] = ..., speed_millis: _Optional[int] = ...) -> None: ...
 
 class VariantCondition(_message.Message):
     __slots__ = ("vendor", "architecture", "software", "requires")
