@@ -78,6 +78,7 @@ nav:
           - Submit from a workspace or task: tasks/submit-from-inside.md
           - Inspect a running task: tasks/debugging.md
           - See what a task ran and used: tasks/task-record.md
+          - Change or repeat a task: tasks/update-and-rerun.md
           - Ports, copies and SSH: tasks/connect.md
           - Use images and Python packages: tasks/environments.md
           - Install system packages and extensions: tasks/builds.md

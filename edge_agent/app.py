@@ -901,6 +901,7 @@ class Application:
             address=self._advertised_address,
             service_port=self._proxy.port,
             has_home_lease=True,
+            changes_time_limits=self.supervisor.changes_timeouts,
             machine=machine_id(self.supervisor.journal),
         )
 

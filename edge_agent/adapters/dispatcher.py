@@ -23,6 +23,7 @@ from edge_agent.domain.events import (
     PurgeRun,
     RunKey,
     ScheduleProcessStop,
+    SetProcessTimeout,
     ShortenDeadlines,
     SnapshotBlocked,
     Stage,
@@ -130,6 +131,8 @@ class EffectDispatcher:
                 self._remote.limit(effect.key, effect.notice_ms + FINISH_MS)
             case ScheduleProcessStop():
                 self._driver.schedule_stop(effect)
+            case SetProcessTimeout():
+                self._driver.set_timeout(effect)
             case LimitUploads():
                 self._remote.limit(effect.key, FINISH_MS)
             case ShortenDeadlines():

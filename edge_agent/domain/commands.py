@@ -16,6 +16,7 @@ from edge_agent.domain.events import (
     ImageResolved,
     InternalErrorRaised,
     RunKey,
+    SetProcessTimeout,
     Staged,
     StagingFailed,
 )
@@ -30,7 +31,7 @@ from edge_agent.domain.state import NodeRunStore, Step
 from edge_agent.domain.timers import TimerKind, TimerQueue
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.agent_session import ScheduleStop, StartRun, StopRun
+from intertie.model.agent_session import ScheduleStop, SetTimeLimit, StartRun, StopRun
 from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import Outcome
@@ -171,6 +172,19 @@ class CommandHandler:
         if (run := self._store.runs.get(event.key)) is not None:
             reason, limit = event.message, Evidence.DEVICE_MEMORY
             self._stop(run, Stop(outcome=Outcome.FAILED, reason=reason, notice_ms=0, limit=limit))
+
+    def on_time_limit(self, message: SetTimeLimit) -> None:
+        """Store a new time limit. If the run may have a process, its supervisor must confirm it."""
+        run = self._store.runs.get(RunKey(message.task, message.token))
+        if run is None or not run.is_live or message.number < run.update_number:
+            return
+        if message.number > run.update_number:
+            self._store.set_timeout(run.key, message.limit_ms)
+            self._store.put(changed(run, update_number=message.number))
+        if self._processes.may_have_process(run):
+            self._step.emit(SetProcessTimeout(run.key, run.n, message.number, message.limit_ms))
+        else:
+            self._outbox.confirm_time_limit(run.key, message.number)
 
     def on_idle_timeout(self, message: SetIdleTimeout) -> None:
         """Store a workspace's new idle timeout."""

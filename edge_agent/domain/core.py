@@ -22,6 +22,7 @@ from edge_agent.domain.events import (
     ImageResolved,
     InternalErrorRaised,
     PreemptRuns,
+    ProcessTimeoutSet,
     ProcessUpdated,
     ProgressChanged,
     RegionDown,
@@ -70,6 +71,7 @@ from intertie.model.agent_session import (
     PrepareRun,
     PurgeCache,
     ScheduleStop,
+    SetTimeLimit,
     StartRun,
     StopRun,
     UsageSample,
@@ -196,9 +198,8 @@ class AgentCore:
                 self._processes.on_start_rejected(event)
             case StopTargetMissing():
                 self._processes.on_stop_target_missing(event.key)
-            case DeadlinesShortened():
-                if event.session == self.outbox.session:
-                    self.outbox.send_lease_status(is_extended=False)
+            case DeadlinesShortened() | ProcessTimeoutSet():
+                self._on_limit_enforced(event)
             case UsageMeasured():
                 self._processes.on_usage(event)
             case DeviceMemoryExceeded():
@@ -258,6 +259,12 @@ class AgentCore:
             case SnapshotBlocked():
                 self.checkpoints.on_blocked(event)
 
+    def _on_limit_enforced(self, event: DeadlinesShortened | ProcessTimeoutSet) -> None:
+        if isinstance(event, ProcessTimeoutSet):
+            self.outbox.confirm_time_limit(event.key, event.number)
+        elif event.session == self.outbox.session:
+            self.outbox.send_lease_status(is_extended=False)
+
     def _on_region_down(self, event: RegionDown) -> None:
         if event.session == self.outbox.session:
             self.outbox.on_session_closed()
@@ -289,6 +296,8 @@ class AgentCore:
                 self._commands.on_stop(message)
             case ScheduleStop():
                 self._commands.on_schedule_stop(message)
+            case SetTimeLimit():
+                self._commands.on_time_limit(message)
             case SetIdleTimeout():
                 self._commands.on_idle_timeout(message)
             case AckRun():

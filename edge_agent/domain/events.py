@@ -135,6 +135,13 @@ class StartRejected(Value, frozen=True, kw_only=True):
     evidence: Mapping[Evidence, str] = field(default_factory=dict)
 
 
+class ProcessTimeoutSet(Value, frozen=True):
+    """The task driver enforces the timeout of the `SetProcessTimeout` with this number."""
+
+    key: RunKey
+    number: int
+
+
 class DeadlinesShortened(Value, frozen=True):
     """The supervisor has applied the `ShortenDeadlines` of a session with the region."""
 
@@ -357,6 +364,7 @@ Event = (
     | StartRejected
     | StopTargetMissing
     | DeadlinesShortened
+    | ProcessTimeoutSet
     | UsageMeasured
     | DeviceMemoryExceeded
     | InternalErrorRaised
@@ -450,6 +458,15 @@ class ScheduleProcessStop(Value, frozen=True):
     kill_at_ns: int
 
 
+class SetProcessTimeout(Value, frozen=True):
+    """Replace the timeout of a run, or remove it with 0. `number` identifies the request."""
+
+    key: RunKey
+    n: int
+    number: int
+    timeout_ms: int
+
+
 class ExtendDeadline(Value, frozen=True):
     """Set the deadline of all live runs that have one, or only of `runs` (task and number)."""
 
@@ -525,6 +542,7 @@ ExternalEffect = (
     | ExtendDeadline
     | ShortenDeadlines
     | ScheduleProcessStop
+    | SetProcessTimeout
     | MeasureUsage
     | TakeSnapshot
     | Collect

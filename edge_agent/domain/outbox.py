@@ -20,6 +20,7 @@ from intertie.model.agent_session import (
     CheckpointOffer,
     FromAgent,
     HomeLeaseStatus,
+    TimeLimitSet,
     UsageSample,
 )
 from intertie.model.evidence import Evidence
@@ -76,6 +77,10 @@ class AgentOutbox:
     def send_lease_status(self, *, is_extended: bool) -> None:
         """Acknowledge the start or the end of an extension. The region repeats its requests."""
         self._send(HomeLeaseStatus(is_extended=is_extended))
+
+    def confirm_time_limit(self, key: RunKey, number: int) -> None:
+        """Report that a new time limit is enforced. The region repeats its request."""
+        self._send(TimeLimitSet(key.task, key.token, number))
 
     def send_rejection(self, key: RunKey, evidence: Mapping[Evidence, str]) -> None:
         """Report a run that is not stored here as ended, with an empty final sample. Not resent."""

@@ -148,6 +148,8 @@ class NodeRun(Value, frozen=True, kw_only=True):
     conditions: tuple[RunCondition, ...] = ()
     idle_timeout_ms: int | None = None
     """Replaces `workspace.idle_timeout` of the start command."""
+    update_number: int = 0
+    """The number of the latest `SetTimeLimit`."""
     needs_launch: bool = False
     """Whether the region has yet to confirm that all ranks of the gang have staged."""
     term_at_ns: int | None = None

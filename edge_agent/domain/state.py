@@ -3,6 +3,7 @@
 from edge_agent.domain.events import Effect, RunKey
 from edge_agent.domain.run import NodeRun, Phase
 from intertie.base.interfaces import Now
+from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from serverlib.runtime.effects import Erase, Write
 
@@ -38,6 +39,12 @@ class NodeRunStore:
         self.commands[run.key] = command
         self._step.emit(Write(SHARD, COMMAND, str(run.key), command))
         self.put(run)
+
+    def set_timeout(self, key: RunKey, timeout_ms: int) -> None:
+        """Change the time limit in the stored command of a run."""
+        execution = changed(self.commands[key].execution, timeout=timeout_ms)
+        self.commands[key] = changed(self.commands[key], execution=execution)
+        self._step.emit(Write(SHARD, COMMAND, str(key), self.commands[key]))
 
     def put(self, run: NodeRun) -> None:
         """Store the new state of a run."""

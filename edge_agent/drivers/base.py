@@ -10,6 +10,7 @@ from edge_agent.domain.events import (
     PurgeRun,
     RunKey,
     ScheduleProcessStop,
+    SetProcessTimeout,
     ShortenDeadlines,
     StartProcess,
     StopProcess,
@@ -47,6 +48,9 @@ class TaskDriver(Protocol):
 
     def schedule_stop(self, request: ScheduleProcessStop) -> None:
         """Set or withdraw a later preemption. It is enforced even if the agent dies."""
+
+    def set_timeout(self, request: SetProcessTimeout) -> None:
+        """Replace a timeout and post `ProcessTimeoutSet`, unless the run is unknown or stopping."""
 
     def shorten_deadlines(self, request: ShortenDeadlines) -> None:
         """Lower the deadlines of runs. Post `DeadlinesShortened` only once they are enforced."""

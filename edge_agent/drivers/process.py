@@ -10,9 +10,11 @@ from edge_agent.domain.events import (
     EventSink,
     ExtendDeadline,
     MeasureUsage,
+    ProcessTimeoutSet,
     PurgeRun,
     RunKey,
     ScheduleProcessStop,
+    SetProcessTimeout,
     ShortenDeadlines,
     StartProcess,
     StartRejected,
@@ -137,6 +139,10 @@ class ProcessDriver(TaskDriver):
         """Send the times to the supervisor, which enforces them."""
         self._supervisor.submit(partial(self._schedule_stop, request))
 
+    def set_timeout(self, request: SetProcessTimeout) -> None:
+        """Send the timeout to the supervisor, and report its confirmation."""
+        self._supervisor.submit(partial(self._set_timeout, request))
+
     def extend_deadline(self, request: ExtendDeadline) -> None:
         """Send the new deadline to the supervisor, which enforces it."""
         self._supervisor.submit(partial(self._extend_deadline, request))
@@ -186,6 +192,12 @@ class ProcessDriver(TaskDriver):
         await client.request(
             "schedule", **run, term_boot_ns=request.term_at_ns, kill_boot_ns=request.kill_at_ns
         )
+
+    async def _set_timeout(self, request: SetProcessTimeout, client: SupervisorClient) -> None:
+        run = translate.run_fields(request.key, request.n)
+        body = await client.request("timeout", **run, timeout_ms=request.timeout_ms)
+        if body["changed"]:
+            self._post(ProcessTimeoutSet(request.key, request.number))
 
     async def _stats(self, request: MeasureUsage, client: SupervisorClient) -> None:
         body = await client.request("usage", **translate.run_fields(request.key, request.n))

@@ -19,7 +19,7 @@ from edge_agent.drivers.supervisor_client import SupervisorClient
 from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.run_files.directories import Directories
 from edge_agent.supervisor import protocol
-from edge_agent.supervisor.protocol import SHARING_VERSION, Hello, ProtocolError
+from edge_agent.supervisor.protocol import SHARING_VERSION, TIMEOUT_VERSION, Hello, ProtocolError
 from edge_agent.supervisor.report import RunView
 from intertie import errors
 from intertie.base.background import cancel_and_wait
@@ -76,6 +76,11 @@ class SupervisorSession:
     def predates_sharing(self) -> bool:
         """Compatibility with 0.5: whether the supervisor cannot share a gang's directories."""
         return self.hello is not None and self.hello.version < SHARING_VERSION
+
+    @property
+    def changes_timeouts(self) -> bool:
+        """Compatibility with 0.5: whether the supervisor can change the timeout of a run."""
+        return self.hello is not None and self.hello.version >= TIMEOUT_VERSION
 
     def start(self) -> None:
         """Start connecting in the background."""

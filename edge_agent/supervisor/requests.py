@@ -9,9 +9,11 @@ from edge_agent.supervisor.domain.events import (
     StartRequested,
     StopRequested,
     StopScheduled,
+    TimeoutChanged,
 )
 from edge_agent.supervisor.protocol import INVALID_ARGUMENT, Body, ProtocolError
 from edge_agent.supervisor.spec import (
+    MAX_MS,
     StartSpec,
     read_int,
     read_run,
@@ -38,13 +40,15 @@ def parse_start(body: Body, tag: int, mark: str) -> tuple[StartRequested, StartS
 
 def parse_change(
     op: str, body: Body, tag: int
-) -> Extend | Shorten | StopRequested | StopScheduled | Purge:
-    """Parse a stop, schedule, purge, shorten or extend request."""
+) -> Extend | Shorten | StopRequested | StopScheduled | TimeoutChanged | Purge:
+    """Parse a stop, schedule, timeout, purge, shorten or extend request."""
     if op == "stop":
         return StopRequested(read_stop(body), tag)
     if op == "schedule":
         term_at = read_int(body, "term_boot_ns")
         return StopScheduled(read_key(body), term_at, read_int(body, "kill_boot_ns"), tag)
+    if op == "timeout":
+        return TimeoutChanged(read_key(body), read_int(body, "timeout_ms", maximum=MAX_MS), tag)
     if op == "purge":
         return Purge(read_key(body), tag)
     if op == "shorten":

@@ -7,6 +7,7 @@ from federation.domain.effects import EffectBuffer, ReadCatalog
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.rows import DONE
 from intertie.base.values import Value, changed
+from intertie.model.federation_session import RegionHello
 from intertie.model.stored_items import ItemKind, LocationState, StoredItem
 from intertie.model.task import Task
 
@@ -50,6 +51,13 @@ def dropped_kind_of_0_5(task: Task, n: int) -> ItemKind:
     """Return what a region of 0.5 means when it drops the last disk of run `n`."""
     has_last_disk = any(run.n == n and run.last_disk is not None for run in task.runs)
     return ItemKind.LAST_DISK if has_last_disk else ItemKind.CHECKPOINT
+
+
+def update_refusal_of_0_5(hello: RegionHello) -> str:
+    """Return why a region cannot change a run that it has accepted, or an empty string."""
+    return (
+        "" if hello.changes_runs else f"{hello.region} has version 0.5, which cannot change a run"
+    )
 
 
 class CatalogBackfill:

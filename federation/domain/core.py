@@ -83,6 +83,7 @@ from federation.domain.tasks.explain import Explainer
 from federation.domain.tasks.fence import RunFences
 from federation.domain.tasks.link_controller import LinkController
 from federation.domain.tasks.links import TaskLinks
+from federation.domain.tasks.pending_updates import PendingUpdates
 from federation.domain.tasks.preparations import TaskPreparations
 from federation.domain.tasks.purge import (
     created_ms_of,
@@ -95,6 +96,7 @@ from federation.domain.tasks.requests import TaskRequests
 from federation.domain.tasks.spread import RegionSpread
 from federation.domain.tasks.store import TaskStore
 from federation.domain.tasks.trust import TrustController
+from federation.domain.tasks.update_requests import UpdateRequests
 from federation.domain.tasks.workspaces import WorkspaceTracker
 from federation.domain.timing import Timing
 from intertie.base.interfaces import Now
@@ -472,7 +474,9 @@ class FederationCore:
             self.arrays,
             self._dependencies,
             self.ledger,
+            UpdateRequests(effects, tasks, fleet, router, self.admission, self.arrays, self.ledger),
         )
+        self._updates = PendingUpdates(effects, tasks, fleet, router, self.projects, self.ledger)
         self.trust = TrustController(effects, tasks, router, self._resync.blocks)
         self._tariffs = Tariffs(
             effects,
@@ -545,6 +549,11 @@ class FederationCore:
             timer=self._link_controller,
             tick=(TickPhase.TASKS, self._link_controller.tick),
             on_task=self._link_controller.on_task_change,
+        )
+        yield Component(
+            timer=self._updates,
+            tick=(TickPhase.TASKS, self._updates.tick),
+            on_task=self._updates.on_task_change,
         )
         yield Component(on_task=self._spread.on_task_change)
 
@@ -690,6 +699,7 @@ class FederationCore:
         if self._tariffs.is_pending:
             self._tariffs.announce()
         self._dispatch(event)
+        self._updates.reconcile()
         self._enqueuer.hold_unroutable()
         self._enqueuer.hold_restored()
         self.trust.reconcile()
@@ -718,7 +728,7 @@ class FederationCore:
                 self._dispatch_message(event)
             case Tick():
                 self._components.tick()
-            case events.CancelTask() | events.RetryTask() | events.FenceRun() | events.ShareTask():
+            case events.TaskRequest():
                 self._change_task(event)
             case events.PlanTask():
                 self._planner.plan(event)
@@ -791,6 +801,8 @@ class FederationCore:
                 self._requests.cancel(event)
             case events.RetryTask():
                 self._requests.retry(self._with_newest_locations(event))
+            case events.UpdateTask():
+                self._requests.update(event)
             case events.FenceRun():
                 self._requests.fence(event)
             case events.ShareTask():
@@ -891,9 +903,11 @@ class FederationCore:
         self.effects.reply(event.correlation_id, reply)
 
     def _on_run_update(self, region: str, update: protocol.RunUpdate) -> None:
-        is_stale = update.checkpoint is not None and not self._runs.is_current(region, update)
+        is_current = self._runs.is_current(region, update)
+        if is_current:
+            self._updates.on_run_update(region, update)
         self._runs.on_update(region, update)
-        if is_stale:
+        if update.checkpoint is not None and not is_current:
             self.copies.on_stale_update(region, update)
 
     def _dispatch_message(self, event: events.MessageReceived) -> None:  # noqa: C901 - one case per type

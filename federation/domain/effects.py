@@ -87,6 +87,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             has_other_copy=self.has_other_copy,
             follows_reclaim=_follows_reclaim(task),
             uncounted_runs=sum(map(_is_uncounted, task.runs[:-1])),
+            inputs_revision=max((each.results_revision for each in task.producers), default=0),
             fenced_runs=tuple(each.n for each in task.runs if each.may_be_alive),
             places=self.places,
             relays=task.relays,

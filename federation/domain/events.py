@@ -22,6 +22,7 @@ from intertie.model.spec import Replicas, TaskSpec
 from intertie.model.states import OnDisconnect, RegionState
 from intertie.model.stored_items import ItemKind
 from intertie.model.task import Task, WorkspaceChanges
+from intertie.model.task_updates import UpdateSettings
 from intertie.model.token import Epoch
 from intertie.rules.residency import Policy
 from intertie.rules.scheduling.settings import RouterWeights
@@ -89,6 +90,7 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
         members: FAILED members of the task, if it is an array.
         upstream: The tasks in `waits_for` of a FAILED task, or those of a workspace's new inputs.
         is_dependent: The actor has named only an upstream task, so this approves nothing.
+        lost: The IDs among `failed` and `members` whose results are lost. They may have succeeded.
     """
 
     failed: Task | None = None
@@ -100,8 +102,15 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
     from_start: bool = False
     accept_outputs: bool = False
     is_dependent: bool = False
+    lost: tuple[str, ...] = ()
     accept_writers: tuple[str, ...] = ()
     workspace: WorkspaceChanges = WorkspaceChanges()
+
+
+class UpdateTask(TaskRequest, frozen=True, kw_only=True):
+    """Change the settings of a live task, or of an array and its live members."""
+
+    settings: UpdateSettings
 
 
 class FenceRun(TaskRequest, frozen=True, kw_only=True):
@@ -452,6 +461,7 @@ Event = (
     CreateTask
     | CancelTask
     | RetryTask
+    | UpdateTask
     | FenceRun
     | ShareTask
     | DataLost

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from intertie.base.interfaces import Clock, StoreUnavailableError
-from intertie.errors import invalid
+from intertie.errors import FieldViolation, Reason, error
 from intertie.identity.files import make_private_directory, write_private
 from intertie.model.inputs import uploaded_digests
 from intertie.model.spec import PayloadRef, TaskSpec
@@ -80,9 +80,12 @@ class PayloadStore:
     async def store(self, project: str, data: bytes) -> None:
         """Durably store a valid payload. Raises INVALID_FIELD if a file was not uploaded here."""
         if missing := await self._uploads.keep(project, [decode_payload(data)], UPLOAD_TIMEOUT_MS):
-            raise invalid(
-                "run.files",
-                f"project {project} has not uploaded {min(missing)} to {self._config.region}",
+            problem = f"project {project} has not uploaded {min(missing)} to {self._config.region}"
+            raise error(
+                Reason.INVALID_FIELD,
+                f"run.files: {problem}.",
+                fields=[FieldViolation("run.files", problem)],
+                metadata={"sha256": min(missing)},
                 remedy="Give the file's path instead of its digest, so that it is uploaded. "
                 "Other clients than the SDK call BlobService.UploadBlob at this gateway first.",
             )

@@ -21,6 +21,7 @@ from intertie.model.agent_session import (
     Heartbeat,
     HomeLeaseStatus,
     PreparationUpdate,
+    TimeLimitSet,
     UsageSample,
 )
 from intertie.model.copies import CopyRequest, ReleaseCopy
@@ -30,6 +31,7 @@ from intertie.model.federation_session import (
     BanList,
     Beacons,
     CancelRun,
+    ChangeRun,
     DeleteData,
     FederationHello,
     FromFederation,
@@ -61,6 +63,7 @@ from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.admission.assignments import Assignments
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.residency import KnownPolicy, ResidencyPolicy, enforce_policy
+from regional.domain.admission.run_changes import RunChanges
 from regional.domain.effects import EffectBuffer, RegionEffect
 from regional.domain.events import (
     AcknowledgeCircuitBreaker,
@@ -357,6 +360,9 @@ class RegionCore:
         self._tracker = JobTracker(
             site.region, effects, runs, queue, running, pool.mix, loop, timing.notice_ms
         )
+        self._changes = RunChanges(
+            timing.notice_ms, effects, runs, pool, session, lender, loop, self._deadlines
+        )
         self.forecasts = LoadForecasts(timing.forecast_step_ms, effects, pool, queue)
         self.pilot_controller = PilotController(
             site, effects, pool, loop, self.forecasts.expected_pilots
@@ -561,6 +567,8 @@ class RegionCore:
                 self._offers.release(message.id)
             case CancelRun():
                 self._assignments.on_cancel(message)
+            case ChangeRun():
+                self._changes.on_request(message)
             case StopPreparation():
                 self._assignments.on_stop_preparation(message)
             case StartMove():
@@ -595,7 +603,7 @@ class RegionCore:
             case _:
                 assert_never(message)
 
-    def _on_node_message(self, event: NodeMessage) -> None:
+    def _on_node_message(self, event: NodeMessage) -> None:  # noqa: C901 - one case per type
         node = self._node_controller.accept_message(event)
         if node is None:
             return
@@ -606,6 +614,9 @@ class RegionCore:
                 self.health.on_heartbeat()
                 self._bill_overhead(node)
                 self._drains.on_heartbeat(node)
+                self._changes.on_heartbeat(node.id)
+            case TimeLimitSet():
+                self._changes.on_confirmed(node.id, message)
             case HomeLeaseStatus():
                 self._extensions.on_status(node.id, message)
             case DeviceReport():

@@ -45,6 +45,7 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     _FEDERATION + "TaskService/CancelTask": AuditRule(exempt_role=Role.PROJECT),
     _FEDERATION + "TaskService/RetryTask": AuditRule(exempt_role=Role.PROJECT),
     _FEDERATION + "TaskService/DeleteTasks": AuditRule("parent", details=("tasks",)),
+    _FEDERATION + "TaskService/UpdateTask": _DEFAULT,
     _FEDERATION + "TaskService/ShareTask": AuditRule(details=("users",)),
     _FEDERATION + "TaskService/FenceRun": AuditRule(reason="attestation"),
     _FEDERATION + "SecretService/SetSecret": AuditRule(

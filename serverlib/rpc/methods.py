@@ -38,6 +38,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "TaskService/CancelTask": _PEOPLE,
     _FEDERATION + "TaskService/DeleteTasks": _PEOPLE,
     _FEDERATION + "TaskService/RetryTask": _PEOPLE,
+    _FEDERATION + "TaskService/UpdateTask": _PROJECT,
     _FEDERATION + "TaskService/FenceRun": _PEOPLE,
     _FEDERATION + "TaskService/ShareTask": _PROJECT,
     _FEDERATION + "TaskService/PlanTask": _PEOPLE,

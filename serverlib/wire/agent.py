@@ -23,8 +23,10 @@ from intertie.model.agent_session import (
     PrepareRun,
     PurgeCache,
     ScheduleStop,
+    SetTimeLimit,
     StartRun,
     StopRun,
+    TimeLimitSet,
     UsageSample,
 )
 from intertie.model.debug import DialBack
@@ -40,6 +42,7 @@ FROM_AGENT: OneOf[FromAgent, session_pb2.AgentMessage] = OneOf(
         "hello": AgentHello,
         "heartbeat": Heartbeat,
         "home_lease_status": HomeLeaseStatus,
+        "time_limit_set": TimeLimitSet,
         "run_update": AgentRunUpdate,
         "usage_sample": UsageSample,
         "checkpoint_offer": CheckpointOffer,
@@ -68,6 +71,7 @@ FROM_SCHEDULER: OneOf[FromRegionToAgent, session_pb2.SchedulerMessage] = OneOf(
         "prepare_run": PrepareRun,
         "cancel_preparation": CancelPreparation,
         "schedule_stop": ScheduleStop,
+        "set_time_limit": SetTimeLimit,
         "set_idle_timeout": SetIdleTimeout,
         "keep_snapshots": KeepSnapshots,
     },

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from devcluster.plan import read_plan
+from federation.domain.copies.regions import GRACE_NS
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.formats.specwriter import format_spec
@@ -36,7 +37,7 @@ from tests.support.cluster import (
     make_cluster,
     separate_regions,
 )
-from tests.support.waiting import eventually
+from tests.support.waiting import eventually, let_pass
 
 REGION = """
 [[region]]
@@ -518,15 +519,16 @@ async def test_user_repeats_a_sweep_whose_region_is_lost_before_the_copy(tmp_pat
         def advice(task: Task) -> list[str]:
             return re.findall("`intertie ([^`]+)`", task.wait.next if task.wait else "")
 
-        reader = await user.wait_until(reader, lambda t: len(advice(t)) == 2, "the advice")
-        for command in advice(reader):
-            await cli(cluster, *command.replace("TASK.yaml", str(file)).split())
-        repeated = await user.wait(await user.client.find_task("evaluate"), 120)
+        reader = await user.wait_until(reader, lambda t: bool(advice(t)), "the advice")
+        (command,) = advice(reader)
+        await let_pass(GRACE_NS / 1e9, "west counts as lost after that time")
+        await cli(cluster, *command.split())
+        repeated = await user.wait(reader, 120)
         assert await user.logs(repeated) == b"member 0\nmember 1\n"
 
-        sweep = await user.client.find_task("sweep")
+        assert [len((await user.wait(each)).runs) for each in (first, last)] == [1, 2]
         assert blob_files(cluster, "east", b"member 0\n")
-        await cli(cluster, "task", "delete", reader.id, first.group, repeated.id, sweep.id)
+        await cli(cluster, "task", "delete", reader.id, first.group)
         await eventually(lambda: not blob_files(cluster, "east", b"member 0\n"))
 
 

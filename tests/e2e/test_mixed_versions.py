@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from intertie.errors import IntertieError
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
@@ -126,6 +127,19 @@ def test_version_0_4_is_refused_and_left_unchanged(federation: MixedFederation) 
         assert result.returncode, name
         assert "written by an older version" in result.stderr, result.stderr
         assert contents() == before, name
+
+
+async def test_an_update_names_the_part_that_is_too_old(federation: MixedFederation) -> None:
+    federation.start_old(OLD_COMMIT)
+    async with Client.from_context("dev", config=federation.cluster.layout.context_file) as client:
+        work = Workload(federation, User(client))
+        task = await work.submit(work.file("long", WAIT), old=True)
+        node = (await work.user.wait_running(task, TIMEOUT_S)).node
+        # The last step leaves the old supervisor under a new agent.
+        for upgraded, old in (("federation", "east"), ("east", node), (node, node)):
+            federation.upgrade(upgraded)
+            with pytest.raises(IntertieError, match=f"{old} has version 0.5"):
+                await client.update_task(str(task.name), {"run.timeout": "9h"}, wait_s=TIMEOUT_S)
 
 
 async def test_servers_first_upgrade_loses_and_repeats_nothing(federation: MixedFederation) -> None:

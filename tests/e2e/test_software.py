@@ -14,6 +14,7 @@ import pytest
 from intertie.base.values import changed
 from intertie.formats.specfile import parse_spec
 from intertie.identity.files import write_private
+from intertie.model.spec import PythonSpec
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.rules.capability.simulated import FAULTS_DIRECTORY, FAULTS_FILE
@@ -235,6 +236,34 @@ async def test_a_project_runs_with_its_built_files_and_its_warnings(
     stderr = (await user.logs(task, "stderr")).decode()
     assert stderr.startswith("run.python: warning: ")
     assert "typo" in stderr
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("residency", ["{}", "{within: [DE]}"])
+async def test_a_rerun_has_the_old_code_image_and_packages(
+    site: SoftwareCluster, user: User, tmp_path: Path, residency: str
+) -> None:
+    name = f"moving{len(residency)}"
+    site.registry.push(
+        name, busybox_layer(), python_layer(), Env=["PATH=/bin:/usr/bin", "IMAGE=old"]
+    )
+    write_wheel(site.wheels, name)
+    write_files(tmp_path, {"job.sh": f"{name}; echo $IMAGE $A", "requirements.txt": name})
+    run = f"image: '{site.registry.address}/{name}', python: {{file: requirements.txt}}, workdir: ."
+    text = f"run: {{{run}, command: [sh, job.sh]}}\nresidency: {residency}"
+    task = await submit(user, text, tmp_path)
+    assert await output(user, task) == f"{name} 1.0\nold\n"
+
+    site.registry.push(name, busybox_layer())
+    write_wheel(site.wheels, name, "2.0")
+    (tmp_path / "job.sh").unlink()
+    result = site.cluster.cli("task", "rerun", task.id, "--set", "run.env.A=new", "-o", "name")
+    assert (result.returncode, result.stderr) == (0, "")
+    again = await user.client.get_task(result.stdout.strip())
+    assert await output(user, again) == f"{name} 1.0\nold new\n"
+    spec = (await user.client.with_details(again)).spec
+    assert spec is not None
+    assert spec.run.python == PythonSpec(file="requirements.txt", requirements=(f"{name}==1.0",))
 
 
 async def test_a_python_environment_is_deleted_with_its_task(

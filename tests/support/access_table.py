@@ -86,6 +86,13 @@ RPCS = [
         workspace={"placement": {"only": ["eu"]}},
     ),
     *_rows("TaskService", "RetryTask", OWNER, name="$stopped", workspace={"allow_submit": True}),
+    *_rows(
+        "TaskService",
+        "UpdateTask",
+        CONTROL,
+        name="$running",
+        settings={"timeout_ms": 0},
+    ),
     *_rows("TaskService", "FenceRun", CONTROL, "WRONG_STATE", name="$running"),
     *_rows("TaskService", "DeleteTasks", CONTROL, parent=DEMO, tasks=["$ended"]),
     *_rows("TaskService", "ShareTask", OWNER, name="$running", users=["bob", "mia"]),

@@ -17,9 +17,10 @@ from functools import cache
 from pathlib import Path
 from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
-from intertie.base.values import fields, is_value
+from intertie.base.values import changed, fields, is_value
 from intertie.errors import CallerError, FieldViolation, Reason, error, invalid
 from intertie.formats.field_hints import field_hint, foreign_format
+from intertie.formats.specwriter import format_spec
 from intertie.formats.strictyaml import (
     MAX_BYTES,
     Scalar,
@@ -33,6 +34,7 @@ from intertie.model.arrays import indexes_of
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import exposed_credentials
 from intertie.model.spec import Accelerators, Budget, Bytes, Millis, RunSpec, TaskSpec, Unit
+from intertie.model.task_updates import SETTING_PATHS, UpdateSettings
 from intertie.model.units import MIB, parse_bytes, parse_milli, parse_millis, parse_task_duration
 from intertie.model.validate import validate
 from intertie.model.validate.violations import Violations
@@ -164,6 +166,27 @@ def parse_retry_limits(changes: Mapping[str, str]) -> RetryLimits:
         disk_bytes=values.get("resources.disk", 0),
         budget=budget if budget != Budget() else None,
     )
+
+
+def parse_settings(spec: TaskSpec, changes: Mapping[str, str]) -> UpdateSettings:
+    """Parse the values of an update by task file path. Raises CallerError.
+
+    A section such as `resources` keeps the other values that it has in `spec`.
+    """
+    unchanged = dict.fromkeys(SETTING_PATHS)
+    for path in changes:
+        names = [name for name, own in SETTING_PATHS.items() if f"{path}.".startswith(f"{own}.")]
+        if not names:
+            problem = f"an update can change only {', '.join(SETTING_PATHS.values())}"
+            raise invalid(path, problem, remedy="For other changes, use task rerun with --set.")
+        unchanged.pop(names[0], None)
+    current = UpdateSettings.of(spec).applied_to(TaskSpec(run=RunSpec()))
+    root = _with_changes(parse(format_spec(current).encode(), "--set"), changes)
+    violations = Violations()
+    updated = _Converter(violations).value(TaskSpec, root, "")
+    violations.raise_if_any()
+    assert isinstance(updated, TaskSpec), "a conversion without errors returns the model"
+    return changed(UpdateSettings.of(updated), **unchanged)
 
 
 def spec_from_dict(data: Mapping[str, Any], source: str = "spec") -> TaskSpec:

@@ -64,6 +64,7 @@ class AgentHello(Value, frozen=True, kw_only=True):
     telemetry: NodeTelemetry | None = None
     pilot: PilotStatus | None = None
     has_home_lease: bool = False
+    changes_time_limits: bool = False
 
 
 class Heartbeat(Value, frozen=True, kw_only=True):
@@ -79,6 +80,14 @@ class HomeLeaseStatus(Value, frozen=True, kw_only=True):
     """Acknowledges ExtendHomeLease, or reports that the supervisor has given it up."""
 
     is_extended: bool
+
+
+class TimeLimitSet(Value, frozen=True):
+    """Confirms that the node enforces the limit of a SetTimeLimit."""
+
+    task: str
+    token: Token
+    number: int
 
 
 class AgentRunUpdate(Value, frozen=True, kw_only=True):
@@ -349,6 +358,15 @@ class ScheduleStop(Value, frozen=True, kw_only=True):
     is_withdrawn: bool = False
 
 
+class SetTimeLimit(Value, frozen=True):
+    """Replaces `execution.timeout` of a run, unless the node has seen a higher `number`."""
+
+    task: str
+    token: Token
+    number: int
+    limit_ms: int
+
+
 class LaunchRun(Value, frozen=True, kw_only=True):
     """Lets a rank start its process, because all ranks of its gang have staged."""
 
@@ -413,6 +431,7 @@ FromAgent = (
     AgentHello
     | Heartbeat
     | HomeLeaseStatus
+    | TimeLimitSet
     | DeviceReport
     | AgentRunUpdate
     | UsageSample
@@ -430,6 +449,7 @@ FromRegionToAgent = (
     | PrepareRun
     | CancelPreparation
     | ScheduleStop
+    | SetTimeLimit
     | SetIdleTimeout
     | KeepSnapshots
     | StopRun

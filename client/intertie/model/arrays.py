@@ -148,6 +148,7 @@ def new_member(array: Task, index: int) -> Task:
         index=index,
         members=None,
         shared_with=(),
+        update=None,
         wait=None,
         exit_code=None,
         version=0,

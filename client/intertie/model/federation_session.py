@@ -70,6 +70,7 @@ class RegionHello(Value, frozen=True, kw_only=True):
     gateway: Gateway | None = None
     copy_bytes: int | None = None
     takes_last_disks: bool = False
+    changes_runs: bool = False
     max_project_bytes: int = 0
 
 
@@ -157,6 +158,8 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     run_ms: int = 0
     proof_salt: str = ""
     record: RecordedRun | None = None
+    update_number: int = 0
+    update_refusal: str = ""
     conditions: tuple[RunCondition, ...] = ()
     progress: StagingProgress | None = None
     is_redacted: bool = False
@@ -383,6 +386,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     has_other_copy: bool = False
     follows_reclaim: bool = False
     uncounted_runs: int = 0
+    inputs_revision: int = 0
     user: str = ""
     submit_user: str = ""
     cache_scope: str = ""
@@ -419,6 +423,19 @@ class GrantRenewal(Value, frozen=True, kw_only=True):
     task: str
     epoch: Epoch
     budget_ms: int
+
+
+class ChangeRun(Value, frozen=True, kw_only=True):
+    """Asks for new settings of a run. It is repeated until a RunUpdate has its `number`."""
+
+    task: str
+    epoch: Epoch
+    number: int
+    timeout_ms: int = 0
+    deadline_ms: int = 0
+    remaining_ms: int = 0
+    queue: QueueInfo = QueueInfo()
+    budget_ms: int = 0
 
 
 class CancelRun(Value, frozen=True, kw_only=True):
@@ -579,6 +596,7 @@ FromFederation = (
     | OfferRelease
     | Assign
     | CancelRun
+    | ChangeRun
     | StartMove
     | StopPreparation
     | SetIdleTimeout

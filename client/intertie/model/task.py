@@ -29,6 +29,7 @@ from intertie.model.states import (
     WaitReason,
 )
 from intertie.model.stored_items import ItemKind, StoredItem
+from intertie.model.task_updates import TaskUpdate, UpdateSettings
 from intertie.model.token import Epoch, Token
 
 FIRST_EPOCH = Epoch(1, 0)
@@ -296,6 +297,10 @@ class Run(Value, frozen=True, kw_only=True):
     """The project's default at that time, if the run is at home."""
     reclaimable: bool = False
     """Whether it is a guest that the region may stop for the work of a home project."""
+    granted_settings: UpdateSettings | None = None
+    """The settings that its grant cites, if the task was updated during the run."""
+    update_number: int = 0
+    """The latest update that its region has accepted."""
 
     @property
     def moved_to(self) -> str:
@@ -365,6 +370,7 @@ class Producer(Value, frozen=True, kw_only=True):
     ended_ms: int = 0
     writers: tuple[str, ...] = ()
     """The regions that have written its outputs, or anything that they were made from."""
+    results_revision: int = 0
 
 
 class WorkspaceInputs(Value, frozen=True, kw_only=True):
@@ -447,6 +453,9 @@ class Task(Value, frozen=True, kw_only=True):
     shared_with: tuple[str, ...] = ()
     approved_by: str = ""
     next_start: WorkspaceChanges | None = None
+    update: TaskUpdate | None = None
+    results_revision: int = 0
+    """Increases when it or a member is repeated because its results were lost."""
     lineage: Lineage | None = None
     request_id: str = ""
     state: TaskState = TaskState.PENDING
@@ -530,7 +539,7 @@ class Task(Value, frozen=True, kw_only=True):
 
     @property
     def is_final(self) -> bool:
-        """Whether the task has ended. Only a retry of a FAILED task changes it again."""
+        """Whether the task has ended. Only a retry or the repetition of lost results reopens it."""
         return self.state in TASK_FINAL
 
     @property

@@ -97,6 +97,7 @@ from intertie.sdk.calls.task_log import (
     since_time_ms,
     warn,
 )
+from intertie.sdk.calls.updates import wait_for_update
 from intertie.sdk.calls.upload import OnProgress, Progress
 from intertie.sdk.calls.watch import OnTask, wait_all, watch
 from intertie.sdk.calls.workspaces import WorkspaceCalls
@@ -122,6 +123,7 @@ from intertie.wire.canonical import encode_spec
 from intertie.wire.secrets import SECRET_INFO
 from intertie.wire.tasks import (
     RETRY_LIMITS,
+    UPDATE_SETTINGS,
     WHAT_IF_RECLAIM,
     event_from_pb,
     plan_from_pb,
@@ -592,6 +594,80 @@ class Client(WorkspaceCalls, ServiceCalls):
                 response = await self.connection.unary(TaskServiceStub, "DeleteTasks", request, 300)
             pending = list(response.pending_regions)
         return pending
+
+    async def update_task(
+        self, name: str, changes: Mapping[str, str], reason: str = "", *, wait_s: float = 30.0
+    ) -> Task:
+        """Change an unfinished task or array, and return it when the change is in effect.
+
+        Args:
+            name: Full name of the task.
+            changes: YAML values by field path, such as `{"run.timeout": "8h"}`. The others are
+                `tolerance.deadline`, `priority`, `max_parallel`, `budget.*` and `resources.*`.
+            reason: Recorded in the task's events.
+            wait_s: How long to wait for regions. With 0, read the result from `Task.update`.
+
+        Raises:
+            IntertieError: The errors of a submission; WRONG_STATE if the change is refused for the
+                task or one of its members; WAIT_TIMED_OUT if it is still pending.
+        """
+        from intertie.formats.specfile import parse_settings  # slow to import
+
+        spec = (await self.get_task(name)).spec
+        assert spec is not None, "GetTask returns the spec"
+        settings = parse_settings(spec, changes)
+        request = pb.UpdateTaskRequest(
+            name=name,
+            reason=reason,
+            request_id=self._ids.uuid7(),
+            settings=UPDATE_SETTINGS.to_pb(settings),
+        )
+        task = task_from_pb(await self.connection.unary(TaskServiceStub, "UpdateTask", request))
+        return await wait_for_update(self, task, settings, wait_s) if wait_s else task
+
+    async def rerun_task(
+        self, name: str, changes: Mapping[str, str] | None = None, *, request_id: str = ""
+    ) -> Task:
+        """Submit a new task with the files, image and package versions of an earlier one.
+
+        It has the caller's rights and secrets. A warning is logged for what cannot be pinned.
+
+        Args:
+            name: Full name of a task, an array or a member, in any state.
+            changes: YAML values by field path, such as `{"run.env.LR": "0.01"}`.
+            request_id: See `create_task`.
+
+        Raises:
+            IntertieError: NOT_FOUND if its files have expired; the errors of `create_task`.
+        """
+        from intertie.sdk.calls import rerun  # slow to import
+
+        task = await self.get_task(name)
+        (spec,) = await self.link_pipeline([await rerun.rerun_spec(self, task, changes or {})])
+        try:
+            return await self.create_task(spec, request_id=request_id)
+        except IntertieError as exc:
+            raise rerun.with_expiry_explained(exc, task) from None
+
+    async def rerun_failed(self, name: str, *, limits: RetryLimits | None = None) -> list[Task]:
+        """Repeat the members and pipeline steps that are failed, held or lost.
+
+        They keep their IDs, so the steps that wait for them go on. Results are lost if each region
+        with a copy has been unreachable for a minute. They are then given up for good.
+
+        Args:
+            name: Full name of a task or array, or of any step of a pipeline.
+            limits: New, higher limits for that task or array.
+
+        Returns:
+            The steps that are now unfinished, upstream first.
+
+        Raises:
+            IntertieError: WRONG_STATE if there is nothing to repeat; the errors of `retry_task`.
+        """
+        from intertie.sdk.calls import rerun  # slow to import
+
+        return await rerun.repeat_failed(self, await self.get_task(name), limits, self._ids)
 
     async def retry_task(
         self,

@@ -197,6 +197,22 @@ class SyncMethods:
         """Delete finished tasks or arrays with their payload and results. Metering records stay."""
         return self._loop.run(self._client.delete_tasks(names))
 
+    def update_task(
+        self, name: str, changes: Mapping[str, str], reason: str = "", *, wait_s: float = 30.0
+    ) -> Task:
+        """Change an unfinished task or array, and return it when the change is in effect."""
+        return self._loop.run(self._client.update_task(name, changes, reason, wait_s=wait_s))
+
+    def rerun_task(
+        self, name: str, changes: Mapping[str, str] | None = None, *, request_id: str = ""
+    ) -> Task:
+        """Submit a new task with the files, image and package versions of an earlier one."""
+        return self._loop.run(self._client.rerun_task(name, changes, request_id=request_id))
+
+    def rerun_failed(self, name: str, *, limits: RetryLimits | None = None) -> list[Task]:
+        """Repeat the members and pipeline steps that are failed, held or lost."""
+        return self._loop.run(self._client.rerun_failed(name, limits=limits))
+
     def retry_task(
         self,
         name: str,

@@ -21,6 +21,7 @@ from intertie.model.service_routes import KeyUsage
 from intertie.model.services import Service, ServiceKey
 from intertie.model.spec import FileRef, Replicas, TaskSpec
 from intertie.model.task import OutputTree, Plan, Run, Task, TaskEvent, WorkspaceChanges
+from intertie.model.task_updates import UpdateSettings
 from intertie.model.validate.counts import check_counts
 from intertie.wire.canonical import check_size, encode_spec
 from intertie.wire.mapping import mapper
@@ -55,6 +56,7 @@ EVENT = mapper(TaskEvent, task_pb2.TaskEvent)
 PLAN = mapper(Plan, task_pb2.Plan)
 WHAT_IF_RECLAIM = mapper(WhatIfReclaim, task_service_pb2.WhatIfReclaim)
 RETRY_LIMITS = mapper(RetryLimits, task_service_pb2.RetryLimits)
+UPDATE_SETTINGS = mapper(UpdateSettings, task_pb2.UpdateSettings)
 WORKSPACE_CHANGES = mapper(WorkspaceChanges, task_pb2.WorkspaceChanges)
 FILE_REF = mapper(FileRef, task_spec_pb2.FileRef)
 OUTPUT_TREE = mapper(OutputTree, files_pb2.OutputTree)

@@ -59,6 +59,14 @@ class StopScheduled(NamedTuple):
     tag: int
 
 
+class TimeoutChanged(NamedTuple):
+    """Replace the timeout of a run, which still counts from its start. 0 removes it."""
+
+    key: PlacementKey
+    timeout_ms: int
+    tag: int
+
+
 class Extend(NamedTuple):
     """Request to extend the deadline of the named runs, or of all runs that have one."""
 
@@ -208,6 +216,7 @@ Event = (
     | Extend
     | Shorten
     | StopScheduled
+    | TimeoutChanged
     | StopRequested
     | Purge
     | Shutdown

@@ -46,6 +46,7 @@ from edge_agent.supervisor.domain.events import (
     Sweep,
     Swept,
     Terminate,
+    TimeoutChanged,
     TimerDue,
     WorkFailed,
 )
@@ -107,6 +108,7 @@ class RunTable:
             Shorten: self._on_shorten,
             StopRequested: self._on_stop,
             StopScheduled: self._on_stop_scheduled,
+            TimeoutChanged: self._on_timeout_changed,
             Purge: self._on_purge,
             Shutdown: self._on_shutdown,
             Preempted: self._on_preempted,
@@ -270,6 +272,15 @@ class RunTable:
             term_at = event.term_at or None
             self._put(run._replace(scheduled_term_at=term_at, scheduled_kill_at=event.kill_at))
         self._emit(SendReply(event.tag, {}))
+
+    def _on_timeout_changed(self, event: TimeoutChanged, _now: int) -> None:
+        run = self.runs.get(event.key)
+        if run is None or run.state not in (STARTING, RUNNING):
+            self._emit(SendReply(event.tag, {"changed": False}))
+            return
+        run = run._replace(admission=run.admission._replace(timeout_ms=event.timeout_ms or None))
+        self._put(run if run.started_at is None else run.with_start(run.started_at))
+        self._emit(SendReply(event.tag, {"changed": True}))
 
     def _on_purge(self, event: Purge, _now: int) -> None:
         run = self.runs.get(event.key)

@@ -297,6 +297,8 @@ class RunTracker:
             return  # A cancelled replica still finishes its requests, and pays for that.
         if self._router.refusal(task.project, region):
             return  # A region that ignores the eviction must not be paid for it.
+        if task.update is not None and task.update.is_pending and task.update.budget_ms:
+            return  # The reservation has no limit yet, and would lift the region's new one.
         reservation = self._ledger.find(region, task.id, request.epoch)
         if reservation is not None:
             prices, now = self._router.prices.of(region, task.price_epoch), self._effects.now

@@ -55,8 +55,10 @@ class Moves:
         """When the next run becomes movable (boot_ns)."""
         return next(iter(self._due_ns.values()), None)
 
-    def on_task_change(self, _before: Task | None, task: Task) -> None:
+    def on_task_change(self, before: Task | None, task: Task) -> None:
         """Start the timer of a run that waits in a region, and stop it when the wait ends."""
+        if before is not None and before.update != task.update:
+            self._queue.remove_movable(task.id)  # Its scheduling class may have changed.
         if not _waits_in_region(task):
             self._due_ns.pop(task.id, None)
             self._queue.remove_movable(task.id)

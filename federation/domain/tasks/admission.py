@@ -20,6 +20,7 @@ from intertie.model.spec import HERE, PayloadRef, TaskSpec
 from intertie.model.states import RegionState
 from intertie.model.tags import suggestion
 from intertie.model.task import Task
+from intertie.model.task_updates import UpdateSettings
 from intertie.model.texts import abbreviated
 from intertie.rules.residency.trust import TRUST_REMEDY
 
@@ -110,6 +111,16 @@ class Admission:
         rejection = self._projects.entitlement_error(project, spec)
         rejection = rejection or self._untrusted_error(project, spec)
         if rejection := rejection or self._quotas.submit_error(project, spec, 0):
+            raise rejection
+
+    def check_update(self, task: Task, settings: UpdateSettings) -> None:
+        """Raise an `IntertieError` unless the new settings in a task's spec could be submitted."""
+        spec = spec_of(task)
+        if settings.priority and (
+            rejection := self._projects.entitlement_error(task.project, spec)
+        ):
+            raise rejection
+        if settings.resources and (rejection := self._quotas.devices_error(task.project, spec)):
             raise rejection
 
     def check_volumes(self, project: str, spec: TaskSpec) -> None:

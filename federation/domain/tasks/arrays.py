@@ -105,6 +105,16 @@ class Arrays:
             if before is None or before.state is not after.state:
                 self._track(self._arrays[after.group], after)
                 self._dirty[after.group] = None
+            if before is not None and after.state is TaskState.PENDING:
+                self._enforce_limit(before, after)
+
+    def _enforce_limit(self, before: Task, member: Task) -> None:
+        """Take the turn from a member that is queued again while `max_parallel` is exceeded."""
+        members = self._arrays[member.group]
+        limit = lifecycle.spec_of(self._tasks.live[member.group]).max_parallel
+        is_requeued = before.state is not member.state or before.spec != member.spec
+        if is_requeued and 0 < limit < members.admitted:
+            members.waiting = {member.id: None, **members.waiting}
 
     def _pin_image(self, member: Task) -> None:
         run, members = member.run, self._arrays.get(member.group)
@@ -272,10 +282,18 @@ class Arrays:
             after = lifecycle.reopen_array(array, self._effects.now.utc_ms)
             self._tasks.reopen(array, after, f"member {member.index} is retried", actor=actor)
 
-    def on_member_reopened(self, member: Task) -> None:
-        """Stop counting a member as failed."""
+    def on_member_reopened(self, member: Task, results_revision: int) -> None:
+        """Stop counting the result of a member. `results_revision` is that of its new version."""
         members = self._arrays[member.group]
-        members.status = changed(members.status, failed=members.status.failed - 1)
+        status = members.status
+        if member.state is TaskState.FAILED:
+            members.status = changed(status, failed=status.failed - 1)
+            return
+        size = max(0, status.output_bytes - output_bytes(member))
+        members.status = changed(status, succeeded=status.succeeded - 1, output_bytes=size)
+        array = self._tasks.live[member.group]
+        if array.results_revision != results_revision:
+            self._store(array, changed(array, results_revision=results_revision), "MEMBERS")
 
     # --- queries ---------------------------------------------------------------------------------
 

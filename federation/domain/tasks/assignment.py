@@ -23,7 +23,6 @@ from federation.domain.tasks.billing.funds import Funds
 from federation.domain.tasks.billing.ledger import (
     ReservationLedger,
     Shortfall,
-    is_budgeted,
     min_funded_ms,
 )
 from federation.domain.tasks.billing.projects import Projects
@@ -122,7 +121,7 @@ class Assigner:
         resources, terms = granted(
             request, spec.priority, prices, self._fleet.members[region].classes
         )
-        hourly_nanos = prices.hourly_nanos(resources, terms) if is_budgeted(task) else 0
+        hourly_nanos = prices.hourly_nanos(resources, terms)
         if shortfall := self._ledger.shortfall(task, hourly_nanos, prices):
             self._wait_for_budget_or_fail(task, shortfall)
             return False
@@ -147,7 +146,7 @@ class Assigner:
         grant = replace(
             self._new_grant(after, resources, budget_ms), terms=terms, nodes=request.nodes
         )
-        sha256, placements = grant.sha256, 1 + _local_retries(after)
+        sha256, placements = grant.sha256, max_placements(after)
         home = self._home_for_reports(task.project)
         self._ledger.open(after, grant, sha256, hourly_nanos, now, placements=placements, home=home)
         if hold is not None:
@@ -246,6 +245,8 @@ class Assigner:
             cancel = CancelRun(task=str(task.name), epoch=event.epoch, reason=reason)
             self._effects.send(run.region, changed(cancel, evict=True))
         elif self._is_resyncing(run.region) or task.state is not TaskState.CANCELLING:
+            if run.granted_settings is not None:  # The update follows in its own message.
+                task = changed(task, spec=run.granted_settings.applied_to(spec_of(task)))
             self._send(task, "", event.grant, parse_grant(event.grant).payer, last_seen_run(run))
 
     def _wait_for_budget_or_fail(self, task: Task, shortfall: Shortfall) -> None:
@@ -366,6 +367,11 @@ def _assigned_message(task: Task) -> str:
     if task.run is not None and (variant := variant_name(spec_of(task), task.run.variant)):
         target += f" as variant {variant}"
     return f"to {target}"
+
+
+def max_placements(task: Task) -> int:
+    """Return how often its region may place the task's current run."""
+    return 1 + _local_retries(task)
 
 
 def _local_retries(task: Task) -> int:

@@ -6,7 +6,7 @@ rules out cycles.
 """
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks import lifecycle
@@ -16,7 +16,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.arrays import array_id_of, format_summary, uncreated_member
-from intertie.model.dependencies import satisfies, upstreams_of
+from intertie.model.dependencies import input_tasks, satisfies, upstreams_of
 from intertie.model.states import FailureClass, TaskState, WaitReason
 from intertie.model.task import Producer, Task, Wait
 from intertie.model.texts import abbreviated
@@ -44,6 +44,9 @@ class Dependencies:
             IntertieError: STORE_UNAVAILABLE if the server must read them again; WRONG_STATE.
         """
         for other in upstream:
+            current = find_live(self._tasks.live, other.id) or other
+            if _was_repeated(current, task):
+                task = _waiting_for(task, [other.id])
             if other.id not in task.waits_for or find_live(self._tasks.live, other.id):
                 continue
             if not other.is_final:
@@ -55,6 +58,35 @@ class Dependencies:
                 problem, remedy = _failure(other)
                 raise error(Reason.WRONG_STATE, f"{task.name}: {problem}.", remedy=remedy)
         return task
+
+    def readers_of(self, lost: Collection[str]) -> dict[str, list[str]]:
+        """Return the live tasks that count on lost results, with the upstream IDs that they use.
+
+        Raises:
+            IntertieError: WRONG_STATE if one of them cannot wait for new results.
+        """
+        ids = {*lost, *map(array_id_of, lost)}
+        readers = {}
+        for task in self._tasks.live.values() if lost else ():
+            inputs = input_tasks(lifecycle.spec_of(task))
+            if used := [each for each in inputs if each in ids and each not in task.waits_for]:
+                if task.region or task.is_workspace or task.is_service:
+                    raise error(
+                        Reason.WRONG_STATE,
+                        f"{name_of(task)} is using the results that would be replaced.",
+                        remedy=f"Wait for it, or make a new task: intertie task rerun {used[0]}",
+                    )
+                readers[task.id] = used
+        return readers
+
+    def wait_again(self, readers: Mapping[str, Sequence[str]]) -> None:
+        """Make the result of `readers_of` wait for its upstream tasks, which are live again."""
+        for task_id, upstream_ids in readers.items():
+            task = self._tasks.live[task_id]
+            waiting = _waiting_for(task, upstream_ids)
+            after = lifecycle.transition(waiting, task.state, self._effects.now.utc_ms, backoff=0)
+            self._tasks.update(task, after, "UPSTREAM_REPEATED")
+            self._tasks.record_event(task, after, "UPSTREAM_REPEATED", ", ".join(upstream_ids))
 
     def relink(self, workspace: Task, upstream: Sequence[Task]) -> Task:
         """Record the producers of a workspace, whose start may have changed its inputs."""
@@ -74,7 +106,7 @@ class Dependencies:
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Index waiting tasks, and note the ends that others wait for."""
-        if before is None:
+        if before is None or len(after.waits_for) > len(before.waits_for):
             for id_ in after.waits_for:
                 self._dependents.setdefault(array_id_of(id_), {}).setdefault(id_, {})[after.id] = (
                     None
@@ -122,7 +154,9 @@ class Dependencies:
         problem, failed = _failure(upstream)
         remedy = f"To continue both: intertie task retry {failed}"
         message = f"{problem}. {remedy if failed else 'Submit both tasks again.'}"
-        after = lifecycle.fail_pending(task, FailureClass.UPSTREAM, message, now_ms)
+        is_held = task.state is TaskState.HELD and task.members is None  # See `wait_again`.
+        pending = lifecycle.retry(task, now_ms) if is_held else task
+        after = lifecycle.fail_pending(pending, FailureClass.UPSTREAM, message, now_ms)
         after = changed(after, failed_upstream=failed)
         self._tasks.update(task, after, "UPSTREAM_FAILED", message)
         return after
@@ -149,6 +183,16 @@ def find_live(live: Mapping[str, Task], id_: str) -> Task | None:
     return live.get(id_) or (array and uncreated_member(array, id_))
 
 
+def _was_repeated(upstream: Task, reader: Task) -> bool:
+    known = (each.results_revision for each in reader.producers if each.task == upstream.id)
+    return any(revision != upstream.results_revision for revision in known)
+
+
+def _waiting_for(task: Task, ids: Sequence[str]) -> Task:
+    producers = tuple(each for each in task.producers if each.task not in ids)
+    return changed(task, waits_for=(*task.waits_for, *ids), producers=producers)
+
+
 def _with_producer(task: Task, upstream: Task) -> Task:
     if (status := upstream.members) is not None:
         producer = Producer(task=upstream.id, regions=status.regions, size=status.output_bytes)
@@ -157,7 +201,9 @@ def _with_producer(task: Task, upstream: Task) -> Task:
     else:
         regions = (upstream.region,) if upstream.region else ()
         producer = Producer(task=upstream.id, regions=regions, size=output_bytes(upstream))
-    producer = changed(producer, writers=output_writers(upstream))
+    producer = changed(
+        producer, writers=output_writers(upstream), results_revision=upstream.results_revision
+    )
     waits_for = tuple(id_ for id_ in task.waits_for if id_ != upstream.id)
     return changed(task, waits_for=waits_for, producers=(*task.producers, producer))
 

@@ -230,7 +230,7 @@ def _keeps_waiting(before: Task, after: Task) -> bool:
     """Return whether a change leaves the task's place in the queue as it is."""
     if before.state is not TaskState.PENDING or after.state is not TaskState.PENDING:
         return False
-    if before.epoch != after.epoch or (before.waits_for and not after.waits_for):
+    if before.epoch != after.epoch or bool(before.waits_for) != bool(after.waits_for):
         return False
     return before.excluded == after.excluded and _start_of(before) == _start_of(after)
 

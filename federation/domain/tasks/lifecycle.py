@@ -99,6 +99,8 @@ def transition(task: Task, state: TaskState, now_ms: int, **changes: object) -> 
         held = held_tasks.workspace_hold(changed(task, **changes), state, now_ms)
         changes |= {"held": held, "region": "", "message": held.reason, "cancel_reason": ""}
         state = TaskState.HELD
+    if state in TASK_FINAL and task.update is not None and task.update.is_pending:
+        changes["update"] = changed(task.update, is_pending=False, refusal="the task ended first")
     ended_ms = now_ms if state.name in {"SUCCEEDED", "FAILED", "CANCELLED"} else task.ended_ms
     after = changed(
         task,

@@ -1,4 +1,4 @@
-"""Handle the requests of clients: create, cancel, retry and fence.
+"""Handle the requests of clients: create, cancel, update, retry and fence.
 
 Each request ID is stored in the same commit as the change that it causes, so a repeated request
 has no second effect.
@@ -12,6 +12,7 @@ from federation.domain.events import (
     RetryTask,
     ShareTask,
     TaskRequest,
+    UpdateTask,
 )
 from federation.domain.restore.generation import Generations
 from federation.domain.restore.resync_tracker import ResyncTracker
@@ -26,6 +27,7 @@ from federation.domain.tasks.checkpoint_waits import ABANDONED, explain_restart
 from federation.domain.tasks.dependencies import Dependencies
 from federation.domain.tasks.descendants import child_lineage, task_of_run, with_submit_limit
 from federation.domain.tasks.fence import RunFences
+from federation.domain.tasks.lost_results import without_results
 from federation.domain.tasks.provenance import missing_consent_error, untrusted_input_error
 from federation.domain.tasks.resume import resume_from
 from federation.domain.tasks.retries import (
@@ -35,9 +37,11 @@ from federation.domain.tasks.retries import (
     retry_applies_to,
     retry_array,
     retry_member,
+    with_budget_of,
     with_disk_for_home,
 )
 from federation.domain.tasks.store import TaskStore
+from federation.domain.tasks.update_requests import UpdateRequests
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import new_array_id
@@ -67,6 +71,7 @@ class TaskRequests:
         arrays: Arrays,
         dependencies: Dependencies,
         ledger: ReservationLedger,
+        updates: UpdateRequests,
     ) -> None:
         self._effects = effects
         self._tasks = tasks
@@ -78,6 +83,7 @@ class TaskRequests:
         self._arrays = arrays
         self._dependencies = dependencies
         self._ledger = ledger
+        self._updates = updates
 
     def create(self, event: CreateTask) -> Task | None:
         """Create a task, an array or the revision of a service. Return it, unless it is refused."""
@@ -159,12 +165,27 @@ class TaskRequests:
             send_cancel(self._effects, after)
         return after
 
+    def update(self, event: UpdateTask) -> None:
+        """Change the settings of a task. The reply can have a pending update."""
+        task = self._find_or_fail(event)
+        if task is None:
+            return
+        try:
+            after = self._updates.apply(task, event)
+        except IntertieError as rejection:
+            self._effects.fail(event.correlation_id, rejection)
+            return
+        self._reserve_request_id(event, task)
+        self._effects.reply(event.correlation_id, after)
+
     def retry(self, event: RetryTask) -> None:
         """Queue a failed, held or excluded task again, or such members of an array."""
         task = self._find_or_fail(event, event.failed)
         if task is None:
             return
         try:
+            succeeded = (t.id for t in (task, *event.members) if t.state is TaskState.SUCCEEDED)
+            readers = self._dependencies.readers_of([id_ for id_ in succeeded if id_ in event.lost])
             if event.accept_outputs:
                 after = self._accept_outputs(task, event)
             elif self._only_approves(task, event):
@@ -179,6 +200,7 @@ class TaskRequests:
         except IntertieError as rejection:
             self._effects.fail(event.correlation_id, rejection)
             return
+        self._dependencies.wait_again(readers)
         self._reserve_request_id(event, task)
         self._effects.reply(event.correlation_id, after)
 
@@ -209,6 +231,11 @@ class TaskRequests:
             return task
         return changed(task, approved_by=event.actor, version=task.version + 1)
 
+    def _prepared(self, task: Task, event: RetryTask) -> Task:
+        if task.is_final and task.id in event.lost:
+            task = without_results(task, self._effects.now.utc_ms)
+        return self._with_approval(task, event)
+
     def _approve(self, task: Task, event: RetryTask) -> Task:
         """Store the consent in a live task and its live members. Later members inherit it."""
         for each in (task, *self._arrays.live_members(task)):
@@ -230,7 +257,7 @@ class TaskRequests:
         is_started = task.is_workspace and task.state is not TaskState.HELD
         if is_started and event.workspace != WorkspaceChanges():
             return self._change_workspace(task, event)
-        after = apply_retry(self._with_approval(task, event), event, self._effects.now.utc_ms)
+        after = apply_retry(self._prepared(task, event), event, self._effects.now.utc_ms)
         if task.is_workspace:
             if task.state is TaskState.HELD:
                 after = with_disk_for_home(after)
@@ -267,7 +294,7 @@ class TaskRequests:
         if array.is_final:
             after = self._dependencies.link(after, event.upstream, must_not_fail=True)
         retried = [
-            (m, retry_member(self._with_approval(m, event), after, event, now_ms))
+            (m, retry_member(self._prepared(m, event), after, event, now_ms))
             for m in (*members, *live)
         ]
         for _, member in retried:
@@ -278,16 +305,21 @@ class TaskRequests:
         self._store_retry(array, after, event)
         for member, pending in retried:
             ref = after.spec_ref if pending.spec is after.spec else ""
-            self._store_retry(member, changed(pending, spec_ref=ref), event)
-        return self._arrays.refresh(self._approve(after, event))
+            inputs = {"waits_for": after.waits_for, "producers": after.producers}
+            changes = inputs if member.is_final else {}  # An upstream task may have been repeated.
+            self._store_retry(member, changed(pending, spec_ref=ref, **changes), event)
+        return self._arrays.refresh(self._approve(self._tasks.live[after.id], event))
 
     def _store_retry(self, task: Task, after: Task, event: RetryTask) -> None:
+        array = self._tasks.live.get(task.group)
+        if array is not None and array.update is not None and event.limits.budget is None:
+            after = with_budget_of(array, after)
         if not task.is_final:
             self._tasks.update(task, after, "RETRY", event.reason, actor=event.actor)
             return
         self._tasks.reopen(task, after, event.reason, actor=event.actor)
         if task.group:
-            self._arrays.on_member_reopened(task)
+            self._arrays.on_member_reopened(task, after.results_revision)
 
     def fence(self, event: FenceRun) -> None:
         """Give up the unreachable run of a task."""

@@ -141,6 +141,12 @@ def retry_member(member: Task, array: Task, event: RetryTask, now_ms: int) -> Ta
     return changed(lifecycle.retry(member, now_ms), spec=array.spec)
 
 
+def with_budget_of(array: Task, member: Task) -> Task:
+    """Give a member the shared budget, which an update may have changed after its end."""
+    spec = changed(lifecycle.spec_of(member), budget=lifecycle.spec_of(array).budget)
+    return member if spec == member.spec else changed(member, spec=spec, spec_ref="")
+
+
 def _keep_higher_limits(limits: RetryLimits, spec: TaskSpec) -> RetryLimits:
     """Raise the requested limits to a member's own, such as memory that grew after an OOM kill."""
     sizes = spec.resources.filled()
@@ -165,6 +171,7 @@ def _roll_back_checkpoint(task: Task) -> Task:
 
 def _not_retryable(task: Task) -> IntertieError:
     remedy = "It needs no retry, because it is still in progress."
+    remedy += f" To change a limit: intertie task update {task.id} --set KEY=VALUE"
     if is_run_unreachable(task):
         remedy = f"Its run is unreachable. {fence_advice(task)}."
     return error(

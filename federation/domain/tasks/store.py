@@ -105,7 +105,7 @@ class TaskStore:
                     self.record_event(after, after, *notice)
 
     def reopen(self, failed: Task, after: Task, message: str, *, actor: str) -> None:
-        """Make a FAILED task live again."""
+        """Make a task that has failed or lost its results live again."""
         self.load(after)
         self._effects.erase_with_task(after.id, DONE, after.id)
         self._write(after)

@@ -1,15 +1,17 @@
-"""Manual recovery: retry a task, or force-fence a run that is unreachable.
+"""Manual recovery: retry or update a task, or force-fence a run that is unreachable.
 
 This module validates the request. Checks that depend on state are in the core.
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
 from weakref import WeakValueDictionary
 
-from federation.domain.events import FenceRun, RetryTask
+from federation.domain.events import FenceRun, RetryTask, UpdateTask
 from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS, scope_of
+from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.purge import created_ms_of
 from federation.server.ownership import (
     Ownership,
@@ -22,14 +24,15 @@ from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
-from intertie.model.arrays import array_id_of
+from intertie.model.arrays import array_id_of, uncreated_member
+from intertie.model.dependencies import input_tasks
 from intertie.model.links import targets_of
 from intertie.model.names import TaskName, order_at_ms
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.workspaces import Workspace
 from intertie.wire.canonical import check_request_id, request_digest
-from intertie.wire.tasks import RETRY_LIMITS, WORKSPACE_CHANGES
+from intertie.wire.tasks import RETRY_LIMITS, UPDATE_SETTINGS, WORKSPACE_CHANGES
 from serverlib.rpc.layers.authorization import denied
 from serverlib.runtime.commit_loop import CommitLoop, EventFactory
 from serverlib.runtime.effects import Replayed
@@ -40,7 +43,7 @@ MIN_ATTESTATION = 8
 
 
 class ManualRecovery:
-    """Serves RetryTask and FenceRun.
+    """Serves RetryTask, UpdateTask and FenceRun.
 
     Args:
         commit_loop: Submits requests to the core.
@@ -79,7 +82,7 @@ class ManualRecovery:
             raise invalid("reason", f"is over {MAX_REASON} characters")
         if request.from_start and request.previous_checkpoint:
             raise invalid("from_start", "cannot be combined with previous_checkpoint")
-        if request.from_start and caller.role is not Role.PROJECT:
+        if (request.from_start or request.repeat_lost) and caller.role is not Role.PROJECT:
             raise denied(f"Only project {name.project} may give up the saved work of its task.")
         if request.accept_outputs and caller.role is not Role.PROJECT:
             raise denied(f"Only project {name.project} may accept the outputs of its task.")
@@ -111,16 +114,30 @@ class ManualRecovery:
         if event.workspace.allow_submit and not Workspace(task).next_spec.allow_submit:
             await self._ownership.check(AccessKind.ENTER, task)  # The run then acts for its owner.
         event = changed(event, upstream=await self._check_inputs(task, event.workspace))
-        task = await self._retry(event)
+        if request.repeat_lost and not has_changes and not await self._has_work_to_repeat(task):
+            return task
+        task = await self._retry(event, repeat_lost=request.repeat_lost)
         await self._retry_dependents(task, event)
         return task
 
-    async def _retry(self, event: RetryTask) -> Task:
+    async def _has_work_to_repeat(self, task: Task) -> bool:
+        if task.is_workspace or task.is_service:
+            return False
+        if task.state in (TaskState.FAILED, TaskState.HELD) or self._tasks.has_lost_results(task):
+            return True
+        if task.members is None:
+            return False
+        async with aclosing(self._tasks.failed_or_lost(scope_of(task.project, task.id))) as members:
+            return bool(task.members.held or await anext(members, None))
+
+    async def _retry(self, event: RetryTask, *, repeat_lost: bool = False) -> Task:
         """Retry a task. The failed members of an array are retried in several commits."""
         # The core trusts the rows that are read here, so retries must be serialized per array.
         async with self._retrying.setdefault(array_id_of(event.id), asyncio.Lock()):
             task = await self._tasks.get(TaskName(event.project, event.id))
-            resumes = not (event.from_start or event.accept_outputs)
+            if repeat_lost and self._tasks.has_lost_results(task):
+                event = changed(event, lost=(task.id,))
+            resumes = not (event.lost or event.from_start or event.accept_outputs)
             if task.spec is not None and task.checkpoint is not None and resumes:
                 accepted = (*task.spec.accept_writers, *event.accept_writers)
                 spec = changed(task.spec, accept_writers=accepted)
@@ -130,22 +147,24 @@ class ManualRecovery:
             if task.members is None or await self._commit_loop.store.claims([claim]):
                 return await self._submit_retry(event)
             members: list[Task] = []
-            async for member in self._tasks.failed(scope_of(task.project, task.id)):
+            read = self._tasks.failed_or_lost if repeat_lost else self._tasks.failed
+            async for member in read(scope_of(task.project, task.id)):
                 if len(members) == _MEMBERS_PER_COMMIT:
                     await self._submit_retry(changed(event, members=tuple(members[::-1])))
                     members = []
-                    event = changed(event, request_id=f"{first_id}/{member.id}", etag="")
+                    event = changed(event, request_id=f"{first_id}/{member.id}", etag="", lost=())
                 members.append(member)
+                if repeat_lost and self._tasks.has_lost_results(member):
+                    event = changed(event, lost=(*event.lost, member.id))
             return await self._submit_retry(changed(event, members=tuple(members[::-1])))
 
     async def _submit_retry(self, event: RetryTask) -> Task:
         name = TaskName(event.project, event.id)
-        if (failed := await self._failed(name, from_start=event.from_start)) is not None:
-            related = [TaskName(name.project, id_) for id_ in failed.waits_for]
+        if (failed := await self._failed(name, event)) is not None:
             event = changed(
                 event,
                 failed=failed,
-                upstream=tuple([await self._tasks.get(other) for other in related]),
+                upstream=await self._upstream_of(failed),
                 array=await self._tasks.get(TaskName(name.project, failed.group))
                 if failed.group
                 else None,
@@ -186,10 +205,20 @@ class ManualRecovery:
                 continue  # It stays FAILED, for example because it is a colleague's.
             retried.add(array_id_of(other.id))
 
-    async def _failed(self, name: TaskName, *, from_start: bool) -> Task | None:
-        """Return the task if it is FAILED. Raises NOT_FOUND if its files or checkpoint expired."""
+    async def _upstream_of(self, task: Task) -> tuple[Task, ...]:
+        """Return the tasks that it waits for, and its inputs, which may have been repeated."""
+        upstream = [await self._tasks.get(TaskName(task.project, id_)) for id_ in task.waits_for]
+        for id_ in input_tasks(spec_of(task)):
+            if id_ not in task.waits_for:
+                with suppress(CallerError):  # The run reports a deleted input, unless it is cached.
+                    upstream.append(await self._tasks.get(TaskName(task.project, id_)))
+        return tuple(upstream)
+
+    async def _failed(self, name: TaskName, event: RetryTask) -> Task | None:
+        """Return the task to reopen. Raises NOT_FOUND if its files or checkpoint expired."""
         task = await self._tasks.get(name)
-        if task.state is not TaskState.FAILED or task.spec is None:
+        is_lost = task.state is TaskState.SUCCEEDED and event.lost
+        if not (task.state is TaskState.FAILED or is_lost) or task.spec is None:
             return None
         if not task.spec.payload and await self._uploads.missing(task.project, [task.spec]):
             raise error(
@@ -197,7 +226,7 @@ class ManualRecovery:
                 f"The uploaded files of {name} have expired.",
                 remedy=f"Submit its task file again with --resume-from {task.id}.",
             )
-        if task.checkpoint_origin is not None and not from_start:
+        if task.checkpoint_origin is not None and not (event.from_start or event.lost):
             try:
                 await self._checkpoints.retain(task)
             except IntertieError as exc:
@@ -207,6 +236,34 @@ class ManualRecovery:
         if (await self._tasks.get(name)).version != task.version:
             return None  # A retry whose caller disconnected was still being committed.
         return task
+
+    async def update(self, request: pb.UpdateTaskRequest, caller: Identity) -> Task:
+        """Change the settings of an unfinished task or array."""
+        name = TaskName.parse(request.name)
+        check_request_id(request.request_id)
+        if len(request.reason) > MAX_REASON:
+            raise invalid("reason", f"is over {MAX_REASON} characters")
+        array = self._tasks.core.tasks.live.get(array_id_of(name.id))
+        if array is not None and array.id != name.id and uncreated_member(array, name.id):
+            message = f"{name} is created only when its turn comes."
+            raise error(Reason.WRONG_STATE, message, remedy=f"Update its array, {array.id}.")
+        event = UpdateTask(
+            correlation_id=0,
+            id=name.id,
+            project=name.project,
+            reason=request.reason,
+            actor=str(caller),
+            request_id=request.request_id,
+            request_digest=request_digest(request),
+            etag=request.etag,
+            settings=UPDATE_SETTINGS.from_pb(request.settings),
+        )
+        return await self._submit(
+            name,
+            lambda correlation_id: changed(event, correlation_id=correlation_id),
+            event.request_id,
+            event.request_digest,
+        )
 
     async def fence(self, request: pb.FenceRunRequest, caller: Identity) -> Task:
         """Give up a task's latest run. An administrator attests that its processes are dead."""
@@ -263,7 +320,8 @@ def _not_live_error(task: Task) -> IntertieError:
         return error(
             Reason.WRONG_STATE,
             f"{task.name} has ended: it is {task.state.value}.",
-            remedy="Use task retry for a FAILED task, and submit --resume-from for any other.",
+            remedy="Use task retry for a FAILED task, and task rerun or submit --resume-from "
+            "for any other.",
             metadata={"resource": str(task.name), "state": task.state.value},
         )
     return error(Reason.STORE_UNAVAILABLE, f"{task.name} is being loaded.", remedy="Try again.")

@@ -224,6 +224,10 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         task = await self._recovery.retry(request, caller())
         return self._tasks.to_pb(task)
 
+    async def UpdateTask(self, request: pb.UpdateTaskRequest, context: Context) -> task_pb2.Task:
+        await self._check_change(request.name)
+        return self._tasks.to_pb(await self._recovery.update(request, caller()))
+
     async def FenceRun(self, request: pb.FenceRunRequest, context: Context) -> task_pb2.Task:
         await self._check_change(request.name)
         task = await self._recovery.fence(request, caller())

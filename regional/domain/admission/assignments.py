@@ -255,6 +255,7 @@ class Assignments:
                 checkpoint_origin=assignment.checkpoint_origin,
                 has_other_copy=assignment.has_other_copy,
                 follows_reclaim=assignment.follows_reclaim,
+                inputs_revision=assignment.inputs_revision,
                 uncounted_runs=assignment.uncounted_runs,
                 queue=assignment.queue,
                 at_home=assignment.at_home,

@@ -45,7 +45,7 @@ class BudgetTimers:
         if not (run.node and run.has_started and run.is_live and self._limits(run)):
             self._due_ns.pop(run.key, None)
             return
-        left_ms = max(0, min(self._limits(run).values()) - _used_ms(run, now))
+        left_ms = max(0, min(self._limits(run).values()) - used_time_ms(run, now))
         due_ns = now.boot_ns + min(left_ms, max(left_ms // 2, _MIN_RETRY_MS)) * NS_PER_MS
         if run.key not in self._due_ns or due_ns < self._due_ns[run.key]:
             self._due_ns[run.key] = due_ns
@@ -61,7 +61,7 @@ class BudgetTimers:
                 continue
             del self._due_ns[key]
             run = runs[key]
-            used_ms = _used_ms(run, now)
+            used_ms = used_time_ms(run, now)
             if (stop := self._stop(run, used_ms)) is not None:
                 yield run, stop
                 continue
@@ -134,7 +134,7 @@ class BudgetTimers:
         return min(self._grace_ms(run), run.billing.budget_ms // 2)
 
 
-def _used_ms(run: RegionRank, now: Now) -> int:
+def used_time_ms(run: RegionRank, now: Now) -> int:
     """Run time so far. Samples arrive only once a minute, so the region's clock fills the gap."""
     return run.billing.earlier_run_ms + max(
         run.placement.run_ms, placement_age_ms(run, now) - run.placement.staging_ms

@@ -105,6 +105,8 @@ def _may_have_other_copy(run: RegionRank, spec: CheckpointSpec) -> bool:
 
 
 def _inputs(run: RegionRank, items: tuple[DataItem, ...]) -> tuple[DataItem, ...]:
+    if revision := run.request.inputs_revision:
+        items = tuple(with_consumer(item, str(revision)) for item in items)
     if not run.spec.allow_failed_members:
         return items
     task_id = TaskName.parse(run.task).id

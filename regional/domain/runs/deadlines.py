@@ -38,7 +38,7 @@ class DeadlineTimers:
         return self._heap[0][0] if self._heap else None
 
     def watch(self, run: RegionRank) -> None:
-        """Set the timer of a run that was queued or loaded from the store."""
+        """Set the timer of a run that was queued, updated or loaded from the store."""
         if run.request.deadline_ms:
             now = self.effects.now
             left_ms = max(0, run.request.deadline_ms - now.utc_ms)
@@ -49,11 +49,11 @@ class DeadlineTimers:
         now = self.effects.now
         while self._heap and self._heap[0][0] <= now.boot_ns:
             run = self.runs.get(heapq.heappop(self._heap)[1])
-            if run is None or not _needs_stop(run):
+            if run is None or not run.request.deadline_ms or not _needs_stop(run):
                 continue
             if self.restore.is_unconfirmed(run):  # It may have ended since the backup.
                 heapq.heappush(self._heap, (now.boot_ns + _RECHECK_NS, run.key))
-            elif now.utc_ms < run.request.deadline_ms:  # The wall clock was set back.
+            elif now.utc_ms < run.request.deadline_ms:  # An update, or the clock was set back.
                 self.watch(run)
             else:
                 reason = "the task's deadline passed"

@@ -122,6 +122,8 @@ def build_update(ranks: Sequence[RegionRank]) -> RunUpdate:
         progress=_progress(ranks),
         useful_ms=time.useful_ms if state is RunState.ENDED else 0,
         run_ms=longest.run_ms,
+        update_number=0 if any(run.awaits_time_limit for run in ranks) else head.update.number,
+        update_refusal=head.update.refusal,
         lost_ms=time.lost_ms,
         reclaimed_ms=time.reclaimed_ms,
         staging_ms=unbilled_staging_ms + time.staging_ms,

@@ -88,7 +88,7 @@ class DelayedStop(Value, frozen=True, kw_only=True):
 
 
 class RunRequest(Value, frozen=True, kw_only=True):
-    """What was submitted or assigned. It never changes and is equal for all ranks."""
+    """What was submitted or assigned. Only an update changes it. It is equal for all ranks."""
 
     spec: TaskSpec
     resources: ResourceRequest
@@ -115,6 +115,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     """Whether the federation can try another region if that checkpoint is damaged."""
     follows_reclaim: bool = False
     """Whether an owner took back the node of the task's previous run."""
+    inputs_revision: int = 0
+    """Changes when an upstream task is repeated, so that nodes do not use its earlier outputs."""
     uncounted_runs: int = 0
     """How many earlier runs of the task an owner ended, or never had a node."""
     queue: QueueInfo = QueueInfo()
@@ -326,6 +328,15 @@ class RunResult(Value, frozen=True, kw_only=True):
     """A warning that names the files of earlier placements that were not kept."""
 
 
+class UpdateAnswer(Value, frozen=True, kw_only=True):
+    """The decision on the latest `ChangeRun`."""
+
+    number: int = 0
+    refusal: str = ""
+    unconfirmed: Token | None = None
+    """The placement whose node has yet to confirm its new time limit."""
+
+
 class RestoreFlags(Value, frozen=True, kw_only=True):
     """What is uncertain about a rank after the region's store was restored."""
 
@@ -383,6 +394,7 @@ class RegionRank(Value, frozen=True, kw_only=True):
     result: RunResult = RunResult()
     record: RecordedRun = RecordedRun()
     restore: RestoreFlags = RestoreFlags()
+    update: UpdateAnswer = UpdateAnswer()
 
     @property
     def spec(self) -> TaskSpec:
@@ -458,6 +470,13 @@ class RegionRank(Value, frozen=True, kw_only=True):
         """Whether the placement still counts if its node returns after the lease has expired."""
         is_wanted = self.has_started and self.stop is None and not is_pilot(self.node)
         return is_wanted and self.is_move and waits_for_destination(self.spec)
+
+    @property
+    def awaits_time_limit(self) -> bool:
+        """Whether its node may still stop it at an earlier time limit, or may have done so."""
+        if self.update.unconfirmed != self.token:
+            return False
+        return bool(self.node) and self.result.outcome is not Outcome.SUCCEEDED
 
     @property
     def has_lease(self) -> bool:

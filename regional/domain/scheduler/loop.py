@@ -13,13 +13,16 @@ from regional.domain.nodes.pool import NodePool
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.backfill import BackfillScheduler
-from regional.domain.scheduler.interface import ClusterState, Scheduler, SchedulingPlan
+from regional.domain.scheduler.interface import ClusterState, Reservation, Scheduler, SchedulingPlan
 from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.queue import RunQueue
 from regional.domain.scheduler.running import RunningJobs
 from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
 from serverlib.runtime.timers import earliest
+
+_UPDATE_DELAY_MS = 100
+"""The updates of an array's members share one pass."""
 
 
 @dataclass(eq=False)
@@ -81,6 +84,20 @@ class SchedulingLoop:
         may_replace = job.revision and self.running.stopping()
         if index <= sum(each.is_preempting for each in reservations) or may_backfill or may_replace:
             self.request_pass()
+
+    @property
+    def reservations(self) -> Sequence[Reservation]:
+        """The reservations of the last pass."""
+        return self._previous.reservations
+
+    def replace_job(self, job: Job) -> None:
+        """Apply the new settings of a job. If it is queued, it keeps its age and reservation."""
+        if job.key in self.queue.jobs:
+            self.queue.remove(job.key)
+            self.queue.add(job)
+            kept = (changed(r, job=job) if r.job.key == job.key else r for r in self.reservations)
+            self._previous = changed(self._previous, reservations=tuple(kept))
+        self.request_pass(_UPDATE_DELAY_MS)
 
     def tick(self) -> None:
         """Request a pass if one is due."""

@@ -29,6 +29,7 @@ from tests.simulator.checkers.tasks.durability import DurabilityChecker
 from tests.simulator.checkers.tasks.lost_tasks import LostTaskChecker
 from tests.simulator.checkers.tasks.pipelines import PipelineChecker
 from tests.simulator.checkers.tasks.tokens import TokenChecker
+from tests.simulator.checkers.tasks.updates import UpdateChecker
 
 
 def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
@@ -54,6 +55,7 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         DurabilityChecker(federation),
         CheckpointChecker(federation),
         AuditChecker(),
+        UpdateChecker(),
         PipelineChecker(federation),
         ReclaimChecker(),
         BudgetChecker(federation),

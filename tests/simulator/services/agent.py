@@ -25,6 +25,7 @@ from edge_agent.domain.events import (
     RegionUp,
     RunKey,
     ScheduleProcessStop,
+    SetProcessTimeout,
     ShortenDeadlines,
     SnapshotAnnounced,
     SnapshotTaken,
@@ -190,6 +191,7 @@ class AgentService:
             + core.orphans.inventory,
             supervisor_incarnation=self.supervisor.incarnation,
             has_home_lease=True,
+            changes_time_limits=True,
             pilot=PilotStatus() if is_pilot(self.host.name) else None,
         )
 
@@ -262,6 +264,7 @@ class AgentService:
                 | ExtendDeadline()
                 | ShortenDeadlines()
                 | ScheduleProcessStop()
+                | SetProcessTimeout()
             ):
                 self.supervisor.request(effect)
             case Stage(key=key):

@@ -12,10 +12,12 @@ from edge_agent.domain.events import (
     ExtendDeadline,
     MeasureUsage,
     ObservedProcess,
+    ProcessTimeoutSet,
     ProcessUpdated,
     PurgeRun,
     RunKey,
     ScheduleProcessStop,
+    SetProcessTimeout,
     ShortenDeadlines,
     StartProcess,
     StopProcess,
@@ -52,6 +54,7 @@ from edge_agent.supervisor.domain.events import (
     Sweep,
     Swept,
     Terminate,
+    TimeoutChanged,
     TimerDue,
 )
 from edge_agent.supervisor.domain.outcome import mark_lost
@@ -74,10 +77,12 @@ GRACE_MS = 10_000
 DISK_LIMIT_BYTES = MEMORY_BYTES = 1 << 20
 """The disk limit and the peak memory of every run."""
 
+AnsweredRequest = StartProcess | StopProcess | SetProcessTimeout
 Request = (
     StartProcess
     | StopProcess
     | ScheduleProcessStop
+    | SetProcessTimeout
     | ExtendDeadline
     | ShortenDeadlines
     | MeasureUsage
@@ -168,6 +173,9 @@ class Supervisor:
             case ScheduleProcessStop():
                 key = _table_key(request.key, request.n)
                 self._handle(StopScheduled(key, request.term_at_ns, request.kill_at_ns, tag=0))
+            case SetProcessTimeout():
+                key = _table_key(request.key, request.n)
+                self._handle(TimeoutChanged(key, request.timeout_ms, tag=0), request)
             case ExtendDeadline():
                 names = (translate.run_name(*run) for run in request.runs or ())
                 runs = frozenset(names) or None
@@ -184,8 +192,11 @@ class Supervisor:
             case MeasureUsage():
                 self._measure(request.key)
 
-    def _respond(self, request: StartProcess | StopProcess, response: SendReply | Reject) -> None:
-        if isinstance(response, SendReply):
+    def _respond(self, request: AnsweredRequest, response: SendReply | Reject) -> None:
+        if isinstance(request, SetProcessTimeout):
+            if isinstance(response, SendReply) and response.result["changed"]:
+                self._send(ProcessTimeoutSet(request.key, request.number))
+        elif isinstance(response, SendReply):
             self._send(ProcessUpdated(self._to_process(RunView.from_body(response.result))))
         elif isinstance(request, StartProcess):
             self._send(translate.to_start_rejected(request.key, response.error))
@@ -200,7 +211,7 @@ class Supervisor:
 
     # --- Event loop ------------------------------------------------------------------------------
 
-    def _handle(self, event: Event, request: StartProcess | StopProcess | None = None) -> None:
+    def _handle(self, event: Event, request: AnsweredRequest | None = None) -> None:
         """Pass an event and all follow-up events to the table, and execute the effects."""
         now_ns = self._agent.clock.boot_ns
         self._events.append(event)

@@ -16,6 +16,7 @@ from federation.domain.events import (
     RetryTask,
     SetProject,
     SetProjectHome,
+    UpdateTask,
 )
 from federation.domain.events import FenceRun as FenceTask
 from federation.domain.regions.registry import RegionRecord
@@ -89,6 +90,8 @@ class Clients:
                 self._stop_long_running(number, request)
             case "stop" | "start" | "discard":
                 self._workspace_request(name, request)
+            case "update" if id_ := self._submitted_by(request.n):
+                self._task_request(UpdateTask, name, id_, settings=request.update)
             case "raise_budget":
                 self._raise_budget(name, request)
             case "project":
@@ -264,7 +267,7 @@ class Clients:
             self._retry(FEDERATION, make_event, _ignore_response, key)
 
     def _task_request(
-        self, kind: type[CancelTask] | type[RetryTask], name: str, id_: str, **fields: object
+        self, kind: type[CancelTask | RetryTask | UpdateTask], name: str, id_: str, **fields: object
     ) -> None:
         project = self._submissions[id_].project
         make_event = _factory(

@@ -42,5 +42,9 @@ FEATURES = (
     "extended home lease",
     "preemption for home",
     "summed usage",
+    "update applied at once",
+    "update accepted by a region",
+    "update applied to the next run",
+    "update refused",
     "task beside faulty parties",
 )

@@ -30,6 +30,7 @@ from tests.simulator.swarm.faults import KINDS
 from tests.simulator.swarm.faulty_parties import generate_faulty_plan
 from tests.simulator.swarm.plan import ClientRequest, Fault, NodePlan, Plan, RegionPlan
 from tests.simulator.swarm.projects import add_projects
+from tests.simulator.swarm.updates import add_updates
 from tests.simulator.swarm.variations import add_variations
 
 SITES = (
@@ -62,9 +63,11 @@ REPLICAS = (1, 1, 1, 1, 1, 2, 2, 3)
 _REQUEST_KINDS = ("cancel", "native", "evict", "reclaim", "drain", "cordon", "remove", "retry")
 
 
-def plan_of(seed: int) -> Plan:
+def plan_of(seed: int, *, has_updates: bool = True) -> Plan:
     """Return the plan that the command line runs for a seed. Every fifth has faulty parties."""
     plan = add_data(generate_faulty_plan(seed) if seed % 5 == 4 else generate_plan(seed))
+    if has_updates:
+        plan = add_updates(plan)
     return replace(plan, sample_ms=1_000) if seed % 2 else plan
 
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from intertie.model.project import ProjectSettings
 from intertie.model.spec import TaskSpec
 from intertie.model.states import OnDisconnect
+from intertie.model.task_updates import UpdateSettings
 from tests.simulator.services.workload import Workload
 
 PROJECT = "vision"
@@ -68,7 +69,7 @@ class ClientRequest:
 
     `n` selects the task to act on, or the size of a reclaim. These kinds differ:
 
-    - "end", "stop", "start", "discard", "raise_budget": `n` is the number of the submission.
+    - "end", "stop", "start", "discard", "raise_budget", "update": `n` is the submission's number.
     - "submit": any `n` above 0 selects a task to depend on. With `ms`, the task saves checkpoints
       and its first run takes that long. With `reads_upstream`, that task's outputs are an input.
     - "tariff", "grid": `n` is in euros per core-hour, or in grams of CO2e per kWh.
@@ -88,6 +89,7 @@ class ClientRequest:
     on_disconnect: OnDisconnect | None = None
     protect_guests: bool = False
     reads_upstream: bool = False
+    update: UpdateSettings | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

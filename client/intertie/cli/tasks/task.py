@@ -28,6 +28,7 @@ from intertie.cli.printing import (
 )
 from intertie.cli.tasks import checkpoint, listing, notifications, recovery, show
 from intertie.cli.tasks.plan_view import show_plan
+from intertie.cli.tasks.rerun import rerun
 from intertie.cli.tasks.resolve import (
     AllUsers,
     Selector,
@@ -35,6 +36,7 @@ from intertie.cli.tasks.resolve import (
     resolve_newest,
     select,
 )
+from intertie.cli.tasks.update import update
 from intertie.cli.tasks.views import EVENTS, RUNS, TASKS, event_line
 from intertie.cli.tasks.waiting import combined_exit_code, interrupted_message, wait_for
 from intertie.errors import IntertieError, Reason
@@ -88,6 +90,8 @@ app = typer.Typer(
     cls=_Commands, no_args_is_help=True, help="List, inspect, watch and cancel tasks."
 )
 app.command("checkpoint")(checkpoint.checkpoint)
+app.command("update")(update)
+app.command("rerun")(rerun)
 app.command("retry")(recovery.retry)
 app.command("fence")(recovery.fence)
 app.add_typer(notifications.app, name="notify")

@@ -195,6 +195,7 @@ TASK: View[Task] = View(
         Column("conditions", _conditions),
         Column("progress", lambda task: format_status((), task.run.progress) if task.run else ""),
         Column("next", _next),
+        Column("last update", lambda task: task.update.describe() if task.update else ""),
         Column("region", lambda task: task.region),
         Column("role", _current_role),
         Column("node", _node),

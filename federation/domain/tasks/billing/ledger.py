@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from federation.domain.effects import EffectBuffer
+from federation.domain.routing.prices import NO_PRICES
 from federation.domain.tasks.billing.funds import Funds, Hold
 from federation.domain.tasks.billing.quotas import QuotaTracker, device_millis_of
 from federation.domain.tasks.descendants import allows_submit, check_submitters
@@ -73,6 +74,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
         account: the budget that pays, empty if there is none.
         root: the task whose `submit_limit` also pays, if there is one.
         hourly_nanos: price of one hour, if there is an account.
+        list_nanos: the same price also without an account, or None if it is unknown.
         limited: whether the grant has a budget. Other runs are granted time retroactively.
         resynced: whether it was rebuilt from a region's report after a restore.
         labels: the task's labels and its user. Reports need them after the task is deleted.
@@ -93,6 +95,7 @@ class RunTimeReservation(Value, frozen=True, kw_only=True):
     account: str = ""
     root: str = ""
     hourly_nanos: int = 0
+    list_nanos: int | None = None
     limited: bool = False
     resynced: bool = False
     labels: Mapping[str, str] | None = None
@@ -441,6 +444,75 @@ class ReservationLedger:
         runs = len(self._account(_accounts_of(task)[-1]).tasks)
         return min(self._ahead_ms, max(affordable_ms // runs, _min_grant_ms(task)))
 
+    # --- updates ---------------------------------------------------------------------------------
+
+    def budget_problem(self, task: Task, budget: Budget, prices: PriceList) -> str:
+        """Return why a task or an array cannot get this budget, or an empty string."""
+        old = spec_of(task).budget or Budget()
+        if (old.total and not budget.total) or (old.per_hour and not budget.per_hour):
+            return "a limit can be raised, but not removed"
+        if prices.currency == NO_PRICES.currency:
+            return "there is no price list to count it by"
+        for amount in filter(None, (budget.total, budget.per_hour)):
+            if amount.currency != prices.currency:
+                return f"{amount} is not in {prices.currency}"
+        if self._has_unknown_cost(task):
+            return "the task has had a run whose cost was not counted for a budget"
+        account = self._accounts.get(_account_of(task), _Account())
+        used = account.spent + account.reserved
+        hourly = account.hourly
+        if (own := self.find(task.region, task.id, task.epoch)) is not None:
+            priced = _priced(own, task)
+            # The region of a run without a limit compares the new one with the time used.
+            used += (priced.nanos if own.limited else 0) - own.nanos
+            hourly += priced.hourly_nanos - own.hourly_nanos
+        if budget.total and budget.total != old.total and _limit_nanos(budget.total, prices) < used:
+            floor = Money.of_nanos(budget.total.currency, used)
+            return f"{budget.total} is less than the {floor} that is billed or reserved"
+        if budget.per_hour and budget.per_hour.total_nanos < hourly:
+            floor = Money.of_nanos(budget.per_hour.currency, hourly)
+            return f"{budget.per_hour} is less than the {floor} per hour of its current runs"
+        return ""
+
+    def _has_unknown_cost(self, task: Task) -> bool:
+        if is_budgeted(task):
+            return False
+        own = self.find(task.region, task.id, task.epoch)
+        if own is not None and own.list_nanos is None:
+            return True
+        ended = (run for run in task.runs if run.outcome is not None)
+        return any(run.placements or run.outcome is Outcome.LOST for run in ended)
+
+    def first_limit_ms(self, task: Task, budget: Budget, prices: PriceList) -> int:
+        """Return the run time that a total grants to a run without a limit, or 0 for other runs."""
+        own = self.find(task.region, task.id, task.epoch)
+        if own is None or own.limited or budget.total is None:
+            return 0
+        hourly_nanos = _priced(own, task).hourly_nanos
+        if not hourly_nanos:
+            return 0
+        account = self._accounts.get(_account_of(task), _Account())
+        others = _Account(spent=account.spent, reserved=account.reserved - own.nanos)
+        affordable_ms = _left_ms(budget.total, others, hourly_nanos, prices)
+        return max(1, min(affordable_ms, own.elapsed_ms(self._effects.now) + self._ahead_ms))
+
+    def apply_budget(self, task: Task, limit_ms: int = 0) -> None:
+        """Count the current run against a new budget. Its region has accepted `limit_ms`."""
+        if (own := self.find(task.region, task.id, task.epoch)) is not None:
+            priced = _priced(own, task)
+            self._remove(own)
+            self._write(changed(priced, limited=True, granted_ms=limit_ms) if limit_ms else priced)
+
+    def allow_timeout(self, task: Task, placements: int) -> None:
+        """Let the current run be billed up to the task's `run.timeout`, if that is now longer."""
+        own = self.find(task.region, task.id, task.epoch)
+        if own is None or own.cutoff_ms or not own.max_ms:
+            return
+        max_ms = timeout_limit_ms(spec_of(task).run.timeout, placements)
+        if not 0 < max_ms <= own.max_ms:
+            self._remove(own)
+            self._write(changed(own, max_ms=max_ms))
+
     # --- reservations ----------------------------------------------------------------------------
 
     def open(
@@ -468,9 +540,10 @@ class ReservationLedger:
             boot_ns=now.boot_ns,
             granted_ms=grant.budget_ms or self._ahead_ms,
             max_ms=timeout_limit_ms(spec_of(task).run.timeout, placements),
-            account=_account_of(task) if hourly_nanos else "",
+            account=_account_of(task) if hourly_nanos and is_budgeted(task) else "",
             root=_root_of(task),
-            hourly_nanos=hourly_nanos,
+            hourly_nanos=hourly_nanos if is_budgeted(task) else 0,
+            list_nanos=hourly_nanos,
             limited=bool(grant.budget_ms),
             labels={
                 **spec_of(task).labels,
@@ -638,10 +711,22 @@ def is_budgeted(task: Task) -> bool:
     return spec_of(task).budget is not None or task.lineage is not None
 
 
-def _left_ms(total: Money, account: _Account, hourly_nanos: int, prices: PriceList) -> int:
+def _priced(reservation: RunTimeReservation, task: Task) -> RunTimeReservation:
+    """Return a reservation that the task's own account pays for, unless the run is free."""
+    if not reservation.list_nanos:
+        return reservation
+    return changed(reservation, account=_account_of(task), hourly_nanos=reservation.list_nanos)
+
+
+def _limit_nanos(total: Money, prices: PriceList) -> int:
     # A statement rounds to the currency's minor unit, which must not lift it over the budget.
     step = NANOS // pow(10, prices.minor_digits)
     limit: int = min(total.total_nanos, total.total_nanos // step * step + (step - 1) // 2)
+    return limit
+
+
+def _left_ms(total: Money, account: _Account, hourly_nanos: int, prices: PriceList) -> int:
+    limit = _limit_nanos(total, prices)
     return max(0, (limit - account.spent - account.reserved) * HOUR_MS // hourly_nanos - 1)
 
 

@@ -80,6 +80,11 @@ class QuotaTracker:
         if used + (size := spec_size(spec)) > (limit := limits.spec_bytes or 0):
             detail = _too_many_bytes("unfinished specs", used, size, limit)
             return _exceeded(project, detail, "Move long texts into files, or wait", "spec-bytes")
+        return self.devices_error(project, spec)
+
+    def devices_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
+        """Return an error if a spec needs more devices than a quota would ever allow."""
+        limits = self.limits(project)
         if (devices := limits.device_millis) is not None:
             needed = min(map(_min_millis, resource_requests(spec)))
             if needed > devices:

@@ -37,6 +37,7 @@ class PipelineChecker(Checker):
             return
         self._specs |= {key: row for _, key, row in entry.rows if isinstance(row, TaskSpec)}
         written = {key: row for _, key, row in entry.rows if isinstance(row, Task)}
+        before = {key: self._tasks.get(key) for key in written}
         self._tasks |= written
         for task in written.values():
             spec = task.spec or self._specs[task.spec_ref]
@@ -44,7 +45,11 @@ class PipelineChecker(Checker):
                 if self._tasks[id_].state is not TaskState.SUCCEEDED:
                     self.fail("I15", entry.at_ms, f"{task.id} has a run before {id_} succeeded")
             if task.group:
-                self._check_array(entry.at_ms, self._tasks[task.group], spec.max_parallel)
+                array = self._tasks[task.group]
+                old = before[task.id]
+                # After an update has lowered the limit, members may finish but not be assigned.
+                is_exempt = array.update is not None and task.epoch == (old or array).epoch
+                self._check_array(entry.at_ms, array, 0 if is_exempt else spec.max_parallel)
 
     def _check_array(self, at_ms: int, array: Task, max_parallel: int) -> None:
         assert array.members is not None, "the group of a member is an array"

@@ -18,7 +18,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class AgentMessage(_message.Message):
-    __slots__ = ("hello", "heartbeat", "run_update", "usage_sample", "checkpoint_offer", "byte_chunk", "device_report", "pilot_status", "preparation_update", "home_lease_status")
+    __slots__ = ("hello", "heartbeat", "run_update", "usage_sample", "checkpoint_offer", "byte_chunk", "device_report", "pilot_status", "preparation_update", "home_lease_status", "time_limit_set")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     RUN_UPDATE_FIELD_NUMBER: _ClassVar[int]
@@ -29,6 +29,7 @@ class AgentMessage(_message.Message):
     PILOT_STATUS_FIELD_NUMBER: _ClassVar[int]
     PREPARATION_UPDATE_FIELD_NUMBER: _ClassVar[int]
     HOME_LEASE_STATUS_FIELD_NUMBER: _ClassVar[int]
+    TIME_LIMIT_SET_FIELD_NUMBER: _ClassVar[int]
     hello: AgentHello
     heartbeat: Heartbeat
     run_update: AgentRunUpdate
@@ -39,10 +40,11 @@ class AgentMessage(_message.Message):
     pilot_status: PilotStatus
     preparation_update: PreparationUpdate
     home_lease_status: HomeLeaseStatus
-    def __init__(self, hello: _Optional[_Union[AgentHello, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., run_update: _Optional[_Union[AgentRunUpdate, _Mapping]] = ..., usage_sample: _Optional[_Union[UsageSample, _Mapping]] = ..., checkpoint_offer: _Optional[_Union[CheckpointOffer, _Mapping]] = ..., byte_chunk: _Optional[_Union[AgentByteChunk, _Mapping]] = ..., device_report: _Optional[_Union[DeviceReport, _Mapping]] = ..., pilot_status: _Optional[_Union[PilotStatus, _Mapping]] = ..., preparation_update: _Optional[_Union[PreparationUpdate, _Mapping]] = ..., home_lease_status: _Optional[_Union[HomeLeaseStatus, _Mapping]] = ...) -> None: ...
+    time_limit_set: TimeLimitSet
+    def __init__(self, hello: _Optional[_Union[AgentHello, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., run_update: _Optional[_Union[AgentRunUpdate, _Mapping]] = ..., usage_sample: _Optional[_Union[UsageSample, _Mapping]] = ..., checkpoint_offer: _Optional[_Union[CheckpointOffer, _Mapping]] = ..., byte_chunk: _Optional[_Union[AgentByteChunk, _Mapping]] = ..., device_report: _Optional[_Union[DeviceReport, _Mapping]] = ..., pilot_status: _Optional[_Union[PilotStatus, _Mapping]] = ..., preparation_update: _Optional[_Union[PreparationUpdate, _Mapping]] = ..., home_lease_status: _Optional[_Union[HomeLeaseStatus, _Mapping]] = ..., time_limit_set: _Optional[_Union[TimeLimitSet, _Mapping]] = ...) -> None: ...
 
 class SchedulerMessage(_message.Message):
-    __slots__ = ("welcome", "lease", "start_run", "stop_run", "ack_run", "ack_usage", "checkpoint_verdict", "read", "dial_back", "purge_cache", "check_devices", "launch_run", "prepare_run", "cancel_preparation", "schedule_stop", "set_idle_timeout", "keep_snapshots", "extend_home_lease")
+    __slots__ = ("welcome", "lease", "start_run", "stop_run", "ack_run", "ack_usage", "checkpoint_verdict", "read", "dial_back", "purge_cache", "check_devices", "launch_run", "prepare_run", "cancel_preparation", "schedule_stop", "set_idle_timeout", "set_time_limit", "keep_snapshots", "extend_home_lease")
     WELCOME_FIELD_NUMBER: _ClassVar[int]
     LEASE_FIELD_NUMBER: _ClassVar[int]
     START_RUN_FIELD_NUMBER: _ClassVar[int]
@@ -59,6 +61,7 @@ class SchedulerMessage(_message.Message):
     CANCEL_PREPARATION_FIELD_NUMBER: _ClassVar[int]
     SCHEDULE_STOP_FIELD_NUMBER: _ClassVar[int]
     SET_IDLE_TIMEOUT_FIELD_NUMBER: _ClassVar[int]
+    SET_TIME_LIMIT_FIELD_NUMBER: _ClassVar[int]
     KEEP_SNAPSHOTS_FIELD_NUMBER: _ClassVar[int]
     EXTEND_HOME_LEASE_FIELD_NUMBER: _ClassVar[int]
     welcome: AgentWelcome
@@ -77,9 +80,10 @@ class SchedulerMessage(_message.Message):
     cancel_preparation: CancelPreparation
     schedule_stop: ScheduleStop
     set_idle_timeout: _task_pb2.SetIdleTimeout
+    set_time_limit: SetTimeLimit
     keep_snapshots: _task_pb2.KeepSnapshots
     extend_home_lease: ExtendHomeLease
-    def __init__(self, welcome: _Optional[_Union[AgentWelcome, _Mapping]] = ..., lease: _Optional[_Union[AgentLease, _Mapping]] = ..., start_run: _Optional[_Union[StartRun, _Mapping]] = ..., stop_run: _Optional[_Union[StopRun, _Mapping]] = ..., ack_run: _Optional[_Union[AckRun, _Mapping]] = ..., ack_usage: _Optional[_Union[AckUsage, _Mapping]] = ..., checkpoint_verdict: _Optional[_Union[CheckpointVerdict, _Mapping]] = ..., read: _Optional[_Union[AgentRead, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., purge_cache: _Optional[_Union[PurgeCache, _Mapping]] = ..., check_devices: _Optional[_Union[CheckDevices, _Mapping]] = ..., launch_run: _Optional[_Union[LaunchRun, _Mapping]] = ..., prepare_run: _Optional[_Union[PrepareRun, _Mapping]] = ..., cancel_preparation: _Optional[_Union[CancelPreparation, _Mapping]] = ..., schedule_stop: _Optional[_Union[ScheduleStop, _Mapping]] = ..., set_idle_timeout: _Optional[_Union[_task_pb2.SetIdleTimeout, _Mapping]] = ..., keep_snapshots: _Optional[_Union[_task_pb2.KeepSnapshots, _Mapping]] = ..., extend_home_lease: _Optional[_Union[ExtendHomeLease, _Mapping]] = ...) -> None: ...
+    def __init__(self, welcome: _Optional[_Union[AgentWelcome, _Mapping]] = ..., lease: _Optional[_Union[AgentLease, _Mapping]] = ..., start_run: _Optional[_Union[StartRun, _Mapping]] = ..., stop_run: _Optional[_Union[StopRun, _Mapping]] = ..., ack_run: _Optional[_Union[AckRun, _Mapping]] = ..., ack_usage: _Optional[_Union[AckUsage, _Mapping]] = ..., checkpoint_verdict: _Optional[_Union[CheckpointVerdict, _Mapping]] = ..., read: _Optional[_Union[AgentRead, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., purge_cache: _Optional[_Union[PurgeCache, _Mapping]] = ..., check_devices: _Optional[_Union[CheckDevices, _Mapping]] = ..., launch_run: _Optional[_Union[LaunchRun, _Mapping]] = ..., prepare_run: _Optional[_Union[PrepareRun, _Mapping]] = ..., cancel_preparation: _Optional[_Union[CancelPreparation, _Mapping]] = ..., schedule_stop: _Optional[_Union[ScheduleStop, _Mapping]] = ..., set_idle_timeout: _Optional[_Union[_task_pb2.SetIdleTimeout, _Mapping]] = ..., set_time_limit: _Optional[_Union[SetTimeLimit, _Mapping]] = ..., keep_snapshots: _Optional[_Union[_task_pb2.KeepSnapshots, _Mapping]] = ..., extend_home_lease: _Optional[_Union[ExtendHomeLease, _Mapping]] = ...) -> None: ...
 
 class AgentRun(_message.Message):
     __slots__ = ("task", "token", "state", "needs_start_command")
@@ -94,7 +98,7 @@ class AgentRun(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., needs_start_command: bool = ...) -> None: ...
 
 class AgentHello(_message.Message):
-    __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "supervisor_incarnation", "address", "machine", "service_port", "telemetry", "pilot", "has_home_lease")
+    __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "supervisor_incarnation", "address", "machine", "service_port", "telemetry", "pilot", "has_home_lease", "changes_time_limits")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_ID_FIELD_NUMBER: _ClassVar[int]
@@ -111,6 +115,7 @@ class AgentHello(_message.Message):
     TELEMETRY_FIELD_NUMBER: _ClassVar[int]
     PILOT_FIELD_NUMBER: _ClassVar[int]
     HAS_HOME_LEASE_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_TIME_LIMITS_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     boot_id: str
@@ -127,7 +132,8 @@ class AgentHello(_message.Message):
     telemetry: _telemetry_pb2.NodeTelemetry
     pilot: PilotStatus
     has_home_lease: bool
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ..., service_port: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., pilot: _Optional[_Union[PilotStatus, _Mapping]] = ..., has_home_lease: bool = ...) -> None: ...
+    changes_time_limits: bool
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ..., service_port: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., pilot: _Optional[_Union[PilotStatus, _Mapping]] = ..., has_home_lease: bool = ..., changes_time_limits: bool = ...) -> None: ...
 
 class PilotStatus(_message.Message):
     __slots__ = ("remaining_ms", "leaving", "notice_ms", "is_planned")
@@ -684,3 +690,25 @@ class ScheduleStop(_message.Message):
     notice_ms: int
     is_withdrawn: bool
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., delay_ms: _Optional[int] = ..., notice_ms: _Optional[int] = ..., is_withdrawn: bool = ...) -> None: ...
+
+class SetTimeLimit(_message.Message):
+    __slots__ = ("task", "token", "number", "limit_ms")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_MS_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    token: _token_pb2.Token
+    number: int
+    limit_ms: int
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., number: _Optional[int] = ..., limit_ms: _Optional[int] = ...) -> None: ...
+
+class TimeLimitSet(_message.Message):
+    __slots__ = ("task", "token", "number")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    token: _token_pb2.Token
+    number: int
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., number: _Optional[int] = ...) -> None: ...

@@ -307,8 +307,22 @@ class CancelTaskRequest(_message.Message):
     discard: bool
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., discard: bool = ...) -> None: ...
 
+class UpdateTaskRequest(_message.Message):
+    __slots__ = ("name", "reason", "request_id", "etag", "settings")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    ETAG_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    reason: str
+    request_id: str
+    etag: str
+    settings: _task_pb2.UpdateSettings
+    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., settings: _Optional[_Union[_task_pb2.UpdateSettings, _Mapping]] = ...) -> None: ...
+
 class RetryTaskRequest(_message.Message):
-    __slots__ = ("name", "reason", "request_id", "etag", "limits", "previous_checkpoint", "from_start", "workspace", "accept_writers", "accept_outputs")
+    __slots__ = ("name", "reason", "request_id", "etag", "limits", "previous_checkpoint", "from_start", "workspace", "accept_writers", "accept_outputs", "repeat_lost")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
@@ -319,6 +333,7 @@ class RetryTaskRequest(_message.Message):
     WORKSPACE_FIELD_NUMBER: _ClassVar[int]
     ACCEPT_WRITERS_FIELD_NUMBER: _ClassVar[int]
     ACCEPT_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
+    REPEAT_LOST_FIELD_NUMBER: _ClassVar[int]
     name: str
     reason: str
     request_id: str
@@ -329,7 +344,8 @@ class RetryTaskRequest(_message.Message):
     workspace: _task_pb2.WorkspaceChanges
     accept_writers: _containers.RepeatedScalarFieldContainer[str]
     accept_outputs: bool
-    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: bool = ..., from_start: bool = ..., workspace: _Optional[_Union[_task_pb2.WorkspaceChanges, _Mapping]] = ..., accept_writers: _Optional[_Iterable[str]] = ..., accept_outputs: bool = ...) -> None: ...
+    repeat_lost: bool
+    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: bool = ..., from_start: bool = ..., workspace: _Optional[_Union[_task_pb2.WorkspaceChanges, _Mapping]] = ..., accept_writers: _Optional[_Iterable[str]] = ..., accept_outputs: bool = ..., repeat_lost: bool = ...) -> None: ...
 
 class RetryLimits(_message.Message):
     __slots__ = ("timeout_ms", "deadline_ms", "memory_bytes", "disk_bytes", "budget")

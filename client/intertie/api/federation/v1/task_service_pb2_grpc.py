@@ -86,6 +86,11 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.RetryTaskRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
                 _registered_method=True)
+        self.UpdateTask = channel.unary_unary(
+                '/intertie.api.federation.v1.TaskService/UpdateTask',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.UpdateTaskRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
+                _registered_method=True)
         self.FenceRun = channel.unary_unary(
                 '/intertie.api.federation.v1.TaskService/FenceRun',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.FenceRunRequest.SerializeToString,
@@ -247,6 +252,14 @@ class TaskServiceServicer(object):
 
     def RetryTask(self, request, context):
         """Restarts a FAILED or HELD task from its checkpoint, or clears the exclusions of a PENDING task.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateTask(self, request, context):
+        """Changes an unfinished task or array. While a task has a run, `Task.update` is pending until
+        the region has answered. Callers: its submitter, and the managers of its project.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -431,6 +444,11 @@ def add_TaskServiceServicer_to_server(servicer, server):
             'RetryTask': grpc.unary_unary_rpc_method_handler(
                     servicer.RetryTask,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.RetryTaskRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.SerializeToString,
+            ),
+            'UpdateTask': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateTask,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.UpdateTaskRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.SerializeToString,
             ),
             'FenceRun': grpc.unary_unary_rpc_method_handler(
@@ -771,6 +789,33 @@ class TaskService(object):
             target,
             '/intertie.api.federation.v1.TaskService/RetryTask',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.RetryTaskRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateTask(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/UpdateTask',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.UpdateTaskRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
             options,
             channel_credentials,

@@ -1,0 +1,180 @@
+"""Build the spec that repeats a task, and find the steps of a pipeline to repeat (ADR 64)."""
+
+import logging
+from collections.abc import Mapping
+from typing import Protocol
+
+from intertie.api.federation.v1.task_service_pb2 import RetryTaskRequest
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.base.interfaces import IdSource
+from intertie.base.values import changed
+from intertie.errors import IntertieError, Reason, error
+from intertie.formats.specfile import parse_spec
+from intertie.formats.specwriter import format_spec
+from intertie.model.arrays import array_id_of
+from intertie.model.dependencies import upstreams_of
+from intertie.model.images import image_of
+from intertie.model.names import PIPELINE_LABEL
+from intertie.model.retry import RetryLimits
+from intertie.model.run_record import RecordedRun
+from intertie.model.spec import RunSpec, TaskSpec
+from intertie.model.states import TaskState
+from intertie.model.task import Run, Task
+from intertie.model.texts import abbreviated
+from intertie.sdk.calls.names import TaskSource
+from intertie.sdk.calls.packing import python_files
+from intertie.sdk.calls.payloads import read_spec, with_details
+from intertie.sdk.calls.pins import python_of, with_image_digest, with_packages
+from intertie.wire.tasks import RETRY_LIMITS, task_from_pb
+
+RERUN_LABEL = "rerun-of"
+_SEARCHED_MEMBERS = 50
+_SOFTWARE_FIELDS = ("run.image", "run.python", "run.variants", "run.workdir", "run.files")
+
+_log = logging.getLogger("intertie.files")
+
+
+class RecordSource(TaskSource, Protocol):
+    """The part of `Client` that reads tasks and their records."""
+
+    async def run_record(self, task: Task, run: Run) -> RecordedRun:
+        """Return what a run had installed."""
+        ...
+
+
+async def rerun_spec(client: RecordSource, task: Task, changes: Mapping[str, str]) -> TaskSpec:
+    """Return the spec of a new task. Log a warning for each version that it cannot pin."""
+    if task.is_workspace or task.is_service:
+        raise error(
+            Reason.WRONG_STATE,
+            f"{task.display_name} is a workspace or a service, whose name can exist only once.",
+            remedy="Use `intertie workspace start`, or `intertie service deploy`.",
+        )
+    spec = _as_new(await read_spec(client.connection, task), task)
+    connection = client.connection
+    if not connection.is_in_run and connection.identity.current.identity.name != task.user:
+        _log.warning("this runs the code of %s with your rights and secrets", task.user)
+        spec = changed(spec, accept_writers=(), run=changed(spec.run, secret_scope=""))
+    if task.lineage is not None and not connection.is_in_run:
+        writers = abbreviated(task.lineage.writers)
+        _log.warning("its code was submitted from a run in %s, and now gets your rights", writers)
+    spec = changed(spec, run=await _pinned(client, task, spec.run, changes))
+    if "run.workdir" in changes:
+        replaced = {".", *python_files(changed(spec.run, files=()))}
+        files = tuple(each for each in spec.run.files if each.path not in replaced)
+        spec = changed(spec, run=changed(spec.run, files=files))
+    if "indexes" in changes:
+        spec = changed(spec, array=0)
+    return parse_spec(format_spec(spec).encode(), "--set", changes) if changes else spec
+
+
+def _as_new(spec: TaskSpec, task: Task) -> TaskSpec:
+    """Remove what belongs to the earlier submission."""
+    labels = {name: value for name, value in spec.labels.items() if name != PIPELINE_LABEL}
+    indexes = str(task.index) if task.group else spec.indexes
+    return changed(
+        spec,
+        labels={**labels, RERUN_LABEL: task.id},
+        payload=None,
+        indexes=indexes,
+        array=0 if indexes or spec.matrix else spec.array,
+        latency=spec.latency and changed(spec.latency, measured=()),
+    )
+
+
+async def _pinned(
+    client: RecordSource, task: Task, section: RunSpec, changes: Mapping[str, str]
+) -> RunSpec:
+    task = await with_details(client.connection, await _started_member(client, task), payload=True)
+    run = next((each for each in reversed(task.runs) if each.started_ms), task.run)
+    variant = run.variant if run is not None else -1
+    if run is not None:
+        section = with_image_digest(section, variant, run.image_digest)
+    if (image := image_of(section, variant)) and "@" not in image:
+        _log.warning("%s is not pinned, because no digest of it is recorded", image)
+    if len(section.variants) > 1:
+        _log.warning("only the variant of its last run has pinned versions")
+    reason = "none are recorded"
+    if fields := [path for path in changes if path.startswith(_SOFTWARE_FIELDS)]:
+        reason = f"{fields[0]} is changed"
+    elif run is not None and run.started_ms:
+        try:
+            software = (await client.run_record(task, run)).software
+        except IntertieError as exc:
+            software = None
+            reason = f"its record cannot be read: {exc.message}"
+        if software is not None:
+            section, unpinned = with_packages(section, variant, software)
+            names = [each.requirement for each in unpinned]
+            names += [f"{software.omitted} unrecorded ones"] if software.omitted else []
+            if names:
+                _log.warning("these packages cannot be pinned: %s", abbreviated(names))
+            return section
+    if python_of(section, variant) or section.setup:
+        _log.warning("package versions are not pinned, because %s", reason)
+    return section
+
+
+async def _started_member(client: TaskSource, task: Task) -> Task:
+    """Return the first member of an array that has started, or else the task itself."""
+    if task.members is None:
+        return task
+    members = [m async for m in client.list_tasks(f'group = "{task.id}"', limit=_SEARCHED_MEMBERS)]
+    return next((m for m in members if any(run.started_ms for run in m.runs)), task)
+
+
+def with_expiry_explained(exc: IntertieError, task: Task) -> IntertieError:
+    """Reword the refusal of a spec whose files are no longer stored. Keep other errors."""
+    if exc.reason is not Reason.INVALID_FIELD or "sha256" not in exc.metadata:
+        return exc
+    return error(
+        Reason.NOT_FOUND,
+        f"The uploaded files of {task.display_name or task.id} have expired, or are not stored "
+        "where the new task may have them.",
+        remedy=f"Submit its task file again. For its git commit, see: intertie task show {task.id}",
+    )
+
+
+async def repeat_failed(
+    client: TaskSource, task: Task, limits: RetryLimits | None, ids: IdSource
+) -> list[Task]:
+    """See `Client.rerun_failed`."""
+    unfinished = []
+    is_repeated = False
+    for step in await _pipeline_steps(client, task):
+        request = RetryTaskRequest(name=str(step.name), request_id=ids.uuid7(), repeat_lost=True)
+        if limits is not None and step.id == task.id:
+            request.limits.CopyFrom(RETRY_LIMITS.to_pb(limits))
+        after = task_from_pb(await client.connection.unary(TaskServiceStub, "RetryTask", request))
+        if not (after.is_final or after.is_service or after.is_workspace):
+            unfinished.append(after)
+        is_repeated |= _needs_retry(step) or after.results_revision != step.results_revision
+    if not is_repeated:
+        raise error(
+            Reason.WRONG_STATE,
+            f"Nothing of {task.display_name or task.id} has failed or is lost. Results count as "
+            "lost when their regions have been unreachable for a minute.",
+            remedy=f"To run all of it again: intertie task rerun {task.id}",
+        )
+    return unfinished
+
+
+def _needs_retry(task: Task) -> bool:
+    has_members = task.members is not None and task.members.failed + task.members.held > 0
+    return has_members or (
+        task.state in (TaskState.FAILED, TaskState.HELD) and not task.is_workspace
+    )
+
+
+async def _pipeline_steps(client: TaskSource, task: Task) -> list[Task]:
+    """Return the tasks that were submitted together with a task, upstream first."""
+    pipeline = task.spec.labels.get(PIPELINE_LABEL) if task.spec else None
+    if not pipeline or task.group:
+        return [task]
+    steps = [t async for t in client.list_tasks(f'labels.{PIPELINE_LABEL} = "{pipeline}"')]
+    # A user can give several submissions the same label, so only connected steps count.
+    edges = [{t.id, *map(array_id_of, upstreams_of(t.spec))} for t in steps if t.spec is not None]
+    connected = {task.id}
+    while more := [ids for ids in edges if ids & connected and not ids <= connected]:
+        connected.update(*more)
+    return [step for step in reversed(steps) if step.id in connected and step.user == task.user]

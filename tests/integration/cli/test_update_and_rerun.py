@@ -1,0 +1,91 @@
+"""`task update` and `task rerun` through the CLI and a real federation."""
+
+import pytest
+
+from federation.server.blob_access import FederationBlobAccess
+from intertie.errors import Exit
+from intertie.model.arrays import member_id
+from intertie.model.spec import TaskSpec
+from intertie.model.states import RunState
+from tests.integration.cli.test_pipelines import fail, reading, write
+from tests.support.cli_harness import CliHarness
+
+BOB = "project/demo/bob"
+NOWHERE = ("--set", "placement.only=[nowhere]")
+
+
+def test_a_waiting_task_is_updated_only_by_its_user(harness: CliHarness) -> None:
+    task = harness.submit("waits", *NOWHERE, "--memory", "1GiB", "--cpu", "2")
+    values = ("run.timeout=2h", "resources.accelerators=H100:2", "budget.total=5 EUR")
+    options = [f"--set={each}" for each in values]
+    assert "belongs to ann" in harness.cli("task", "update", task, *options, identity=BOB).stderr
+    (after,) = harness.json("task", "update", "waits", *options)["tasks"]
+    resources = after["spec"]["resources"]
+    assert (resources["accelerators"]["count"], int(resources["memory_bytes"])) == (2, 1 << 30)
+    assert after["spec"]["run"]["timeout"] == "7200s"
+    assert "run.timeout, budget, resources: changed" in harness.ok("task", "show", task)
+    (after,) = harness.json("task", "update", task, "--set", "resources={accelerators: 4}")["tasks"]
+    assert int(after["spec"]["resources"].get("memory_bytes", 0)) != 1 << 30
+    assert "task rerun" in harness.cli("task", "update", task, "--set", "run.image=x").stderr
+
+
+def test_an_update_of_an_array_names_the_members_that_it_misses(harness: CliHarness) -> None:
+    array = harness.submit("some", "--set", "array=3", "--set", "max_parallel=1")
+    harness.wait_for_run(member_id(array, 0))
+    harness.report(member_id(array, 0), state=RunState.RUNNING)
+    refused = harness.cli("task", "update", array, "--set", "resources.cpu=2")
+    assert "some[0]: resources: refused" in refused.stderr
+    assert "its turn" in harness.cli("task", "update", "some[2]", "--set", "run.timeout=1h").stderr
+    harness.ok("task", "update", array, "--set", "max_parallel=2")
+    harness.wait_for_run(member_id(array, 1))
+
+
+def test_a_colleague_needs_own_secrets(
+    harness: CliHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("TOKEN", "the token of ann")
+    task = harness.submit("secret", *NOWHERE, "--secret", "TOKEN")
+    harness.ok("task", "rerun", task)
+    assert "no secret TOKEN" in harness.cli("task", "rerun", task, identity=BOB).stderr
+    harness.ok("secret", "set", "TOKEN", identity=BOB, stdin="the token of bob")
+    (new,) = harness.json("task", "rerun", task, identity=BOB)["tasks"]
+    assert new["user"] == "bob"
+    assert "belongs to ann" in harness.cli("task", "rerun", task, "--failed", identity=BOB).stderr
+
+
+def test_an_expired_upload_is_explained(
+    harness: CliHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (harness.path / "code").mkdir()
+    (harness.path / "code/train.py").write_text("print(1)")
+    task = harness.submit("old", *NOWHERE, "--set", "run.workdir=code")
+    harness.ok("task", "cancel", task)
+    check = FederationBlobAccess.missing
+
+    async def expire_and_check(
+        blobs: FederationBlobAccess, project: str, specs: list[TaskSpec]
+    ) -> set[str]:
+        await blobs.purge(project, [each.sha256 for each in specs[0].run.files])
+        return await check(blobs, project, specs)
+
+    monkeypatch.setattr(FederationBlobAccess, "missing", expire_and_check)
+    result = harness.cli("task", "rerun", task)
+    assert result.exit_code == Exit.NOT_FOUND, result.stderr
+    assert "have expired" in result.stderr
+
+
+def test_any_step_repeats_the_failed_members_of_its_pipeline(harness: CliHarness) -> None:
+    sweep: dict[str, object] = {"name": "grid", "matrix": {"LR": ["0.10", "1e-3"]}}
+    file = write(harness, sweep, {"name": "score"} | reading("task:grid"))
+    grid, score = harness.ok("submit", file, "-q").split()
+    harness.end(member_id(grid, 0), outputs={"m": b"weights"})
+    fail(harness, member_id(grid, 1))
+    harness.wait_until_final(score)
+    assert harness.ok("task", "rerun", "score", "--failed", "-o", "name").split() == [grid, score]
+    harness.wait_for_run(member_id(grid, 1), 2)
+    harness.end(member_id(grid, 1), outputs={"m": b"weights"})
+    harness.wait_for_run(score)
+    assert "Nothing of grid" in harness.cli("task", "rerun", grid, "--failed").stderr
+
+    (one,) = harness.json("task", "rerun", "grid[1]", "--set", "run.env.A=1")["tasks"]
+    assert (one["spec"]["indexes"], one["spec"]["matrix"][0]["values"]) == ("1", ["0.10", "1e-3"])
