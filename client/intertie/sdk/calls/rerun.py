@@ -92,6 +92,8 @@ async def _pinned(
         section = with_image_digest(section, variant, run.image_digest)
     if (image := image_of(section, variant)) and "@" not in image:
         _log.warning("%s is not pinned, because no digest of it is recorded", image)
+    if section.build:
+        _log.warning("run.build is not pinned: a node that lacks its layer runs it again")
     if len(section.variants) > 1:
         _log.warning("only the variant of its last run has pinned versions")
     reason = "none are recorded"
