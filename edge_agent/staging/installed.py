@@ -137,7 +137,7 @@ def _read(root: Layers, path: str) -> bytes:
 def _public_url(direct_url: bytes, secrets: Collection[str]) -> str:
     """Return pip's form of a remote source, without its user, password, query and secrets."""
     try:
-        source = msgspec.json.decode(direct_url, type=_DirectUrl)
+        source: _DirectUrl = msgspec.json.decode(direct_url, type=_DirectUrl)
         parts = urlsplit(source.url)
     except (ValueError, RecursionError, msgspec.DecodeError):
         return ""

@@ -29,9 +29,7 @@ Tail = Annotated[
 ]
 Since = Annotated[
     str,
-    typer.Option(
-        "--since", "--since-time", help="Only newer output: a duration such as 5m, or a UTC time."
-    ),
+    typer.Option("--since", help="Only newer output: a duration such as 5m, or a UTC time."),
 ]
 Timestamps = Annotated[bool, typer.Option("--timestamps", help="Begin each line with its time.")]
 
