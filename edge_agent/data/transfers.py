@@ -75,6 +75,11 @@ class Transfers:
     def release(self, key: RunKey) -> None:
         """Drop the limit of a run that was removed."""
         self._deadlines_s.pop(key, None)
+        # A placement that has resumed from its disk was not allowed to upload until now (ADR 61).
+        renewed_s = asyncio.get_running_loop().time() + FINISH_MS / 1000
+        for other, deadline_s in list(self._deadlines_s.items()):
+            if other.task == key.task and other.token > key.token:
+                self._set_deadline(other, max(deadline_s, renewed_s))
 
     @property
     def uid(self) -> int | None:

@@ -53,7 +53,7 @@ class _UploadCount:
 
 
 class _EarlySends:
-    """Sends a blob during hashing only if the link has room for it, so that hashing never waits."""
+    """Sends a blob during hashing only if the transfer window allows it, so hashing never waits."""
 
     def __init__(self, send: Callable[[Bytes], Awaitable[None]], limit: Callable[[], int]) -> None:
         self._send = send

@@ -91,6 +91,6 @@ def test_a_second_interruption_and_a_restart_during_the_first_upload(sites: Slow
 def test_a_node_that_is_lost_during_the_upload_is_reported(sites: SlowSites) -> None:
     job = resumed_during_its_upload(sites)
     sites.hosts["n1"].power_off()
-    remove = "intertie pool node remove n1 --dead --reason burned"
+    remove = "intertie pool node remove n1 --yes --reason burned"
     eventually_sync(lambda: not sites.hosts["eu"].attempt(remove).returncode, 120, 2)
     job.wait_for_event("did not finish, so the task has no checkpoint")

@@ -169,10 +169,6 @@ class Assignments:
             outcome = Outcome.EVICTED
             cause = Party.SUBMITTER if cancel.for_task else Party.FEDERATION
         intent = StopIntent(outcome=outcome, reason=cancel.reason, cause=cause)
-        if run.stop is not None and run.stop.cause is not cause and not run.stop.must_leave:
-            before = run
-            run = run.revised(stop=changed(run.stop, must_leave=True))
-            self.runs.save(before, run)
         self.stops.stop_within(run, intent, cancel.prepare_ms)
 
     def on_grant_renewal(self, renewal: GrantRenewal) -> None:

@@ -81,8 +81,14 @@ class RunReconciler:
         """Take the placements that still upload for a resumed run out of `reported`."""
         for run in self.pool.runs_on(node.id):
             pinned = run.placement.pinned
-            if pinned is not None and reported.pop((run.task, pinned.token), None) is None:
+            if pinned is None:
+                continue
+            old = reported.get((run.task, pinned.token))
+            # An agent that has lost its journal lists the placement, but no longer uploads it.
+            if old is None or old.needs_start_command:
                 self.completion.on_pinned_ended(run, None)
+            else:
+                del reported[run.task, pinned.token]
 
     def _adopt(self, run: RegionRank, agent_run: AgentRun, hello: AgentHello) -> None:
         is_same_supervisor = run.placement.incarnation == incarnation_of(hello)
@@ -128,6 +134,8 @@ class RunReconciler:
         if resumed := self.runs.resumed_from(node.id, update.task, update.token):
             if update.state is RunState.ENDED:
                 self.completion.on_pinned_ended(resumed, update)
+                if resumed.placement.exited and not resumed.placement.started_ms:
+                    self._probe(resumed)  # A node reports a rejected start only once.
             return
         run = self.runs.find_on_node(node.id, update.task, update.token)
         if run is None or not run.is_live:

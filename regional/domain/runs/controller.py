@@ -150,6 +150,10 @@ class RunController:
             after = run.revised(is_cancelled=True)
             self.runs.save(run, after)
             run = after
+        if run.stop is not None and run.stop.allows_resume and not request.allows_resume:
+            after = run.revised(stop=changed(run.stop, must_leave=True))
+            self.runs.save(run, after)
+            run = after
         if run.stop is None or (run.stop.allows_retry and not request.allows_retry):
             after = transition(run, RunState.STOPPING, stop=request, progress=None)
             after = self._within_delayed_stop(after)

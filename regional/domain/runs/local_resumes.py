@@ -8,7 +8,6 @@ from intertie.base.values import changed
 from intertie.billing.metering.intervals import split_run_time
 from intertie.model.agent_session import CheckpointOffer
 from intertie.model.pilots import is_pilot
-from intertie.model.states import Outcome, Party
 from regional.domain.runs import lifecycle
 from regional.domain.runs.checkpoints import SnapshotChoice, with_choice
 from regional.domain.runs.classify import stop_cause
@@ -28,12 +27,12 @@ def resumes_left(run: RegionRank) -> int:
 def may_resume(run: RegionRank) -> bool:
     """Return whether a run was stopped only to free its resources, and may be placed again."""
     stop = run.stop
-    if stop is None or stop.must_leave or run.placement.pinned or is_pilot(run.node):
+    if stop is None or not stop.allows_resume or run.placement.pinned or is_pilot(run.node):
         return False
     # The grant of a run with a timeout covers only as many placements as it has attempts.
-    if not resumes_left(run) or (run.spec.run.timeout and not run.attempts.retries_left):
+    if run.spec.run.timeout and not run.attempts.retries_left:
         return False
-    return stop.cause is Party.OWNER or stop.outcome is Outcome.PREEMPTED
+    return resumes_left(run) > 0
 
 
 def requeued(run: RegionRank) -> RegionRank:

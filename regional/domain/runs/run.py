@@ -68,7 +68,12 @@ class StopIntent(Value, frozen=True, kw_only=True):
     credit_percent: int = 100
     """The most of its run time that may be credited. See `credits`."""
     must_leave: bool = False
-    """Whether the federation has also asked for the stop, so that the run cannot resume here."""
+    """Whether a later request, such as an eviction, forbids the run to resume on its node."""
+
+    @property
+    def allows_resume(self) -> bool:
+        """Whether only the run's resources are needed, so that it may have them again (ADR 61)."""
+        return self.outcome in (Outcome.PREEMPTED, Outcome.RECLAIMED) and not self.must_leave
 
     @property
     def allows_retry(self) -> bool:

@@ -17,6 +17,7 @@ from edge_agent.domain.events import Collect, LimitUploads, StopProcess
 from edge_agent.run_files.workers import MAX_THREADS, ProjectExecutor
 from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.staging.crashes import CrashRecords
+from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from tests.support.edge_agent import TASK, key_of
@@ -99,6 +100,20 @@ async def test_an_upload_with_progress_outlasts_the_limit() -> None:
 
     sandbox.run_helper = stop_then_upload
     assert await transfers.run(COMMAND, "outputs.uri", PutObjects(objects=())) == SourceVersion()
+
+
+async def test_waiting_for_the_previous_placement_does_not_use_up_the_limit() -> None:
+    async def upload(*_: object, on_line: Callable[[str], None], **__: object) -> Mock:
+        await asyncio.wait([asyncio.Future[None]()], timeout=0.01)
+        on_line(msgspec.json.encode(TransferReport(result=SourceVersion())).decode())
+        return Mock()
+
+    sandbox = Mock(policy=EgressPolicy(), unavailable="", variables=lambda _: {}, run_helper=upload)
+    transfers = Transfers(sandbox, Mock(get=AsyncMock(return_value={})), 1_000)
+    resumed = changed(COMMAND, token=COMMAND.token.next(), pinned_token=COMMAND.token)
+    transfers.limit(key_of(resumed), 0)
+    transfers.release(key_of(COMMAND))
+    assert await transfers.run(resumed, "checkpoint.uri", PutObjects(objects=())) == SourceVersion()
 
 
 async def test_a_stop_of_the_process_limits_a_later_upload(node: Node) -> None:

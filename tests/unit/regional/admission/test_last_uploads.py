@@ -8,9 +8,10 @@ from intertie.base.values import changed
 from intertie.model.agent_session import AckRun, AgentRunUpdate, CheckpointOffer, StartRun, StopRun
 from intertie.model.evidence import Evidence
 from intertie.model.federation_session import CancelRun, PreparationRequest
+from intertie.model.lending import Quantity
 from intertie.model.spec import Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
-from regional.domain.events import EvictRun, RemoveNode
+from regional.domain.events import CreateReclaim, EvictRun, RemoveNode, ReturnReclaim
 from serverlib.runtime.effects import Tick
 from tests.support.regional import CAPABILITY, Region, present, sent
 
@@ -37,13 +38,19 @@ def last_snapshot(start: StartRun) -> CheckpointOffer:
 
 
 def interrupt(region: Region, start: StartRun) -> None:
+    """The owner needs the node only until the program has exited."""
     region.renew()
-    region.handle(EvictRun(task=start.task, reason="a moment", **REQUEST))
+    name = f"reclaims/{start.token.sub}"
+    quantity = Quantity(cpu=CAPABILITY.cpu)
+    region.handle(
+        CreateReclaim(name=name, quantity=quantity, deadline_ms=0, for_ms=0, reason="", **REQUEST)
+    )
     region.sample("n1", start, 1, 3_000, final=True)
     exited = AgentRunUpdate(
         task=start.task, token=start.token, state=RunState.STOPPING, evidence={Evidence.EXITED: "1"}
     )
     region.from_node("n1", exited)
+    region.handle(ReturnReclaim(name=name, **REQUEST))
 
 
 def interrupted(region: Region, spec: TaskSpec = SPEC, retries: int = 2) -> StartRun:
@@ -137,6 +144,46 @@ def test_a_run_that_the_federation_stops_does_not_resume(connected: Region, evic
         CancelRun(task=old.task, epoch=old.token.epoch, reason="", evict=evict)
     )
     assert not sent(announce(connected, old), StartRun)
+
+
+@pytest.mark.parametrize("is_uploading", [False, True])
+def test_a_run_that_the_operator_evicts_ends(connected: Region, is_uploading: bool) -> None:
+    (old,) = sent(connected.assign(SPEC)[1], StartRun)
+    connected.report_running("n1", old)
+    if is_uploading:
+        interrupt(connected, old)
+    connected.handle(EvictRun(task=old.task, reason="it overloads the network", **REQUEST))
+    if not is_uploading:
+        interrupt(connected, old)
+    assert not sent(announce(connected, old), StartRun)
+    finish_upload(connected, old)
+    assert not connected.run(old.task).is_live
+
+
+def test_a_rejected_placement_ends_after_the_upload(connected: Region) -> None:
+    old = interrupted(connected, retries=0)
+    (new,) = sent(announce(connected, old), StartRun)
+    connected.sample("n1", new, 1, 0, final=True)
+    rejection = AgentRunUpdate(
+        task=new.task, token=new.token, state=RunState.ENDED, evidence={Evidence.LOST: "1"}
+    )
+    connected.from_node("n1", rejection)
+    for stop in sent(finish_upload(connected, old), StopRun):  # Only this makes a node repeat it.
+        connected.from_node("n1", changed(rejection, token=stop.token))
+    run = connected.run(old.task)
+    assert (run.is_live, present(run.checkpoint).step) == (False, 2)
+
+
+def test_a_run_can_end_after_its_agent_has_lost_the_journal(connected: Region) -> None:
+    old = interrupted(connected)
+    (new,) = sent(announce(connected, old), StartRun)
+    connected.report_running("n1", new)
+    connected.detach()
+    effects = connected.attach(runs=[old, new], state=RunState.ENDED, needs_start_command=True)
+    assert [ack.token for ack in sent(effects, AckRun)] == [old.token]
+    assert "snapshot 2 did not finish" in connected.run(old.task).message
+    connected.report_ended("n1", new)
+    assert connected.run(old.task).result.outcome is Outcome.SUCCEEDED
 
 
 def test_a_run_whose_node_is_taken_asks_for_a_destination(connected: Region) -> None:
