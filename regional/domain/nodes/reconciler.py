@@ -223,6 +223,8 @@ class RunReconciler:
             exited=placement.exited or just_exited,
             staging_ms=unbilled_ms if just_started else placement.staging_ms,
         )
+        if just_started and placement.pinned is not None:  # The message announced this start.
+            after = changed(after, message="", redacted_message="")
         self.controller.update(
             run, transition(after, state, placement=placement, progress=progress)
         )

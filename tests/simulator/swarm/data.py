@@ -83,18 +83,14 @@ def _departures(rng: random.Random, plan: Plan) -> Plan:
 
 
 def _slow_uploads(rng: random.Random, plan: Plan) -> Plan:
-    """Let last snapshots upload for long, and let owners interrupt many runs, some twice."""
-    evictions = []
-    for _ in range(30):
-        at_ms = rng.randint(5_000, plan.safety_ms - 5_000)
-        number = rng.randrange(1_000)
-        for delay_ms in (0, rng.choice((1_000, 2_000, 4_000))):
-            evictions += [
-                ClientRequest(kind="evict", at_ms=at_ms + delay_ms, n=number, region=region.id)
-                for region in plan.regions
-            ]
-    workload = replace(plan.workload, upload_ms=8_000)
-    return replace(plan, workload=workload, requests=(*plan.requests, *evictions))
+    """Let last snapshots upload for longer than the owners' frequent reclaims last."""
+    reclaims = [
+        ClientRequest(kind="reclaim", at_ms=at_ms, n=rng.choice((1, 2)), region=region.id, ms=3_000)
+        for region in plan.regions
+        for at_ms in range(rng.randint(5_000, 10_000), plan.safety_ms, rng.choice((7_000, 12_000)))
+    ]
+    workload = replace(plan.workload, upload_ms=10_000)
+    return replace(plan, workload=workload, requests=(*plan.requests, *reclaims))
 
 
 def _failing_copies(rng: random.Random, plan: Plan) -> Plan:
