@@ -148,6 +148,8 @@ class EffectDispatcher:
             case Collect():
                 self._start_transfer(effect, "collection", partial(self._collect, effect))
             case CancelStaging():
+                if effect.is_timed_out:
+                    self._stager.mark_timed_out(effect.key)
                 self._cancel_transfer(effect.key)
             case PurgeRun():
                 with self._bulkhead.catch(effect.key, "removal"):

@@ -310,7 +310,8 @@ class CommandHandler:
         if not run.is_live:
             return
         if run.phase is Phase.STAGING or not self._processes.may_have_process(run):
-            self._lifecycle.end_unstarted(run, stop.evidence)
+            is_timed_out = stop.outcome is Outcome.TIMED_OUT
+            self._lifecycle.end_unstarted(run, stop.evidence, is_timed_out=is_timed_out)
             return
         if run.phase is not Phase.STOPPING:
             run = transition(run, Phase.STOPPING, stop=stop)

@@ -411,6 +411,8 @@ class CancelStaging(Value, frozen=True):
     """Cancel the file transfer of a run."""
 
     key: RunKey
+    is_timed_out: bool = False
+    """Whether the region has stopped the run because its billed staging used up `run.timeout`."""
 
 
 class LimitUploads(Value, frozen=True):

@@ -140,7 +140,12 @@ class RunLifecycle:
         return updated
 
     def end_unstarted(
-        self, run: NodeRun, evidence: Mapping[Evidence, str], message: str = ""
+        self,
+        run: NodeRun,
+        evidence: Mapping[Evidence, str],
+        message: str = "",
+        *,
+        is_timed_out: bool = False,
     ) -> None:
         """End a run that never had a process, with zero run time and an empty final sample."""
         now_ms = self._step.now.utc_ms
@@ -148,7 +153,7 @@ class RunLifecycle:
         assert run.end is None, f"{run.key} has already ended"
         if run.key in self._staging:
             self._staging.remove(run.key)
-            self._step.emit(CancelStaging(run.key))
+            self._step.emit(CancelStaging(run.key, is_timed_out))
         run = transition(run, Phase.ENDED, started_ms=now_ms)
         run = self.record_usage(run, 0, ProcessEnd(at_ns=0), final=True)
         end = End(at_ms=now_ms, run_ms=0, evidence=evidence, message=message)

@@ -108,6 +108,8 @@ class StagingContext:
     """Reports the digest of the run's image, which all other ranks and attempts then use."""
     inputs_staged: Callable[[], Awaitable[object]] = lambda: asyncio.sleep(0)
     """Waits until the inputs are in the work directory. Other steps write there only then."""
+    timed_out: asyncio.Event = dataclass_field(default_factory=asyncio.Event)
+    """Set before the steps are cancelled, if the reason is the run's timeout."""
     upload: Sequence[FileRef] = ()
     """The entries of the run's own files."""
     secrets: Mapping[str, str] = dataclass_field(default_factory=dict, repr=False)

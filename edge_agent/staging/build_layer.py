@@ -8,6 +8,7 @@ project find it.
 import asyncio
 import errno
 import hashlib
+import math
 import os
 import platform
 import secrets
@@ -64,6 +65,20 @@ class _Build:
     key: str
     """A digest of its user, and of everything that determines its result."""
 
+    @property
+    def timeout_ms(self) -> float:
+        """The run's timeout. With a deadline, it is shorter for each later member of a sweep."""
+        return self.run.command.execution.timeout or math.inf
+
+
+@dataclass(frozen=True, slots=True)
+class _Failure:
+    """A failed build. A run with a longer timeout than `timeout_ms` builds again."""
+
+    reason: Reason
+    message: str
+    timeout_ms: float
+
 
 @dataclass(eq=False)
 class LayerStep:
@@ -81,9 +96,7 @@ class LayerStep:
     write_files: WriteFiles
     find_outage: Callable[[set[str], IntertieError], Awaitable[str]]
     logs: BuildLogs
-    _failures: dict[tuple[object, ...], tuple[Reason, str]] = field(
-        default_factory=dict, repr=False
-    )
+    _failures: dict[tuple[object, ...], _Failure] = field(default_factory=dict, repr=False)
 
     async def prepare(self, run: StagingContext, prepared: Prepared) -> Prepared:
         """Build the layer unless it is cached, and put it on top of the image."""
@@ -92,8 +105,9 @@ class LayerStep:
             return prepared
         build = await asyncio.to_thread(self._describe, run, execution.build, prepared)
         spec = DirectorySpec(FIELD, [FIELD, build.key], owner=run.command.task, is_sealed=True)
+        build_once = partial(self._build_once, build, asyncio.get_running_loop().time())
         with self.logs.following(build.key, run):
-            entry = await self.cache.get(run, spec, partial(self._build_once, build))
+            entry = await self.cache.get(run, spec, build_once)
         image = changed(build.image, rootfs=(str(entry / "files"), *build.image.rootfs))
         prepared = changed(prepared, image=image, layer=(entry / "id").read_text())
         if execution.python is None:
@@ -151,13 +165,15 @@ class LayerStep:
             key=hashlib.sha256(ascii(identity).encode()).hexdigest(),
         )
 
-    async def _build_once(self, build: _Build, entry: Path) -> None:
-        """Fill a draft, unless the same build has failed for another member of the sweep."""
+    async def _build_once(self, build: _Build, requested_s: float, entry: Path) -> None:
+        """Fill a draft, unless the same build has failed for another member of the sweep.
+
+        Since `requested_s`, the run may have waited for the builds of members that were stopped.
+        """
         command = build.run.command
-        if failure := self._failures.get(_failure_key(build)):
-            raise error(*failure)
-        clock = asyncio.get_running_loop().time
-        started_s = clock()
+        failure = self._failures.get(_failure_key(build))
+        if failure is not None and build.timeout_ms <= failure.timeout_ms:
+            raise error(failure.reason, failure.message)
         try:
             await self._fill(build, entry)
         except IntertieError as exc:
@@ -167,8 +183,9 @@ class LayerStep:
                 self._remember_failure(build, exc)
             raise
         except asyncio.CancelledError:
-            # The region stops a guest whose billed staging has used up its timeout.
-            if 0 < command.execution.timeout <= (clock() - started_s) * 1000:
+            # If a pull used up much of the timeout, the next member can still succeed.
+            waited_ms = (asyncio.get_running_loop().time() - requested_s) * 1000
+            if build.run.timed_out.is_set() and waited_ms >= build.timeout_ms:
                 self._remember_failure(
                     build, invalid(FIELD, "took longer than run.timeout; raise it")
                 )
@@ -177,7 +194,9 @@ class LayerStep:
     def _remember_failure(self, build: _Build, failure: IntertieError) -> None:
         task_id = build.run.command.task.rpartition("/")[2]
         note = f"This build has failed for task {task_id}, so the node did not repeat it."
-        self._failures[_failure_key(build)] = (failure.reason, f"{failure}\n{note}")
+        self._failures[_failure_key(build)] = _Failure(
+            failure.reason, f"{failure}\n{note}", build.timeout_ms
+        )
         if len(self._failures) > _MAX_FAILURES:
             del self._failures[next(iter(self._failures))]
 
@@ -271,5 +290,5 @@ def _wrapper(build: _Build) -> str:
 def _failure_key(build: _Build) -> tuple[object, ...]:
     """The members of a sweep share a failure. A retry, or other limits, get another build."""
     command = build.run.command
-    limits = (command.memory, command.disk, command.execution.timeout, command.is_preparation)
+    limits = (command.memory, command.disk, command.is_preparation)
     return (build.key, array_id_of(command.task), command.run, command.token.sub, limits)

@@ -12,6 +12,7 @@ from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from edge_agent.data.transfers import Transfers
 from edge_agent.data.uploads import write_uploads
@@ -19,6 +20,7 @@ from edge_agent.domain.compatibility import is_merged, without_shards
 from edge_agent.domain.events import (
     EventSink,
     ImageResolved,
+    RunKey,
     Stage,
     Staged,
     StagingAdvanced,
@@ -118,6 +120,12 @@ class Stager:
         self._cache = cache
         self._blobs = blobs
         self._write_files = partial(write_uploads, cache, directory_cache, blobs)
+        self._timed_out: WeakValueDictionary[RunKey, asyncio.Event] = WeakValueDictionary()
+
+    def mark_timed_out(self, key: RunKey) -> None:
+        """Set `StagingContext.timed_out`, if the run is being staged."""
+        if event := self._timed_out.get(key):
+            event.set()
 
     async def stage(self, request: Stage, post: EventSink) -> Staged | StagingFailed:
         """Stage a run and return the event that reports the result. `post` gets its progress."""
@@ -187,6 +195,7 @@ class Stager:
             secrets=secrets,
             pin_image=lambda digest: post(ImageResolved(key=request.key, digest=digest)),
         )
+        self._timed_out[request.key] = context.timed_out
         if start.checkpoint is not None:
             await asyncio.to_thread(_undo_restore, directories)
         files = await self._write_files(context)

@@ -416,6 +416,7 @@ async def test_the_output_of_a_build_is_live_and_masked(site: SoftwareCluster, u
     assert re.search(r"(?i)build layer:? +[0-9a-f]{16}", shown.stdout), shown.stdout
 
 
+@pytest.mark.heavy
 async def test_a_python_environment_on_a_variants_image(site: SoftwareCluster, user: User) -> None:
     write_wheel(site.wheels, "beta")
     site.registry.push("python", busybox_layer(), python_layer())

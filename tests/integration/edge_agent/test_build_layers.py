@@ -1,5 +1,6 @@
 """A real agent keeps the layer of `run.build`, and contains scripts that misbehave."""
 
+import glob
 import os
 import shutil
 import stat
@@ -14,6 +15,7 @@ from intertie.model.agent_session import PreparationUpdate, PrepareRun, StartRun
 from intertie.model.arrays import array_id_of, member_id
 from intertie.model.evidence import Evidence
 from intertie.model.spec import BuildSpec
+from intertie.model.states import Outcome
 from intertie.model.token import Token
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
@@ -127,6 +129,32 @@ async def test_a_failed_build_leaves_nothing_and_runs_once_for_a_sweep(node: Nod
         assert not list(node.agent.state.glob("*/*/content/files/stamp"))
     for command in (node.command(build, task=member_id(sweep, 1), n=2), node.command(build)):
         assert NOT_REPEATED not in await node.failure(command)
+
+
+async def test_only_a_timeout_makes_a_stopped_build_fail_its_sweep(node: Node) -> None:
+    await node.agent.up()
+    region = node.site.region
+    await region.attached("n1")
+    sweep = array_id_of(node.site.task())
+
+    def member(index: int, timeout_ms: int) -> StartRun:
+        command = node.command(f"{STAMP}; sleep 600", task=member_id(sweep, index))
+        return changed(command, execution=changed(command.execution, timeout=timeout_ms))
+
+    def drafts() -> list[str]:
+        return glob.glob("*/*/content/files/stamp", root_dir=node.agent.state)  # noqa: PTH207 - drafts vanish
+
+    async def stop_in_build(command: StartRun, outcome: Outcome) -> None:
+        region.send("n1", command)
+        await eventually(drafts, what="the member builds")
+        region.stop_run("n1", command, outcome=outcome)
+        await eventually(lambda: not drafts(), what="the draft is removed")
+
+    await stop_in_build(member(0, timeout_ms=2), Outcome.PREEMPTED)
+    await stop_in_build(member(1, timeout_ms=2), Outcome.TIMED_OUT)
+    # With a deadline, each later member has a shorter timeout.
+    assert NOT_REPEATED in await node.failure(member(2, timeout_ms=1))
+    await stop_in_build(member(3, timeout_ms=3), Outcome.CANCELLED)
 
 
 async def test_a_build_starts_again_after_its_agent_has_died(node: Node) -> None:
