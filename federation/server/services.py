@@ -214,6 +214,7 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
             deps.commit_loop,
             deps.sessions,
             deps.on_chunk,
+            clock=deps.clock,
             replica=deps.replica,
             generation=deps.generation,
             trust_domain=deps.trust_domain,

@@ -10,6 +10,7 @@ from intertie.base.clock import SystemClock, SystemIds
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_notice, print_result
 from intertie.errors import invalid
+from intertie.identity.sudo import acting_as, service_user
 from serverlib.cli.server_files import ConfigFile, explain_failures, load_server
 
 _PROGRESS_NS = 5_000_000_000
@@ -50,7 +51,8 @@ def migrate(
             print_notice(f"copying the table {table}; {count} rows so far")
 
     with explain_failures():
-        count = move_to_postgres(source, url, SystemIds(), report) if source else 0
+        with acting_as(service_user(settings.state_dir)):
+            count = move_to_postgres(source, url, SystemIds(), report) if source else 0
         _set_store(config.resolve(), url)
     lines = [
         f"copied {count} rows" if count else "the rows were already copied",

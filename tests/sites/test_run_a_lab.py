@@ -3,6 +3,7 @@
 The tests are the life of one lab, so each needs those before it.
 """
 
+import json
 import re
 import shutil
 import signal
@@ -164,6 +165,7 @@ def test_nightly_backups_are_small_encrypted_and_report_failures(lab: AgingLab) 
     # After a restore, the server would own a copy of whatever root had read through its link.
     link = f"{STATE}/region/state/stolen"
     head.run(f"ln -s {STATE}/federation/root/ca-key.pem {link}")
+    head.run(f"chgrp intertie-console {STATE}/region/state")  # The server is in this group too.
     for options in ("", f"one.tar --config {STATE}/region/config.toml"):
         assert "may not access" in refusal(head, f"intertie server backup save {options}")
     head.run(f"rm {link}; {night}")
@@ -330,3 +332,5 @@ def test_the_lab_returns_after_a_long_time(lab: AgingLab, days_off: int, day: in
         assert remedy is not None
         lab.laptop.run(line_after("For ann", lab.head.run(remedy[0])))
     lab.check_works()
+    conditions = json.loads(lab.head.run("intertie status -o json"))["conditions"]
+    assert [each["passed"] for each in conditions if each["name"] == "certificate"] == [True, True]

@@ -15,7 +15,7 @@ from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.model.condition import Condition
 from intertie.model.states import Reachability, RegionState
 from serverlib.rpc.call import caller
-from serverlib.rpc.conditions.sources import expiry, format_age, grid_conditions, version
+from serverlib.rpc.conditions.sources import format_age, grid_conditions, version
 from serverlib.runtime.commit_loop import CommitLoop
 
 MAX_SKEW_MS = 5_000
@@ -68,7 +68,8 @@ class RegionConditions:
         yield version(subject, record.software)
         session = self._sessions.get(record.id)
         if session is not None:
-            yield expiry(subject, session.peer, now)
+            if session.certificate is not None:
+                yield session.certificate
             if session.ahead_ms is not None:
                 yield _clock_condition(subject, session.ahead_ms)
 

@@ -19,6 +19,7 @@ from federation.server.region.validation import (
 from intertie.api.federation.v1 import session_pb2
 from intertie.api.federation.v1 import session_service_pb2 as pb
 from intertie.api.federation.v1 import session_service_pb2_grpc as pb_grpc
+from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.base.values import changed
@@ -39,6 +40,7 @@ from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.texts import shortened
 from intertie.transport.versions import software
 from serverlib.rpc.call import Context, caller, clock_ahead_ms, forwarder_jurisdiction
+from serverlib.rpc.conditions.sources import expiry
 from serverlib.rpc.session_stream import read_first_batch, receiving
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.wire.counts import check_value_count
@@ -56,6 +58,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         commit_loop: Receives events for the core.
         sessions: The registry of open sessions.
         on_chunk: Receives responses to ReadBytes, with the region that sent them.
+        clock: The time source.
         replica: ID of this replica.
         generation: Generation of the store.
         trust_domain: The federation's trust domain.
@@ -74,6 +77,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         sessions: RegionSessions,
         on_chunk: Callable[[str, ByteChunk], None],
         *,
+        clock: Clock,
         replica: str,
         generation: int,
         trust_domain: str,
@@ -89,6 +93,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         self._commit_loop = commit_loop
         self._sessions = sessions
         self._on_chunk = on_chunk
+        self._clock = clock
         self._replica = replica
         self._generation = generation
         self._trust_domain = trust_domain
@@ -111,7 +116,12 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
             raise invalid("messages[0]", "must be the hello")
         protocol = check_hello(hello, caller(), self._trust_domain)
         self._commit_loop.check_peer(hello.region)
-        session = self._sessions.open(hello, caller(), clock_ahead_ms(), forwarder_jurisdiction())
+        # A session keeps this certificate after the region has renewed it, so check it only now.
+        certificate = expiry(f"regions/{hello.region}", caller(), self._clock.now())
+        certificate = changed(certificate, have=f"{certificate.have}, when it connected")
+        session = self._sessions.open(
+            hello, certificate, clock_ahead_ms(), forwarder_jurisdiction()
+        )
         try:
             await self._admit(session, self._welcome(protocol, hello))
             session.send(self._policy())

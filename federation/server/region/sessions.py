@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from intertie.api.federation.v1 import session_pb2
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
-from intertie.identity.identity import ANONYMOUS, Identity
+from intertie.model.condition import Condition
 from intertie.model.federation_session import (
     Beacon,
     Beacons,
@@ -32,7 +32,7 @@ class RegionSession:
 
     Attributes:
         number: Distinguishes this session from earlier ones of the same region.
-        peer: The identity in the region's certificate.
+        certificate: The check of the region's certificate when the session started.
         ahead_ms: How far the region's clock was ahead when the session started.
         forwarded_by: Jurisdiction of the standby that forwards the session, or None.
         rival: An incarnation that was rejected since this session's last message.
@@ -42,13 +42,13 @@ class RegionSession:
         self,
         number: int,
         hello: RegionHello,
-        peer: Identity,
+        certificate: Condition | None,
         ahead_ms: int | None,
         forwarded_by: str | None,
     ) -> None:
         self.number = number
         self.hello = hello
-        self.peer = peer
+        self.certificate = certificate
         self.ahead_ms = ahead_ms
         self.forwarded_by = forwarded_by
         self.is_welcomed = False
@@ -96,7 +96,7 @@ class RegionSessions:
     def open(
         self,
         hello: RegionHello,
-        peer: Identity = ANONYMOUS,
+        certificate: Condition | None = None,
         ahead_ms: int | None = None,
         forwarded_by: str | None = None,
     ) -> RegionSession:
@@ -121,7 +121,7 @@ class RegionSessions:
             )
         self._count += 1
         session = self._by_region[hello.region] = RegionSession(
-            self._count, hello, peer, ahead_ms, forwarded_by
+            self._count, hello, certificate, ahead_ms, forwarded_by
         )
         return session
 

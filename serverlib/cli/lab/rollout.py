@@ -81,7 +81,12 @@ async def roll_out(lab: LabSettings, archives: Mapping[str, ReleasedArchive]) ->
         # An agent on trial runs the new build too, so each follower must confirm the release.
         pending = [each for each in workers if each.follows and each.is_reachable]
         for worker in pending:
-            release.archive_for(worker.architecture, "")
+            if worker.architecture not in archives:
+                raise error(
+                    Reason.WRONG_STATE,
+                    f"The upgrade has no archive for {worker.architecture}, which {worker.id} has.",
+                    remedy="Name one for each architecture, or revoke a worker that is not yours.",
+                )
         pending.sort(
             key=lambda each: (each.report.build in builds, not each.report.outcome.failure)
         )

@@ -9,6 +9,7 @@ from intertie.base.interfaces import Now, Store, StoreUnavailableError
 from intertie.identity.clock_trust import ClockTrust
 from intertie.identity.identity import Identity
 from intertie.identity.load import IdentityDirectory
+from intertie.identity.profile import LEAF_TTL_MS
 from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.condition import Condition
 from intertie.model.grid import GridData
@@ -232,10 +233,9 @@ def circuit_breaker(id_: str, get_status: Callable[[], CircuitBreakerStatus]) ->
 
 def expiry(subject: str, identity: Identity, now: Now) -> Condition:
     """Check a certificate's remaining lifetime. Renewal starts while at least a third remains."""
-    ttl_ms, remaining_ms = (
-        identity.not_after_ms - identity.not_before_ms,
-        identity.not_after_ms - now.utc_ms,
-    )
+    # A certificate that was renewed after an outage keeps the start time of the expired one.
+    ttl_ms = min(identity.not_after_ms - identity.not_before_ms, max(LEAF_TTL_MS.values()))
+    remaining_ms = identity.not_after_ms - now.utc_ms
     return Condition(
         subject=subject,
         name="certificate",

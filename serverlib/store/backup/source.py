@@ -85,11 +85,9 @@ def find_source(config: ServiceSettings) -> BackupSource:
     elsewhere = (config.blobs_url, config.uploads_path, config.backup.url, archive or "")
     pruned = {state / name for name in ("blobs", "proxy", INSTALLERS_DIRECTORY)}
     pruned |= {Path(each) for each in elsewhere if each}
-    confined_as = service_user(state)
-    if not (
-        home and confined_as and (home.stat().st_uid, home.stat().st_gid) == (0, confined_as[1])
-    ):
-        confined_as = None
+    # The server can change the group and the mode of its state, so neither may decide this.
+    is_confined = home and home.stat().st_uid == 0 and home.stat().st_gid != 0
+    confined_as = service_user(state) if is_confined else None
     return BackupSource(
         owner=owner,
         config_text=edit_toml(config.loaded_from.text, config.loaded_from.values),

@@ -26,6 +26,7 @@ def test_status_reports_replica_and_region_conditions(harness: CliHarness) -> No
     assert matches["r1", "circuit breaker"]["have"] == "not paused"
     assert matches["regions/eu", "session"]["have"].startswith("REACHABLE")
     assert matches["regions/eu", "certificate"]["passed"]
+    assert matches["regions/eu", "certificate"]["have"].endswith("when it connected")
     assert matches["regions/eu", "clock"]["passed"]
     assert ("r1", "etcd") not in matches, "this federation has no etcd"
 

@@ -1,28 +1,36 @@
 """The decisions of a lab's head and workers. tests/sites/test_run_a_lab.py runs them on hosts."""
 
 import os
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from intertie.base.clock import SystemClock
+from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.identity.authority import new_key
 from intertie.identity.check import read_leaf
+from intertie.identity.identity import ANONYMOUS
 from intertie.identity.issue import create_csr
+from intertie.identity.join_string import Purpose, new_join_string
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.local_issuer import issue_locally
+from intertie.model.units import DAY_MS, HOUR_MS
 from intertie.model.upgrades import UpgradeOutcome, UpgradePin
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, VARIABLE
 from intertie.sdk.membership.addresses import AddressChange
 from intertie.sdk.membership.config_file import read_config
+from intertie.sdk.membership.values import TOKEN, JoinToken
 from serverlib.cli.lab import identities, steps
 from serverlib.cli.lab.release import LabRelease, ReleasedArchive, sign_release, verify_release
 from serverlib.cli.lab.stored_files import FileMirror
+from serverlib.cli.server_files import load_server
 from serverlib.config import ServiceSettings
+from serverlib.rpc.conditions.sources import expiry
 from serverlib.store.backup.encryption import create_key
+from serverlib.store.backup.source import find_source
 from serverlib.store.ownership import OWNER_FILE
 
 ARCHIVE = ReleasedArchive(build="0.10.0-aa", sha256="0" * 64, size_bytes=1)
@@ -78,6 +86,38 @@ def test_only_the_owner_of_the_ca_renews_from_it(lab: steps.LabSettings) -> None
     if os.geteuid() == 0:
         os.chown(admin.path, 4321, 4321)
         assert issue_locally(*request) is None
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize("gid", [4321, 4322])
+def test_a_server_stays_confined_if_it_changes_its_group(lab: steps.LabSettings, gid: int) -> None:
+    state = lab.state("federation")
+    state.mkdir(exist_ok=True)
+    os.chown(state.parent, 0, 4321)
+    os.chown(state, 4321, gid)
+    source = find_source(load_server(lab.config("federation")))
+    assert (source.confined_as, source.scratch) == ((4321, gid), state.parent)
+
+
+@pytest.mark.parametrize("command", [";id", "$(id)", "`id`", "\nid", "\n", " --dir=x", ">x"])
+def test_a_server_cannot_put_a_command_into_a_pasted_line(command: str) -> None:
+    token = new_join_string(Purpose.CLIENT, "0" * 64, SystemIds()).reveal(["[::1]:7444"])
+    message = TOKEN.to_pb(JoinToken(name="joinTokens/a", purpose=Purpose.CLIENT, token=token))
+    assert TOKEN.from_pb(message).token == token
+    message.token += command
+    with pytest.raises(IntertieError, match="unsafe in a shell"):
+        TOKEN.from_pb(message)
+
+
+@pytest.mark.parametrize(("hours_left", "passed"), [(23, True), (5, False)])
+def test_an_outage_is_no_part_of_a_certificates_lifetime(hours_left: int, passed: bool) -> None:
+    now = SystemClock().now()
+    identity = replace(
+        ANONYMOUS,
+        not_before_ms=now.utc_ms - 100 * DAY_MS,
+        not_after_ms=now.utc_ms + hours_left * HOUR_MS,
+    )
+    assert expiry("regions/lab", identity, now).passed is passed
 
 
 def test_the_console_follows_a_new_address(lab: steps.LabSettings) -> None:

@@ -57,7 +57,7 @@ def rejoin(
         region = str(config["region"])
         host_names = tuple(hosts or current_hosts(directory, config.get("trust_domain", "")))
         root = x509.load_pem_x509_certificate(read_public(directory / "ca" / ROOT_CERT))
-        seed = _seed(Path(str(config["state_dir"])) / "keys" / "log.key")
+        seed = _seed(Path(str(config["state_dir"])))
         if (
             not force
             and (anchors := directory / "ca" / OLD_ANCHORS).exists()
@@ -107,9 +107,12 @@ def _config(path: Path) -> dict[str, Any]:
     return config
 
 
-def _seed(path: Path) -> bytes:
+def _seed(state: Path) -> bytes:
+    path = state / "keys" / "log.key"
     try:
-        return bytes.fromhex(read_private(path).decode())
+        # In a lab, root owns the region's directory, but the server can put links into its state.
+        with acting_as(service_user(state)):
+            return bytes.fromhex(read_private(path).decode())
     except ValueError:
         raise file_error(
             path, "does not contain a 32-byte key in hex", "Restore it from a backup."

@@ -1,5 +1,6 @@
 """Join tokens, join requests and identities. Timestamps are UTC milliseconds; 0 means unknown."""
 
+import re
 from enum import StrEnum
 from typing import Any
 
@@ -11,10 +12,13 @@ from intertie.api.federation.v1 import (
 )
 from intertie.api.regional.v1 import enrollment_service_pb2 as regional_pb2
 from intertie.base.values import Value
+from intertie.errors import invalid
 from intertie.identity.join_string import Purpose
 from intertie.identity.requests import JoinState
 from intertie.model.members import MemberRemoval
 from intertie.wire.mapping import mapper
+
+_TOKEN_CHARACTERS = re.compile(r"[\w.@:%\[\]-]*")
 
 
 class JoinToken(Value, frozen=True, kw_only=True):
@@ -34,6 +38,15 @@ class JoinToken(Value, frozen=True, kw_only=True):
     revoked: bool = False
     endpoints: tuple[str, ...] = ()
     warning: str = ""
+
+    def __post_init__(self) -> None:
+        """Root pastes the token into a shell, so a server must not hide a command in it."""
+        if not _TOKEN_CHARACTERS.fullmatch(self.token):
+            raise invalid(
+                "token",
+                "the server sent characters that are unsafe in a shell. Either its "
+                "enrollment.join_endpoints are invalid, or it is compromised",
+            )
 
     def __rich_repr__(self) -> list[tuple[str, Any]]:
         """Keep the secret out of logs and tracebacks."""
