@@ -9,6 +9,7 @@ reclaims, queue, kill: follow the job with its default settings. `queue` compare
 its cold start.
 large: one move of a save that is six times as large. link, rclone: see `moves_baselines.py`.
 links: see `moves_links.py`.
+trainer: see `moves_trainer.py`.
 """
 
 import argparse
@@ -29,6 +30,7 @@ from bench.moves_baselines import measure_link, measure_rclone
 from bench.moves_job import MIB, STEP_S
 from bench.moves_links import measure_links
 from bench.moves_regions import TwoRegions, other, two_regions
+from bench.moves_trainer import measure_trainer
 from bench.processes import peak_mib, pids, usage
 from edge_agent.supervisor.machine import procfs
 from intertie.base.background import cancel_and_wait
@@ -342,7 +344,7 @@ def main() -> None:
     """Measure the chosen parts."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
-    names = [*PARTS, "links", "link", "rclone"]
+    names = [*PARTS, "links", "link", "rclone", "trainer"]
     parser.add_argument(
         "--only", choices=names, default=names, nargs="+", help="measure only these parts"
     )
@@ -362,6 +364,8 @@ def main() -> None:
                 is_bare = options.bare or parts == ["large"]
                 with two_regions(options.scale, is_bare=is_bare) as regions:
                     asyncio.run(_measure(regions, out, parts, options.scale, copy))
+    if "trainer" in options.only:
+        measure_trainer(out)
     if "rclone" in options.only:
         measure_rclone(out, mib)
     if "links" in options.only:

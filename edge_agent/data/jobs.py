@@ -6,6 +6,7 @@ from intertie.model.egress import EgressRule
 from intertie.model.spec import FileRef
 from intertie.model.token import Token
 
+BLOB_INDEX_BYTES = 4
 SINGLE_FILE = "file"
 """The name under which a URI that is one file is downloaded."""
 
@@ -39,17 +40,14 @@ class Download(Value, frozen=True, kw_only=True, tag=True):
 
 
 class Object(Value, frozen=True, kw_only=True):
-    """An S3 object. An upload sends `data` or `file`.
-
-    With an `offset`, it sends only `size` bytes of the file from there.
-    """
+    """An S3 object. An upload sends a `file`, a `blob` or nothing."""
 
     uri: str
     sha256: str = ""
     size: int = 0
-    data: bytes = b""
     file: FileRef | None = None
-    offset: int = 0
+    blob: int | None = None
+    """The index under which the helper requests the content (`edge_agent.data.blob_stream`)."""
 
 
 class GetObjects(Value, frozen=True, kw_only=True, tag=True):

@@ -1,12 +1,14 @@
 """Run jobs of the transfer helper for a run, with the run's credentials and nothing else."""
 
 import asyncio
+import socket
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 import msgspec
 
+from edge_agent.data.blob_stream import run_with_blobs
 from edge_agent.data.jobs import (
     Download,
     GetObjects,
@@ -22,7 +24,7 @@ from edge_agent.run_files.progress import ProgressSink, TransferMeter
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.steps import Mount
 from edge_agent.sandbox.limits import MIN_TRANSFER_BYTES, HelperLimits
-from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox
+from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, HelperResult, Sandbox
 from edge_agent.sandbox.site import proxy_user
 from edge_agent.supervisor.masking import mask_text
 from intertie.base.values import changed
@@ -31,6 +33,7 @@ from intertie.model.agent_session import StartRun
 from intertie.model.names import project_of
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.variables import expand_variables
+from intertie.tree.sources import BlobContent
 
 VARIABLES = (
     *("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"),
@@ -94,6 +97,7 @@ class Transfers:
         *,
         progress: ProgressSink = lambda _: None,
         stall_factor: int = 1,
+        blobs: Sequence[BlobContent] = (),
     ) -> SourceVersion:
         """Run a job and return its result.
 
@@ -103,6 +107,7 @@ class Transfers:
             job: What to do.
             progress: Receives the progress of a download.
             stall_factor: Multiplies the time for which an unreachable server is retried.
+            blobs: The contents that `Object.blob` refers to. Errors of their reads pass through.
 
         Raises:
             IntertieError: A `CallerError` if another attempt would fail too.
@@ -113,7 +118,7 @@ class Transfers:
         try:
             async with timeout:
                 self._running[timeout] = key
-                return await self._run(command, field, job, progress, stall_factor)
+                return await self._run(command, field, job, progress, stall_factor, blobs)
         except TimeoutError:
             if not timeout.expired():
                 raise
@@ -129,6 +134,7 @@ class Transfers:
         job: Job,
         progress: ProgressSink,
         stall_factor: int,
+        blobs: Sequence[BlobContent],
     ) -> SourceVersion:
         sandbox, last = self._sandbox, TransferReport()
         if sandbox.network == NO_NETWORK:
@@ -153,27 +159,18 @@ class Transfers:
             # The helper has only the run's own access, so it need not check who owns a file.
             uid = job.uid
             job = changed(job, uid=None)
-        policy = sandbox.policy.of_project(project_of(command.task))
-        request = TransferRequest(
-            job=job,
-            stall_ms=self._stall_ms * stall_factor,
-            rules=None if sandbox.settings.network == HOST_NETWORK else policy.rules,
-            host_addresses=tuple(map(str, policy.host_addresses)),
-            resolved=dict(policy.resolved),
-            is_restricted=policy.is_restricted,
-            subnets=tuple(map(str, policy.subnets)),
-            denied=tuple(map(str, policy.denied)),
-        )
-        stdin = await asyncio.to_thread(msgspec.json.encode, request)
+        request = self._request(command, job, stall_factor)
+        encoded = await asyncio.to_thread(msgspec.json.encode, request)
         limits = HelperLimits.of(command, field, MIN_TRANSFER_BYTES)
         env["TOKIO_WORKER_THREADS"] = str(limits.workers)
-        if sandbox.unavailable:
-            env = {"HOME": "/nonexistent", **env}
-            result = await sandbox.run_process(
-                _COMMAND, limits=limits, env=env, stdin=stdin, on_line=on_line
-            )
-        else:
-            result = await sandbox.run_helper(
+
+        async def run_helper(stdin: bytes | socket.socket) -> HelperResult:
+            if sandbox.unavailable:
+                host_env = {"HOME": "/nonexistent", **env}
+                return await sandbox.run_process(
+                    _COMMAND, limits=limits, env=host_env, stdin=stdin, on_line=on_line
+                )
+            return await sandbox.run_helper(
                 _COMMAND,
                 limits=limits,
                 mounts=_mounts(job),
@@ -183,11 +180,30 @@ class Transfers:
                 uid=uid,
                 as_root=uid is not None and bool(command.execution.image),
             )
+
+        if blobs:
+            result = await run_with_blobs(run_helper, encoded, blobs)
+        else:
+            result = await run_helper(encoded)
         if last.result is not None:
             return last.result
         crash = f"the transfer ended with {result.code}: {result.stderr[-300:].decode('latin-1')}"
         message = mask_text(last.message or crash, secrets.values())
         raise error(last.reason or Reason.INTERNAL, f"{field}: {message}")
+
+    def _request(self, command: StartRun, job: Job, stall_factor: int) -> TransferRequest:
+        sandbox = self._sandbox
+        policy = sandbox.policy.of_project(project_of(command.task))
+        return TransferRequest(
+            job=job,
+            stall_ms=self._stall_ms * stall_factor,
+            rules=None if sandbox.settings.network == HOST_NETWORK else policy.rules,
+            host_addresses=tuple(map(str, policy.host_addresses)),
+            resolved=dict(policy.resolved),
+            is_restricted=policy.is_restricted,
+            subnets=tuple(map(str, policy.subnets)),
+            denied=tuple(map(str, policy.denied)),
+        )
 
 
 def transfer_variables(command: StartRun, secrets: Mapping[str, str]) -> dict[str, str]:

@@ -278,6 +278,8 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
     """Outputs of a successful run that an earlier run has left cut."""
     starts_clean: bool = False
     own_saves_checksum: int = 0
+    old_saves_bytes: int = 0
+    final_save_ms: int = 0
     write_ms: int = 0
     upload_ms: int = 0
     upload_bytes_per_s: int = 0
@@ -575,6 +577,8 @@ def checkpoint_offer(
         is_partial=saved.is_partial,
         starts_clean=saved.starts_clean,
         own_saves_checksum=saved.own_saves_checksum,
+        old_saves_bytes=saved.old_saves_bytes,
+        final_save_ms=saved.final_save_ms,
         write_ms=saved.write_ms,
         upload_ms=saved.upload_ms,
         upload_bytes_per_s=saved.upload_bytes_per_s,

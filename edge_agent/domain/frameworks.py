@@ -15,6 +15,8 @@ _TRAINER_DIRECTORY = re.compile(r"(^|/)checkpoint-\d+$")
 _TRAINER_SUBDIRECTORY = re.compile(r"((?:.*/)?checkpoint-\d+)/([^/]+)/")
 _TRAINER_STATE = "trainer_state.json"
 _TRAINER_ARGUMENTS = "training_args.bin"
+_TRAINER_INCOMPLETE = "checkpoint-is-incomplete.txt"
+"""It exists during a save at SIGTERM (`enable_jit_checkpoint`)."""
 _BEFORE_MODEL_IS_SAVED = re.compile(
     r"|(generation_)?config\.json|README\.md|rng_state_\d+\.pth|\.tmp\w+"
     r"|(pytorch_)?model-\d+-of-\d+\.\w+"
@@ -78,6 +80,10 @@ def unfinished_saves(
 
 
 def _trainer_is_saving(names: _Directory) -> bool:
+    if _TRAINER_INCOMPLETE in names:
+        # This save can overwrite a periodic one of the same step, whose state is then still there.
+        # After it has written the state, the marker stays while old saves are deleted.
+        return _TRAINER_STATE not in names or names[_TRAINER_STATE] <= names[_TRAINER_INCOMPLETE]
     if _TRAINER_STATE in names:
         return False
     return _TRAINER_ARGUMENTS in names or all(map(_BEFORE_MODEL_IS_SAVED.fullmatch, names))

@@ -157,6 +157,10 @@ class SnapshotPolicy:
             is_writing and self._at_ms - self.saved_ms < self._settle_ms
         )
 
+    def saving_after_ms(self, stopped_ms: float | None) -> int:
+        """Return the time from SIGTERM, if there was one, until the program last saved."""
+        return 0 if stopped_ms is None else max(0, math.ceil(self.saved_ms - stopped_ms))
+
     def on_captured(self) -> None:
         """Note that the last scan becomes a snapshot. Scans continue during its upload."""
         self._first_uncaptured_ms = math.inf

@@ -6,7 +6,6 @@ work directory is below `WORK_PREFIX`.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from pathlib import Path
 
 from edge_agent.domain.snapshot_paths import moved, prefix_of
 from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
@@ -31,21 +30,10 @@ class SnapshotReader(TreeReader):
 
     places: Mapping[str, tuple[str, str]] = field(default_factory=lambda: {"": ("", "")})
 
-    def locate(self, entry: FileRef) -> tuple[Path, FileRef]:
-        """Return a directory that is safe to mount, and the entry as it is named in there."""
-        prefix = prefix_of(entry.path)
-        directory, below = self.places[prefix]
-        return self.root / directory, moved(entry, prefix, below)
-
     def on_disk(self, entry: FileRef) -> FileRef:
         """Return the entry as it is named below `root`."""
         prefix = prefix_of(entry.path)
         return moved(entry, prefix, "".join(self.places[prefix]))
-
-    def has_copy(self, entry: FileRef) -> bool:
-        """Return whether the file cannot safely be read by its path."""
-        del entry
-        return False
 
     def is_hole(self, entry: FileRef, offset: int, size: int) -> bool:
         """See `TreeReader.is_hole`."""

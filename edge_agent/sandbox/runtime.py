@@ -504,7 +504,7 @@ class Sandbox:
         mounts: Sequence[Mount] = (),
         env: Mapping[str, str] | None = None,
         cwd: str = TMP,
-        stdin: bytes = b"",
+        stdin: bytes | socket.socket = b"",
         rootfs: Layers | None = None,
         network: bool = True,
         policy: EgressPolicy | None = None,
@@ -617,7 +617,7 @@ class Sandbox:
         limits: HelperLimits,
         env: Mapping[str, str] | None = None,
         cwd: str = "/",
-        stdin: bytes = b"",
+        stdin: bytes | socket.socket = b"",
         on_line: Callable[[str], None] | None = None,
         uid: int | None = None,
     ) -> HelperResult:
@@ -631,7 +631,7 @@ class Sandbox:
         spec: ContainerSpec | None,
         uid: int | None,
         limits: HelperLimits,
-        stdin: bytes,
+        stdin: bytes | socket.socket,
         on_line: Callable[[str], None] | None,
         on_output: Callable[[bytes], None] = lambda _: None,
     ) -> HelperResult:
@@ -747,16 +747,17 @@ def _etc_files(user: SandboxUser, rootfs: Layers | None, *, has_range: bool) -> 
 async def _run_monitor(
     request_fd: int,
     control_fd: int | None,
-    stdin: bytes,
+    stdin: bytes | socket.socket,
     on_line: Callable[[str], None] | None,
     on_output: Callable[[bytes], None],
 ) -> HelperResult:
     """Run the monitor of a helper (`container/limited_helper.py`), which kills it on SIGTERM."""
     with os.fdopen(memory_file(), "wb") as file:
-        os.pwrite(file.fileno(), stdin, 0)
+        if isinstance(stdin, bytes):
+            os.pwrite(file.fileno(), stdin, 0)
         process = await asyncio.create_subprocess_exec(
             *(*_LAUNCHER, "run", str(request_fd)),
-            stdin=file,
+            stdin=file if isinstance(stdin, bytes) else stdin.fileno(),
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
             pass_fds=[request_fd] if control_fd is None else [request_fd, control_fd],

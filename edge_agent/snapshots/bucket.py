@@ -5,9 +5,8 @@ that was replaced can add objects, but no run resumes from them.
 """
 
 import asyncio
-import hashlib
 import secrets
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing
 from itertools import accumulate, chain, starmap
@@ -19,12 +18,10 @@ from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.files import FileStager
 from edge_agent.run_files.progress import report_uploading
-from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.run_files.steps import StagingContext
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.snapshots.pinned_disks import PinnedDisks
 from intertie.base.background import in_order
-from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StartRun
 from intertie.model.chunks import CHUNK_BYTES
@@ -36,62 +33,37 @@ from intertie.model.task import KeepSnapshots
 from intertie.model.variables import expand_uri
 from intertie.tree.contents import READ_AHEAD
 from intertie.tree.packer import PackedTree
-from intertie.tree.reader import RefusedError
 from intertie.tree.s3 import (
     MANIFEST_MARKER,
     blob_uris,
     manifest_uri,
     verified_manifest,
 )
-from intertie.tree.sources import FileChunk
 
-_INLINE_BYTES = 32 << 20
 _BATCH_BYTES = 1 << 30
 """What one start of the transfer helper downloads."""
 
 
-async def upload_snapshot(
-    transfers: Transfers, command: StartRun, tree: SnapshotReader, snapshot: PackedTree
-) -> None:
-    """Upload a snapshot. Raises as `Transfers.run`, or RefusedError if a file has changed."""
-    jobs = _put_jobs(command, tree, snapshot)
-    while job := await asyncio.to_thread(next, jobs, None):
-        await transfers.run(command, "checkpoint.uri", job, progress=report_uploading)
+async def upload_snapshot(transfers: Transfers, command: StartRun, snapshot: PackedTree) -> None:
+    """Upload a snapshot. Raises as `Transfers.run`, or RefusedError if a file has changed.
 
-
-def _put_jobs(
-    command: StartRun, tree: SnapshotReader, snapshot: PackedTree
-) -> Iterator[PutObjects]:
-    """Yield the jobs that upload a snapshot. Blocks.
-
-    A helper sees one of the task's directories. So it gets bundles and private copies as data.
+    Only the agent can read pinned files, so it streams the blobs that the bucket lacks.
     """
+    sources = await asyncio.to_thread(snapshot.sources)
+    *blobs, manifest = sources
     prefix = _prefix(command)
-    location = snapshot_location(command)
-    job = PutObjects(objects=(), uid=tree.uid, skip_existing=True)
-    by_root = defaultdict[str, list[Object]](list)
-    inline: list[Object] = []
-    *blobs, manifest = snapshot.sources()
-    for blob in blobs:
-        each = Object(uri=f"{prefix}/{location}/{blob.sha256}", sha256=blob.sha256, size=blob.size)
-        if isinstance(blob, FileChunk) and not tree.has_copy(blob.entry):
-            root, file = tree.locate(blob.entry)
-            by_root[str(root)].append(changed(each, file=file, offset=blob.start))
-            continue
-        data = blob.read(0, blob.size)
-        if hashlib.sha256(data).hexdigest() != blob.sha256:
-            raise RefusedError("a file changed while it was read")
-        if inline and sum(other.size for other in inline) + blob.size > _INLINE_BYTES:
-            yield changed(job, objects=tuple(inline))
-            inline = []
-        inline.append(changed(each, data=data))
+    directory = f"{prefix}/{snapshot_location(command)}"
+    objects = [
+        Object(uri=f"{directory}/{blob.sha256}", sha256=blob.sha256, size=blob.size, blob=index)
+        for index, blob in enumerate(blobs)
+    ]
     if blobs:  # All runs share the empty manifest, so none may delete it.
-        inline.append(Object(uri=f"{prefix}/{location}/{manifest.sha256}{MANIFEST_MARKER}"))
-    inline.append(Object(uri=manifest_uri(prefix, manifest.sha256), data=snapshot.manifest.data))
-    last_root, last = by_root.popitem() if by_root else ("", [])
-    for directory, objects in by_root.items():
-        yield changed(job, root=directory, objects=tuple(objects))
-    yield changed(job, root=last_root, objects=(*last, *inline))
+        objects.append(Object(uri=f"{directory}/{manifest.sha256}{MANIFEST_MARKER}"))
+    objects.append(
+        Object(uri=manifest_uri(prefix, manifest.sha256), size=manifest.size, blob=len(blobs))
+    )
+    job = PutObjects(objects=tuple(objects), skip_existing=True)
+    await transfers.run(command, "checkpoint.uri", job, progress=report_uploading, blobs=sources)
 
 
 class SnapshotStager(FileStager):

@@ -161,11 +161,6 @@ class PinnedFiles(SnapshotReader):
                         return False
         return True
 
-    def has_copy(self, entry: FileRef) -> bool:
-        """Return whether the file cannot safely be read by its path."""
-        with self._borrow(entry) as pin:
-            return pin is not None and (self.copies_all or not os.fstat(pin.fd).st_nlink)
-
     def is_hole(self, entry: FileRef, offset: int, size: int) -> bool:
         """See `TreeReader.is_hole`."""
         with self._borrow(entry) as pin:

@@ -155,7 +155,7 @@ class SnapshotUploader:
             tree = await self._pack_ahead(plan, files, send_blob, announce)
         try:
             if in_s3:
-                await upload_snapshot(self._transfers, self._command, files, tree)
+                await upload_snapshot(self._transfers, self._command, tree)
             else:  # Blobs are read again only if the region has lost them.
                 await self._blobs.upload(await asyncio.to_thread(tree.sources))
         except (RefusedError, IntertieError, OSError):

@@ -27,6 +27,7 @@ from edge_agent.domain.events import (
     SnapshotWanted,
     TakeSnapshot,
 )
+from edge_agent.domain.old_saves import old_saves_bytes
 from edge_agent.domain.snapshot import (
     RunEnding,
     SnapshotPolicy,
@@ -372,7 +373,7 @@ class Snapshotter:
                     saved = await self._upload(saved, scan, pins, replace=replace)
                     self._torn.on_stored(verdict, scan.at_ms)
                 except _ERRORS as exc:
-                    # The S3 helper reads by path, and reports a missing file like any other error.
+                    # The S3 helper reports a blob with a wrong digest like any other error.
                     if self._command.checkpoint_uri or not isinstance(exc, IntertieError):
                         self._copies_all = True
                     raise
@@ -647,6 +648,7 @@ class Snapshotter:
             starts_clean=is_partial or not is_restorable,
             has_failed_early=has_failed and (is_soon or not self.policy.completed_ms),
             cut_outputs=self.cut_outputs,
+            final_save_ms=self.policy.saving_after_ms(end.stopped_ms),
         )
 
     def _is_not_as_started(self, scan: DiskScan, request: TakeSnapshot) -> bool:
@@ -721,6 +723,10 @@ class Snapshotter:
             self._scanner.on_stored(scan)
         upload_ms = 1 + (self._clock.now().boot_ns - started_ns) // NS_PER_MS
         saved = changed(saved, upload_ms=upload_ms, upload_bytes_per_s=self._uploader.bytes_per_s)
+        if not self._disk.is_home:
+            entries = (listed.entry for listed in scan.listing())
+            old_bytes = await asyncio.to_thread(old_saves_bytes, entries)
+            saved = changed(saved, old_saves_bytes=min(old_bytes, saved.size))
         return changed(saved, manifest=tree.manifest.sha256)
 
     async def _announce(self, saved: SavedCheckpoint, tree: PackedTree) -> None:

@@ -146,6 +146,7 @@ from regional.domain.runs.imports import ImportingRuns
 from regional.domain.runs.overhead import OverheadMeter
 from regional.domain.runs.progress import RunProgress
 from regional.domain.runs.run import RegionRank, StopIntent
+from regional.domain.runs.slow_saves import SlowSaveWarnings
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.apply import PlanApplier
 from regional.domain.scheduler.backfill import BackfillScheduler
@@ -258,6 +259,7 @@ class RegionCore:
             self._rates.current,
         )
         self._budgets = BudgetTimers(timing.notice_ms)
+        self._slow_saves = SlowSaveWarnings(timing, pool, session, controller)
 
     def _init_nodes(self, site: Site, timing: Timing) -> None:
         """Create the components that track node sessions, leases and failures."""
@@ -615,6 +617,7 @@ class RegionCore:
                 self._bill_overhead(node)
                 self._drains.on_heartbeat(node)
                 self._changes.on_heartbeat(node.id)
+                self._slow_saves.review(node, self.lender.policy.notice)
             case TimeLimitSet():
                 self._changes.on_confirmed(node.id, message)
             case HomeLeaseStatus():
@@ -635,6 +638,7 @@ class RegionCore:
             case CheckpointOffer():
                 self._rates.on_report(node.id, message)
                 self._progress.on_checkpoint_offer(node, message)
+                self._slow_saves.review(node, self.lender.policy.notice)
             case AgentHello() | AgentByteChunk():
                 raise AssertionError(f"the server must handle {type(message).__name__}")
             case _:

@@ -178,6 +178,10 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     starts_clean: bool = False
     own_saves_checksum: int = 0
     """Whether the task has no checkpoint, so that this is only its last disk."""
+    old_saves_bytes: int = 0
+    """The part of `size` that looks like saves which a newer one has replaced."""
+    final_save_ms: int = 0
+    """The time from SIGTERM until the program last saved."""
     write_ms: int = 0
     upload_ms: int = 0
     """How long the rank's saves took to write, and to upload. 0 is unknown."""

@@ -11,6 +11,7 @@ from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.debug import DialBack
 from intertie.model.failure import Attestation, Failure
 from intertie.model.gateway import Gateway
+from intertie.model.move_cost import RunInterruption
 from intertie.model.pool import ResourceRequest, Summary
 from intertie.model.queueing import QueueInfo
 from intertie.model.run_conditions import RunCondition, StagingProgress
@@ -140,6 +141,8 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     message: str = ""
     useful_ms: int = 0
     lost_ms: int = 0
+    save_warning: str = ""
+    interruption: RunInterruption | None = None
     reclaimed_ms: int = 0
     staging_ms: int = 0
     billed_staging_ms: int = 0

@@ -68,6 +68,7 @@ def within_limits(update: RunUpdate) -> RunUpdate:
         node=_name(update.node),
         record=None,
         message=shortened(update.message, MAX_MESSAGE_BYTES),
+        save_warning=_detail(update.save_warning),
         conditions=bounded_conditions(update.conditions),
         progress=bounded_progress(update.progress),
         logs=tuple(

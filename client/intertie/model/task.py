@@ -7,6 +7,7 @@ from intertie.base.values import Value, changed, field
 from intertie.model.decision import Decision
 from intertie.model.failure import Attestation, Failure, Held
 from intertie.model.money import Money
+from intertie.model.move_cost import MoveCost, RunInterruption
 from intertie.model.names import TaskName
 from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.spec import (
@@ -93,6 +94,8 @@ class CheckpointRef(Value, frozen=True, kw_only=True):
     is_partial: bool = False
     """Whether a part of the disk was left out, so that it is restored only on request."""
     has_uneven_saves: bool = False
+    write_ms: int = 0
+    """The longest time that a save of the task has taken, or 0 if it is unknown."""
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:
@@ -291,6 +294,10 @@ class Run(Value, frozen=True, kw_only=True):
     """Whether the region has withheld details. `Client.with_details` reads them."""
     last_disk: CheckpointRef | None = None
     """Its newest files, if they are from an unfinished save and so are not restored."""
+    save_warning: str = ""
+    interruption: RunInterruption | None = None
+    move_cost: MoveCost | None = None
+    """Set when it starts after an interrupted run."""
     at_home: bool = False
     """Whether the region was the project's home at the time of the assignment."""
     default_on_disconnect: OnDisconnect | None = None

@@ -22,7 +22,9 @@ def main() -> None:
     os.umask(0o022)
     if bundle := system_ca_file():  # huggingface_hub would trust only certifi.
         os.environ["SSL_CERT_FILE"] = bundle
-    request: TransferRequest = msgspec.json.decode(sys.stdin.buffer.read(), type=TransferRequest)
+    request: TransferRequest = msgspec.json.decode(
+        sys.stdin.buffer.readline(), type=TransferRequest
+    )
     addresses = frozenset(map(ip_address, request.host_addresses))
     policy = EgressPolicy(
         request.rules or (),

@@ -4,6 +4,7 @@ import errno
 import hashlib
 import os
 import re
+import sys
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -17,6 +18,7 @@ from typing import TypeVar, assert_never
 from obstore import exceptions
 
 from edge_agent.data.jobs import (
+    BLOB_INDEX_BYTES,
     CheckMount,
     Download,
     GetObjects,
@@ -71,6 +73,7 @@ class Transfer:
         self._clock = clock
         self._max_bytes = 1 << 62
         self._lock = Lock()
+        self._stdin_lock = Lock()
         self._streams = Semaphore(MAX_STREAMS)
         self._range_pool = ThreadPoolExecutor(THREADS)
         self._range_slots = Semaphore(THREADS)
@@ -255,14 +258,28 @@ class Transfer:
             with suppress(FileNotFoundError, exceptions.PermissionDeniedError):
                 if store.head(key)["size"] == each.size:
                     return
-        tree, chunks = TreeReader(Path(job.root), job.uid), map(self._counted, [each.data])
+        content: Iterable[bytes] = ()
         if each.file is not None:
-            chunks = map(self._counted, _verified(each, partial(tree.read, each.file)))
+            tree = TreeReader(Path(job.root), job.uid)
+            content = _verified(each, partial(tree.read, each.file))
+        elif each.blob is not None:
+            data = self._request_blob(each.blob, each.size)
+            content = _verified(each, lambda offset, size: data[offset : offset + size])
+        chunks = map(self._counted, content)
         part_bytes = max(8 * CHUNK_BYTES, each.size // _MAX_PARTS)
         if each.size <= part_bytes:
             store.put(key, b"".join(chunks), use_multipart=False)
         else:
             store.put(key, chunks, chunk_size=part_bytes, max_concurrency=2)
+
+    def _request_blob(self, index: int, size: int) -> bytes:
+        """Get a blob from the agent. `edge_agent.data.blob_stream` has the protocol."""
+        with self._stdin_lock:
+            os.write(sys.stdin.fileno(), index.to_bytes(BLOB_INDEX_BYTES))
+            data = sys.stdin.buffer.read(size)
+        if len(data) != size:
+            raise error(Reason.INTERNAL, "the agent has stopped sending.")
+        return data
 
     def _retry(self, attempt: Callable[[], T], position: Callable[[], int] = lambda: 0) -> T:
         """Repeat a call while its server is unreachable, until `position` has stalled too long."""
@@ -315,7 +332,7 @@ def _verified(each: Object, read: Callable[[int, int], bytes]) -> Iterator[bytes
     """Yield the content, and fail before the upload completes if it differs from its digest."""
     digest = hashlib.sha256()
     for offset in range(0, each.size, CHUNK_BYTES):
-        data = read(each.offset + offset, min(CHUNK_BYTES, each.size - offset))
+        data = read(offset, min(CHUNK_BYTES, each.size - offset))
         if each.sha256:
             digest.update(data)
         yield data

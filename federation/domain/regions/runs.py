@@ -196,7 +196,10 @@ class RunTracker:
         is_new = old is None or (new.token, new.step) > (old.token, old.step)
         if not is_new or self._resync.predates_restore(epoch.generation):
             return update
-        if old is None and any(run.checkpoint == new for run in task.runs):
+        known = (run.checkpoint for run in task.runs if run.checkpoint)
+        if old is None and any(
+            (ref.token, ref.snapshots) == (new.token, new.snapshots) for ref in known
+        ):
             return changed(update, checkpoint=None)  # The task has given it up in the meantime.
         message = f"its checkpoint was ignored, because it has a wrong token; {update.message}"
         return changed(update, checkpoint=None, message=message.removesuffix("; "))

@@ -5,6 +5,7 @@ task's last run is its current run, which determines its state and region.
 """
 
 from federation.domain.tasks import held_tasks, torn_checkpoints
+from federation.domain.tasks.move_costs import with_move_cost
 from intertie.base.values import changed
 from intertie.model.disconnect import disconnect_policy, is_autonomous
 from intertie.model.failure import Attestation, Failure, Held
@@ -235,7 +236,7 @@ def confirm_run(task: Task, state: RunState, now_ms: int) -> Task:
 
 def apply_update(task: Task, update: RunUpdate, now_ms: int) -> Task:
     """Apply an update of the current run that does not end it."""
-    run = _merge_update(_current_run(task), update)
+    run = with_move_cost(task, _merge_update(_current_run(task), update), now_ms)
     state = task.state if task.state is TaskState.CANCELLING else LIVE_STATE[update.state]
     return transition(
         task,
@@ -251,7 +252,7 @@ def end_run(task: Task, update: RunUpdate, recovery: Recovery, now_ms: int) -> T
     """End the current run. The task becomes final, is held, or waits for another run."""
     assert update.state is RunState.ENDED, "the update does not end the run"
     assert update.outcome is not None, "an ended run has an outcome"
-    run = _merge_update(_current_run(task), update)
+    run = with_move_cost(task, _merge_update(_current_run(task), update), now_ms)
     # Each placement inside the region is an attempt; the first was counted with the assignment.
     # The region chooses the number, so it is capped to keep the sum within the API's 32 bits.
     local_retries = min(max(0, update.placements - 1), MAX_ATTEMPTS)
@@ -567,6 +568,8 @@ def _merge_update(run: Run, update: RunUpdate) -> Run:
         message=update.message,
         useful_ms=update.useful_ms,
         lost_ms=update.lost_ms,
+        save_warning=update.save_warning,
+        interruption=update.interruption,
         reclaimed_ms=update.reclaimed_ms,
         staging_ms=update.staging_ms,
         billed_staging_ms=update.billed_staging_ms,

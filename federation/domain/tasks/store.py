@@ -11,6 +11,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.rows import DONE, LIVE, SPEC, scope_of
 from federation.domain.tasks.index import update_index
 from intertie.base.values import changed
+from intertie.model.move_cost import format_move_cost
 from intertie.model.names import order_of_id, shard_of_id
 from intertie.model.snapshot_choice import snapshot_notices
 from intertie.model.states import TaskState, WaitReason
@@ -103,6 +104,11 @@ class TaskStore:
             for notice in notices:
                 if notice not in known:
                     self.record_event(after, after, *notice)
+        if before.run is not None and (run := after.run) is not None:
+            if run.move_cost is not None and before.run.move_cost is None:
+                self.record_event(after, after, "MOVE_COST", format_move_cost(run.move_cost))
+            if run.save_warning and not before.run.save_warning:
+                self.record_event(after, after, "SLOW_SAVES", run.save_warning, actor=actor)
 
     def reopen(self, failed: Task, after: Task, message: str, *, actor: str) -> None:
         """Make a task that has failed or lost its results live again."""

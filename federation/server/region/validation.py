@@ -35,6 +35,7 @@ from intertie.model.federation_session import (
 from intertie.model.gateway import Gateway
 from intertie.model.images import DIGEST
 from intertie.model.jurisdiction import Jurisdiction
+from intertie.model.move_cost import RunInterruption
 from intertie.model.names import REGION, TaskName
 from intertie.model.pool import WHOLE, Summary
 from intertie.model.position import parse_position
@@ -209,6 +210,7 @@ def _check_update(update: RunUpdate) -> None:
         _check_checkpoint(ref)
     if update.last_disk is not None and update.last_disk.token.epoch != update.token.epoch:
         raise _protocol_error("run_update.last_disk: its token is not of this run")
+    _check_interruption(update.interruption or RunInterruption())
     if update.image_digest and not DIGEST.fullmatch(update.image_digest):
         raise _protocol_error("run_update.image_digest: must be sha256:DIGEST")
     _check_failures(update)
@@ -224,10 +226,17 @@ def _check_update(update: RunUpdate) -> None:
         raise _protocol_error("run_update.outcome: must be set if and only if the state is ENDED")
 
 
+def _check_interruption(interruption: RunInterruption) -> None:
+    if not all(0 <= ms <= _MAX_TIME_MS for ms in (interruption.at_ms, interruption.unsaved_ms)):
+        raise _protocol_error("run_update.interruption: a time is out of range")
+
+
 def _check_checkpoint(checkpoint: CheckpointRef) -> None:
     """The next region of the task receives this checkpoint and trusts its form."""
     if not 0 <= checkpoint.going_back_ms <= _MAX_TIME_MS:
         raise _protocol_error("run_update.checkpoint: going_back_ms is out of range")
+    if not 0 <= checkpoint.write_ms <= _MAX_TIME_MS:
+        raise _protocol_error("run_update.checkpoint: write_ms is out of range")
     for snapshot in checkpoint.snapshots:
         if min(snapshot.step, snapshot.size) < 0:
             raise _protocol_error("run_update.checkpoint: step and size must not be negative")

@@ -20,7 +20,7 @@ from intertie.rules.scheduling.order import FIRST_GUEST
 from regional.domain.effects import EffectBuffer
 from regional.domain.moves.rates import RateTracker
 from regional.domain.nodes.pool import NodePool
-from regional.domain.runs.commands import grace_ms
+from regional.domain.runs.commands import grace_ms, save_grace_ms
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import DelayedStop, RegionRank, StopIntent, key_of
@@ -46,6 +46,7 @@ def save_time_ms(
     write_ms = max((offer.write_ms for offer in offers), default=0)
     if not (spec.write_time or write_ms):
         return None
+    write_ms = max(write_ms, ranks[0].longest_save_ms)
     # The node sees only the writing. A program usually finishes its step first.
     needed_ms = max(2 * write_ms, 2 * spec.write_time or notice_ms // 4)
     if not with_upload:
@@ -92,7 +93,7 @@ class DelayedStops:
         delay_ms = within_ms - lead_ms - _NODE_LAG_MS
         is_useful = delay_ms > 0 and has_slow_staging(run.variant_spec, run.checkpoint)
         if intent.notice_ms < 0 and within_ms > self.min_notice_ms:
-            write_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
+            write_ms = save_grace_ms(run, self.min_notice_ms)
             intent = changed(intent, notice_ms=grace_ms(write_ms, within_ms))
         if not is_useful or not self._may_wait(ranks):
             self.controller.stop(run, intent)

@@ -20,7 +20,7 @@ from intertie.model.states import FailureClass, Outcome, Party, RunState
 from regional.domain.effects import EffectBuffer, RejectNode
 from regional.domain.moves.delayed_stops import DelayedStops, save_time_ms
 from regional.domain.nodes.pool import NodePool, PoolNode
-from regional.domain.runs.commands import grace_ms
+from regional.domain.runs.commands import grace_ms, save_grace_ms
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
@@ -61,7 +61,7 @@ class NodeDrains:
                 self._preempt(run, why, status.notice_ms, within_ms)
             else:
                 # The host waits for its tasks, so each gets only the time that it normally gets.
-                write_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
+                write_ms = save_grace_ms(run, self.timing.notice_ms)
                 needed_ms = run.request.notice_ms if takes_requests(run) else write_ms
                 notice_ms = min(grace_ms(needed_ms, self.timing.notice_ms), status.notice_ms)
                 self._preempt(run, _SHUTDOWN, notice_ms)

@@ -14,7 +14,7 @@ from intertie.base.values import changed
 from intertie.model.federation_session import GrantRequest
 from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.units import format_millis
-from regional.domain.runs.commands import grace_ms, stop_command
+from regional.domain.runs.commands import save_grace_ms, stop_command
 from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import RegionRank, StopIntent
 
@@ -126,8 +126,7 @@ class BudgetTimers:
         return GrantRequest(task=run.task, epoch=run.token.epoch, needed_ms=needed_ms)
 
     def _grace_ms(self, run: RegionRank) -> int:
-        write_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
-        return grace_ms(write_ms, self._default_grace_ms)
+        return save_grace_ms(run, self._default_grace_ms)
 
     def _lead_ms(self, run: RegionRank) -> int:
         """How early SIGTERM is sent. Even the smallest budget spends half of itself on work."""

@@ -64,6 +64,7 @@ def choose_snapshot(
     is_torn = is_skipped or is_on_trial or any(offer.has_cut_save for offer in offers)
     # A rank that never saves does not notice that its gang has made progress.
     combine = max if is_torn else min
+    save_times_ms = (max(offer.write_ms, offer.final_save_ms) for offer in offers)
     new = CheckpointRef(
         step=step,
         manifest=manifests[0],
@@ -77,6 +78,7 @@ def choose_snapshot(
         going_back_ms=min(combine(offer.going_back_ms for offer in offers), now_ms),
         has_failed_early=any(offer.has_failed_early for offer in offers),
         is_partial=is_partial,
+        write_ms=min(max(run.longest_save_ms, *save_times_ms), now_ms),
     )
     if old is not None and old.snapshots[0].manifests == manifests and len(offers) > 1:
         return SnapshotChoice()

@@ -150,8 +150,8 @@ def stop_command(run: RegionRank, notice_ms: int) -> StopRun:
     assert run.node, "the run is not placed"
     if stop.notice_ms >= 0:
         notice_ms = stop.notice_ms
-    elif stop.outcome in (Outcome.EVICTED, Outcome.PREEMPTED) and run.spec.checkpoint is not None:
-        notice_ms = grace_ms(run.spec.checkpoint.write_time, notice_ms)
+    elif stop.outcome in (Outcome.EVICTED, Outcome.PREEMPTED):
+        notice_ms = save_grace_ms(run, notice_ms)
     assert notice_ms >= 0, "the notice is not negative"
     return StopRun(
         task=run.task,
@@ -160,6 +160,19 @@ def stop_command(run: RegionRank, notice_ms: int) -> StopRun:
         reason=stop.reason,
         notice_ms=notice_ms,
     )
+
+
+def save_grace_ms(run: RegionRank, notice_ms: int) -> int:
+    """Return the grace period of a run that continues later. `notice_ms` is the region's default.
+
+    A save may be in progress, and SIGTERM may start another, so the default grows by two measured
+    saves. A task controls that measurement, so the owner's notice limits it.
+    """
+    declared_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
+    measured_ms = notice_ms + 2 * run.longest_save_ms
+    if not run.native:
+        measured_ms = min(measured_ms, run.request.notice_ms)
+    return grace_ms(max(declared_ms, measured_ms), notice_ms)
 
 
 def grace_ms(write_ms: int, notice_ms: int) -> int:

@@ -9,9 +9,11 @@ from collections.abc import Container, Sequence
 
 from intertie.base.values import changed
 from intertie.model.federation_session import InventoryEntry, RunUpdate
+from intertie.model.move_cost import INTERRUPTED, RunInterruption
 from intertie.model.outputs import missing_outputs
 from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
 from intertie.model.states import FailureClass, Outcome, Party, RunState
+from intertie.model.task import manifests_of
 from regional.domain.runs.checkpoints import last_disk_of, newest_checkpoint
 from regional.domain.runs.classify import Cause
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
@@ -103,6 +105,7 @@ def build_update(ranks: Sequence[RegionRank]) -> RunUpdate:
     time = longest.metered_time
     unbilled_staging_ms = longest.billing.earlier_staging_ms + longest.placement.staging_ms
     is_gang = len(ranks) > 1
+    is_interrupted = state is RunState.ENDED and first.result.outcome in INTERRUPTED
     return RunUpdate(
         task=head.task,
         token=max(run.token for run in ranks),
@@ -125,6 +128,8 @@ def build_update(ranks: Sequence[RegionRank]) -> RunUpdate:
         update_number=0 if any(run.awaits_time_limit for run in ranks) else head.update.number,
         update_refusal=head.update.refusal,
         lost_ms=time.lost_ms,
+        save_warning=head.placement.save_warning,
+        interruption=_interruption(ranks) if is_interrupted and all_started else None,
         reclaimed_ms=time.reclaimed_ms,
         staging_ms=unbilled_staging_ms + time.staging_ms,
         billed_staging_ms=time.staging_ms,
@@ -144,6 +149,22 @@ def build_update(ranks: Sequence[RegionRank]) -> RunUpdate:
         ),
         wait=next((run.wait for run in ranks if run.wait), None),
         nodes=tuple(run.node for run in ranks) if is_gang and any(r.node for r in ranks) else (),
+    )
+
+
+def _interruption(ranks: Sequence[RegionRank]) -> RunInterruption:
+    """A run ends only after its upload, so the end of its program comes from the metered time."""
+    longest = max(ranks, key=lambda run: run.placement.run_ms)
+    placement = longest.placement
+    process_ms = placement.run_ms - placement.overhead_ms
+    saved = manifests_of(newest_checkpoint(ranks))
+    # A save that is not restored counts as unsaved work instead.
+    offers = [offer for run in ranks if (offer := run.placement.offer) and offer.manifest in saved]
+    save_ms = max((offer.final_save_ms for offer in offers), default=0)
+    return RunInterruption(
+        at_ms=min(placement.started_ms + max(0, process_ms - save_ms), longest.result.ended_ms),
+        unsaved_ms=min(placement.unsaved_ms, process_ms),
+        old_saves_bytes=sum(offer.old_saves_bytes for offer in offers),
     )
 
 

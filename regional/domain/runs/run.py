@@ -224,6 +224,8 @@ class RunPlacement(Value, frozen=True, kw_only=True):
     """Whether the node reported that all processes are dead, and that it uploads their files."""
     delayed_stop: DelayedStop | None = None
     pinned: PinnedSnapshot | None = None
+    save_warning: str = ""
+    """See `slow_saves`."""
 
     @property
     def unsaved_ms(self) -> int:
@@ -469,6 +471,12 @@ class RegionRank(Value, frozen=True, kw_only=True):
             return 0
         move_after = self.spec.tolerance.move_after
         return granted_ms if move_after is None else min(granted_ms, move_after)
+
+    @property
+    def longest_save_ms(self) -> int:
+        """The longest time that a save of the task has taken, on any rank and in any run, or 0."""
+        ref = self.checkpoint
+        return 0 if ref is None or ref.is_inherited or self.spec.service else ref.write_ms
 
     @property
     def awaits_last_save(self) -> bool:

@@ -22,7 +22,7 @@ from intertie.rules.scheduling.order import (
     service_rate,
     with_spec,
 )
-from regional.domain.runs.commands import grace_ms
+from regional.domain.runs.commands import save_grace_ms
 from regional.domain.runs.gangs import excluded_nodes
 from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import RegionRank
@@ -197,7 +197,7 @@ def job_of(ranks: Sequence[RegionRank], notice_ms: int) -> Job:
         interruptible=spec.tolerance.interruptible,
         reclaimable=run.request.reclaimable,
         timeout_ms=spec.run.timeout,
-        grace_ms=grace_ms(spec.checkpoint.write_time if spec.checkpoint else 0, notice_ms),
+        grace_ms=save_grace_ms(run, notice_ms),
         estimate_ms=spec.estimate.duration if spec.estimate else 0,
         checkpoint_ms=spec.checkpoint.interval if spec.checkpoint else 0,
         has_checkpoint=run.checkpoint is not None,

@@ -238,7 +238,13 @@ def _check_offer(offer: CheckpointOffer) -> None:
     _check_token(offer.token)
     if _SHA256.fullmatch(offer.manifest) is None:
         raise _protocol_error("checkpoint_offer.manifest: is not a SHA-256 digest")
-    numbers = (offer.size, offer.written_boot_ms, offer.going_back_ms)
+    numbers = (
+        offer.size,
+        offer.written_boot_ms,
+        offer.going_back_ms,
+        offer.old_saves_bytes,
+        offer.final_save_ms,
+    )
     if not 0 <= offer.step < MAX_STEP or not all(0 <= each <= MAX_BYTES for each in numbers):
         raise _protocol_error("checkpoint_offer: a number is out of range")
 

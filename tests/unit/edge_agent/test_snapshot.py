@@ -4,11 +4,14 @@ from typing import Any
 
 import pytest
 
+from edge_agent.domain.old_saves import old_saves_bytes
 from edge_agent.domain.snapshot import ChangedFile, RunEnding, SnapshotPolicy
 from edge_agent.domain.torn import SaveVerdict, TornSnapshots
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
+
+INCOMPLETE = "checkpoint-5/checkpoint-is-incomplete.txt"
 
 
 class Program:
@@ -69,6 +72,10 @@ def test_appends_leave_a_moment_quiet_and_a_save_does_not() -> None:
         ("checkpoint-5/training_args.bin", 0, True),
         ("checkpoint-5/rng_state_1.pth", 1, False),
         ("checkpoint-5/training_args.bin checkpoint-5/trainer_state.json", 0, False),
+        (f"{INCOMPLETE} checkpoint-5/config.json", 0, True),
+        (f"checkpoint-5/trainer_state.json {INCOMPLETE}", 0, True),
+        (f"{INCOMPLETE} checkpoint-5/trainer_state.json", 0, False),
+        (f"{INCOMPLETE} checkpoint-9/trainer_state.json", 0, False),
         ("dcp/__0_0.distcp dcp/.metadata", 0, False),
         ("dcp/__0_0.distcp dcp/.metadata dcp/__0_0.distcp", 0, True),
     ],
@@ -145,3 +152,18 @@ def test_the_trial_of_a_torn_snapshot_ends_with_a_save() -> None:
     assert program.snapshot().is_on_trial
     program.write("last.pt", is_zip=True)
     assert not program.snapshot().is_on_trial
+
+
+@pytest.mark.parametrize(
+    ("paths", "old_files"),
+    [
+        ("checkpoint-50/model checkpoint-50/optimizer checkpoint-100/model", 2),
+        (".intertie-work/epoch=1-step=5.ckpt .intertie-work/epoch=2-step=10.ckpt", 1),
+        ("100/state 200/state 300/state", 2),
+        ("a/step-1 b/step-2 last.pt", 0),
+        ("model-1-of-2.safetensors model-2-of-2.safetensors rank0.pt rank1.pt", 0),
+        (".intertie-outputs/1.png .intertie-outputs/2.png", 0),
+    ],
+)
+def test_old_saves_are_told_from_shards_and_results(paths: str, old_files: int) -> None:
+    assert old_saves_bytes(FileRef(path=path, size=1) for path in paths.split()) == old_files

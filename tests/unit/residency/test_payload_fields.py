@@ -42,7 +42,9 @@ REVIEWED_TEXT = {
     "RegionReplicas": "name",
 }
 """The text fields of the classes that are metadata as a whole."""
-REVIEWED_UPDATE = "task node message image_digest excluded nodes placement_reasons proof_salt"
+REVIEWED_UPDATE = (
+    "task node message image_digest excluded nodes placement_reasons save_warning proof_salt"
+)
 """The text fields of `RunUpdate`. `regional.domain.runs.redaction` must handle each new one."""
 
 SPEC = TaskSpec(

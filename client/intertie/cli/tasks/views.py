@@ -18,6 +18,7 @@ from intertie.formats.text import (
 from intertie.model.arrays import format_summary, parameters_of
 from intertie.model.dependencies import upstreams_of
 from intertie.model.disconnect import disconnect_policy, is_autonomous
+from intertie.model.move_cost import format_move_cost
 from intertie.model.outputs import TaskOutput, runs_with_outputs
 from intertie.model.snapshot_choice import snapshot_notices
 from intertie.model.states import OnDisconnect, TaskState
@@ -116,6 +117,11 @@ def _checkpoint(task: Task) -> str:
     return f"snapshot {checkpoint.step}, {format_size(checkpoint.size)}"
 
 
+def _last_moves(task: Task) -> str:
+    costs = [run.move_cost for run in task.runs if run.move_cost is not None]
+    return "\n".join(map(format_move_cost, costs[-3:]))
+
+
 def _copies(task: Task) -> str:
     """Describe the complete copies of the checkpoint, newest first."""
     held = [(c.checkpoint, c.region) for c in task.copies if c.checkpoint and not c.is_abandoned]
@@ -211,6 +217,8 @@ TASK: View[Task] = View(
         Column("remedy", lambda task: task.held.remedy if task.held else ""),
         Column("checkpoint", _checkpoint),
         Column("snapshots", lambda task: "\n".join(text for _, text in snapshot_notices(task))),
+        Column("slow saves", lambda task: task.live_run.save_warning if task.live_run else ""),
+        Column("last moves", _last_moves),
         Column("checkpoint copies", _copies),
         Column("submitted from", lambda task: task.submitted_from),
         Column("submit limit", lambda task: str(task.submit_limit or "")),

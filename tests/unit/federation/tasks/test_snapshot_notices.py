@@ -3,6 +3,7 @@
 import pytest
 
 from intertie.base.values import changed
+from intertie.model.move_cost import RunInterruption
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import CheckpointRef, Task, Wait
 from intertie.model.token import Token
@@ -99,3 +100,32 @@ def test_a_failed_trial_in_another_region_goes_back_within_the_bound(
     else:
         assert (task.state, task.checkpoint) == (TaskState.HELD, tried)
         assert ("@1:previous" if has_whole else "--from-start") in task.message
+
+
+@pytest.mark.parametrize(
+    ("node", "old_gib", "ending"),
+    [
+        ("b", 1, "moved 4.0GiB"),
+        ("b", 2, "moved 4.0GiB; 2.0GiB of that were old saves, so keep fewer saves to move faster"),
+        ("a", 2, "restored 4.0GiB on the same node"),
+    ],
+)
+def test_the_cost_of_a_move_is_reported_once(node: str, old_gib: int, ending: str) -> None:
+    harness = CoreHarness()
+    task = harness.run_task()
+    started_ms = harness.clock.now().utc_ms
+    harness.advance(2)
+    harness.end(
+        task,
+        Outcome.EVICTED,
+        node="a",
+        started_ms=started_ms,
+        lost_ms=1_000,
+        checkpoint=changed(snapshot(task, 1), size=4 << 30),
+        interruption=RunInterruption(at_ms=started_ms + 1_000, old_saves_bytes=old_gib << 30),
+    )
+    harness.place_after_backoff()
+    for at_ms in (started_ms + 3_000, started_ms + 9_000):
+        harness.update(task, RunState.RUNNING, node=node, started_ms=at_ms, resumed_step=1)
+    messages = [event.message for event in harness.events(task) if event.reason == "MOVE_COST"]
+    assert messages == [f"after run 1: paused 2s, repeats 1s of work, {ending}"]
