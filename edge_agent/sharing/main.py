@@ -122,6 +122,9 @@ def _mount(
             connection.shutdown(socket.SHUT_WR)
     while any(mount.is_connected and not mount.error for mount in mounts):
         time.sleep(_DRAIN_POLL_S)
+    # If sshfs outlived this process, it would print "remote host has disconnected" to the log.
+    for mount in mounts:
+        mount.sshfs.kill()
     return ""
 
 

@@ -78,6 +78,7 @@ def test_rank_0_runs_commands_on_its_peer_and_follow_shows_both(
     assert set(done.stdout.splitlines()) == expected, done.stderr
     assert done.stderr.count("warning: run.command: `mpiexec` will not span the 2 nodes") == 1
     assert "[intertie:" not in done.stderr
+    assert "remote host has disconnected" not in done.stderr
     tails = cluster.cli("task", "logs", "peers", "--follow", "--tail=1", "--stdout").stdout
     assert sorted(tails.splitlines()) == ["rank 0 | 2/0", "rank 1 | 2/0"]
     assert cluster.cli("task", "logs", "peers", "--follow", "--rank=1").stdout == "2/0"
