@@ -263,7 +263,8 @@ async def test_a_rerun_has_the_old_code_image_and_packages(
     assert await output(user, again) == f"{name} 1.0\nold new\n"
     spec = (await user.client.with_details(again)).spec
     assert spec is not None
-    assert spec.run.python == PythonSpec(file="requirements.txt", requirements=(f"{name}==1.0",))
+    pin = f"{name}==1.0  # pinned by rerun"
+    assert spec.run.python == PythonSpec(file="requirements.txt", requirements=(pin,))
 
 
 async def test_a_python_environment_is_deleted_with_its_task(

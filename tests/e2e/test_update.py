@@ -23,6 +23,8 @@ async def test_the_node_enforces_the_new_timeout_of_a_running_task(
             task = await user.client.update_task(name, {"run.timeout": f"{seconds}s"})
             break
         except IntertieError as refusal:
+            if (await user.client.get_task(name)).is_final:
+                break  # The node has applied the limit before it could confirm it.
             if "has already run" not in refusal.message:
                 raise
     task = await user.wait(task)

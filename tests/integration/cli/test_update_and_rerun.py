@@ -53,6 +53,14 @@ def test_a_colleague_needs_own_secrets(
     assert "belongs to ann" in harness.cli("task", "rerun", task, "--failed", identity=BOB).stderr
 
 
+def test_another_image_drops_earlier_pins_and_a_build_is_not_pinned(harness: CliHarness) -> None:
+    python = "run.python=['own==1', 'added==1  # pinned by rerun']"
+    task = harness.submit("built", *NOWHERE, "--image=old", "--set=run.build=make", "--set", python)
+    assert "run.build installs is not pinned" in harness.cli("task", "rerun", task).stderr
+    (new,) = harness.json("task", "rerun", task, "--set", "run.image=new")["tasks"]
+    assert new["spec"]["run"]["python"]["requirements"] == ["own==1"]
+
+
 def test_an_expired_upload_is_explained(
     harness: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:

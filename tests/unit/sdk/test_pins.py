@@ -23,6 +23,6 @@ def test_pins_keep_credentials_and_take_no_source_from_the_record() -> None:
         python="3.12", packages=(package("torch", "2.9+cpu"), lib, *hostile)
     )
     pinned, unpinned = with_packages(run, -1, software)
-    lines = ("torch", f"{own}@{COMMIT}", "torch==2.9+cpu")
+    lines = ("torch", f"{own}@{COMMIT}", "torch==2.9+cpu  # pinned by rerun")
     assert (pinned.python, unpinned) == (PythonSpec(requirements=lines, version="3.12"), hostile)
     assert with_packages(pinned, -1, software)[0] == pinned

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 
 from intertie.cli.printing import write_log
 from intertie.model.task import Task
@@ -68,11 +68,20 @@ async def print_lines_of(
         prefix = f"{label} | ".encode()
         write_log(b"".join(prefix + line for line in lines), err=stream == "stderr")
 
-    async with aclosing(chunks):
+    def finish_lines() -> None:
+        for source in list(unfinished):
+            write(*source, [unfinished.pop(source) + b"\n"])
+
+    run = 0
+    async with aclosing(chunks), AsyncExitStack() as stack:
+        stack.callback(finish_lines)  # Also after an error or Ctrl-C.
         async for chunk in chunks:
             if not name and not with_rank:
                 write_log(chunk.data, err=chunk.stream == "stderr")
                 continue
+            if chunk.run != run:
+                finish_lines()
+                run = chunk.run
             source = (chunk.rank, chunk.stream)
             # Progress bars end their lines with a carriage return, or never.
             lines = (unfinished.pop(source, b"") + chunk.data).splitlines(keepends=True)
@@ -82,5 +91,3 @@ async def print_lines_of(
                 else:
                     unfinished[source] = lines.pop()
             write(*source, lines)
-    for source, rest in unfinished.items():
-        write(*source, [rest + b"\n"])

@@ -10,6 +10,8 @@ from intertie.model.spec import PythonSpec, RunSpec
 
 _PIN = re.compile(r"[a-z0-9][a-z0-9-]*==[0-9][0-9A-Za-z.!+_-]*")
 _GIT_URL = re.compile(r"git\+\w+://(?P<repository>[^@#]+)@(?P<commit>[0-9a-f]{40,})")
+_PIN_COMMENT = "  # pinned by rerun"
+"""Distinguishes the added requirements from the user's own."""
 
 
 def with_image_digest(run: RunSpec, variant: int, digest: str) -> RunSpec:
@@ -61,13 +63,28 @@ def with_packages(
     return changed(run, variants=tuple(variants)), unpinned
 
 
+def without_added_pins(run: RunSpec) -> RunSpec:
+    """Remove the requirements that `with_packages` has added for an earlier rerun."""
+
+    def unpinned(python: PythonSpec | None) -> PythonSpec | None:
+        if python is None:
+            return None
+        own = tuple(line for line in python.requirements if not line.endswith(_PIN_COMMENT))
+        return changed(python, requirements=own)
+
+    variants = tuple(changed(each, python=unpinned(each.python)) for each in run.variants)
+    return changed(run, python=unpinned(run.python), variants=variants)
+
+
 def _pinned_lines(lines: Sequence[str], package: InstalledPackage) -> list[str] | None:
     """A second URL would conflict with the first and lack its credentials, so that is edited."""
     if not package.url:
         line = package.requirement
         if not _PIN.fullmatch(line):  # A region wrote the record, and must not add options or URLs.
             return None
-        return list(lines) if line in lines else [*lines, line]
+        if line in lines or line + _PIN_COMMENT in lines:
+            return list(lines)
+        return [*lines, line + _PIN_COMMENT]
     if (git := _GIT_URL.match(package.url)) is None:
         return None
     source = re.compile(rf"(?<=[/@])({re.escape(git['repository'])})(@[^\s#;]+)?(?=[\s#;]|$)")

@@ -12,6 +12,7 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.formats.specfile import parse_spec
 from intertie.formats.specwriter import format_spec
 from intertie.model.arrays import array_id_of
+from intertie.model.builds import builds_of
 from intertie.model.dependencies import upstreams_of
 from intertie.model.images import image_of
 from intertie.model.names import PIPELINE_LABEL
@@ -24,7 +25,7 @@ from intertie.model.texts import abbreviated
 from intertie.sdk.calls.names import TaskSource
 from intertie.sdk.calls.packing import python_files
 from intertie.sdk.calls.payloads import read_spec, with_details
-from intertie.sdk.calls.pins import python_of, with_image_digest, with_packages
+from intertie.sdk.calls.pins import python_of, with_image_digest, with_packages, without_added_pins
 from intertie.wire.tasks import RETRY_LIMITS, task_from_pb
 
 RERUN_LABEL = "rerun-of"
@@ -96,9 +97,12 @@ async def _pinned(
         _log.warning("run.build is not pinned: a node that lacks its layer runs it again")
     if len(section.variants) > 1:
         _log.warning("only the variant of its last run has pinned versions")
+    if builds_of(section):
+        _log.warning("what run.build installs is not pinned: a node without its layer builds again")
     reason = "none are recorded"
     if fields := [path for path in changes if path.startswith(_SOFTWARE_FIELDS)]:
         reason = f"{fields[0]} is changed"
+        section = without_added_pins(section)
     elif run is not None and run.started_ms:
         try:
             software = (await client.run_record(task, run)).software
