@@ -11,6 +11,7 @@ from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
 from intertie.errors import IntertieError, invalid
+from intertie.wire.compatibility import with_all_conditions
 from intertie.wire.generate import Read, Write, generate
 from intertie.wire.matching import Match, Override, match_fields
 from intertie.wire.scalars import FieldError
@@ -68,6 +69,8 @@ def _converters(
     if key not in _CONVERTERS:
         matches = match_fields(model, message, overrides)
         _CONVERTERS[key] = generate(model, matches, overrides, _inner)
+        if "all_conditions" in message.fields_by_name:
+            _CONVERTERS[key] = with_all_conditions(*_CONVERTERS[key])
     return _CONVERTERS[key]
 
 

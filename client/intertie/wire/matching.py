@@ -141,7 +141,7 @@ def match_fields(
         if field.name not in taken
     )
     found = {match.pb for match in matches} | {override.pb for override in overrides}
-    left = set(message.fields_by_name) - found
+    left = set(message.fields_by_name) - found - {"all_conditions"}  # See `compatibility`.
     assert not left, f"{message.full_name} has {sorted(left)}, but {model.__name__} does not"
     return matches
 

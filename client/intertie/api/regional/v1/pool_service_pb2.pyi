@@ -141,7 +141,7 @@ class Quarantine(_message.Message):
     def __init__(self, since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., by: _Optional[str] = ..., reason: _Optional[str] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class PoolRun(_message.Message):
-    __slots__ = ("task", "token", "state", "outcome", "native", "node", "queue_time", "start_time", "end_time", "exit_code", "message", "checkpoint", "outputs", "failures", "attestation", "wait", "rank", "conditions", "progress", "principal", "user", "at_home", "reclaimable")
+    __slots__ = ("task", "token", "state", "outcome", "native", "node", "queue_time", "start_time", "end_time", "exit_code", "message", "checkpoint", "outputs", "failures", "attestation", "wait", "rank", "conditions", "progress", "principal", "user", "at_home", "reclaimable", "all_conditions")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -165,6 +165,7 @@ class PoolRun(_message.Message):
     USER_FIELD_NUMBER: _ClassVar[int]
     AT_HOME_FIELD_NUMBER: _ClassVar[int]
     RECLAIMABLE_FIELD_NUMBER: _ClassVar[int]
+    ALL_CONDITIONS_FIELD_NUMBER: _ClassVar[int]
     task: str
     token: _token_pb2.Token
     state: _states_pb2.RunState
@@ -188,7 +189,8 @@ class PoolRun(_message.Message):
     user: str
     at_home: bool
     reclaimable: bool
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., native: bool = ..., node: _Optional[str] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., message: _Optional[str] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., rank: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., principal: _Optional[str] = ..., user: _Optional[str] = ..., at_home: bool = ..., reclaimable: bool = ...) -> None: ...
+    all_conditions: _containers.RepeatedCompositeFieldContainer[_run_conditions_pb2.RunCondition]
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., native: bool = ..., node: _Optional[str] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., message: _Optional[str] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., rank: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., principal: _Optional[str] = ..., user: _Optional[str] = ..., at_home: bool = ..., reclaimable: bool = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ...) -> None: ...
 
 class ListNodesRequest(_message.Message):
     __slots__ = ("page_size", "page_token")
