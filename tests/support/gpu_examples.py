@@ -9,12 +9,14 @@ from tests.support.tutorial import ROOT
 
 ENTRYPOINTS: dict[str, list[str]] = {
     "pytorch/pytorch": [],
+    "pytorch/pytorch:2.9.1-cuda12.8-cudnn9-devel": [],
     "vllm/vllm-openai": ["vllm", "serve"],
     "vllm/vllm-openai:v0.11.0": ["python3", "-m", "vllm.entrypoints.openai.api_server"],
 }
 """From the projects' Dockerfiles. An example with another GPU image needs an entry.
 
 That of v0.11.0 is from a Dockerfile of its time (FlashInfer 0.3.1), not from the tag itself.
+PyTorch's `devel` image is assumed to have at most NVIDIA's, which only runs its arguments.
 """
 _OTHER_IMAGES = ("debian:", "ghcr.io/acme/", "ghcr.io/team/", "python:", "redis:")
 """These are invented, or have no GPU software."""
