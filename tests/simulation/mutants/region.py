@@ -152,7 +152,7 @@ MUTANTS = (
         ("I6", "OWN"),
         (
             Cut(
-                "regional.domain.scheduler.apply:PlanApplier._place",
+                "regional.domain.scheduler.apply:PlanApplier.place",
                 "in enumerate(ranks):",
                 "in enumerate(ranks[:2]):",
             ),

@@ -41,6 +41,7 @@ from typing import Any
 from federation.domain.events import CancelTask, FenceRun, RetryTask, SetProjectTrust
 from intertie.base.values import changed
 from intertie.model.agent_session import CancelPreparation, PrepareRun
+from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.project import ProjectTrust
 from intertie.model.spec import (
     Accelerators,
@@ -57,7 +58,7 @@ from intertie.model.spec import (
     TaskSpec,
     Tolerance,
 )
-from intertie.model.states import OnDisconnect
+from intertie.model.states import FailureClass, OnDisconnect
 from intertie.model.task import Task
 from intertie.model.token import Token
 from regional.domain.runs.run import RegionRank
@@ -104,6 +105,7 @@ class ScenarioRunner:
         self._tasks: dict[str, Task] = {}
         self._waiting: list[str] = []
         self._behaviours: dict[str, Behaviour] = {}
+        self._meets_faulty_node: set[str] = set()
         self._undo: dict[tuple[str, ...], Callable[[], None]] = {}
         self._request_count = 0
 
@@ -196,6 +198,8 @@ class ScenarioRunner:
                 deadline=_ms(options.get("deadline", "0s")),
             ),
         )
+        if options.get("node_fault") == "yes":
+            self._meets_faulty_node.add(name)
         if "prepare" in options:
             env = {"PREPARATION": str(_ms(options["prepare"]) // 1000)}
             spec = changed(spec, run=changed(spec.run, env=env), model_weights=(WEIGHTS,))
@@ -364,7 +368,14 @@ class ScenarioRunner:
         return next((name for name, task_id in self._names.items() if task_id == id_), id_)
 
     def _behaviour_of(self, task: str, token: Token) -> Behaviour:
-        del token
+        if token.epoch.n == 1 and self._name_of(task) in self._meets_faulty_node:
+            fault = Diagnosis(
+                failure_class=FailureClass.HARDWARE,
+                confidence=1.0,
+                source=EvidenceSource.KERNEL,
+                summary="a simulated fault",
+            )
+            return Behaviour(duration_ms=6_000, exit_code=1, diagnosis=fault)
         return self._behaviours.get(self._name_of(task), Behaviour(duration_ms=10_000))
 
     def _observe(self, entry: Entry) -> None:  # noqa: C901 - one case per entry
