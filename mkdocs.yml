@@ -212,6 +212,7 @@ nav:
       - How servers keep and delete data: internals/storage.md
       - What is tested: internals/testing.md
       - Performance: internals/performance.md
+      - Performance history: internals/performance-history.md
       - Data for the benchmarks: internals/benchmark-data.md
       - Design decisions: internals/adr/README.md
       - Contributing: source/CONTRIBUTING.md
