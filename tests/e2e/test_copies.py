@@ -522,6 +522,9 @@ async def test_user_repeats_a_sweep_whose_region_is_lost_before_the_copy(tmp_pat
         reader = await user.wait_until(reader, lambda t: bool(advice(t)), "the advice")
         (command,) = advice(reader)
         await let_pass(GRACE_NS / 1e9, "west counts as lost after that time")
+        with pytest.raises(IntertieError, match="no reachable region has a copy") as refusal:
+            await user.client.download_outputs(str(last.name), tmp_path / "lost")
+        assert f"`intertie {command}`" in refusal.value.remedy
         await cli(cluster, *command.split())
         repeated = await user.wait(reader, 120)
         assert await user.logs(repeated) == b"member 0\nmember 1\n"

@@ -19,15 +19,28 @@ def resubmit_command(task: Task) -> str:
     return "intertie submit TASK.yaml" + (f" --from {shlex.quote(name)}" if name else "")
 
 
-def lost_outputs_error(task: Task, region: str, resume_from: str = "") -> IntertieError:
-    """Return the error for a download. `resume_from` selects a snapshot that is reachable."""
+def lost_outputs_error(
+    task: Task, region: str, resume_from: str = "", *, can_rerun: bool = False
+) -> IntertieError:
+    """Return the error for a download.
+
+    Args:
+        task: The task that has written the outputs.
+        region: The unreachable region that has them.
+        resume_from: Selects a snapshot that is reachable.
+        can_rerun: Whether `task rerun --failed` would repeat the task. That needs no task file.
+    """
     command = resubmit_command(task)
     if task.spec is None or PIPELINE_LABEL not in task.spec.labels:
         command += f" --set array=0 --set indexes={task.index}" if task.group else ""
         command += f" --resume-from {resume_from}" if resume_from else ""
     elif resume_from and not task.group:  # Later steps need all members of an array.
         command += " --set " + shlex.quote(f"{task.spec.name}:resume_from={resume_from}")
-    remedy = f"Wait for {region}. If it is lost, run the task again: `{command}`."
+    advice = f"run the task again: `{command}`"
+    if can_rerun:
+        rerun = f"intertie task rerun {task.group or task.id} --failed"
+        advice = f"repeat the task from its start with `{rerun}`, or run `{command}`"
+    remedy = f"Wait for {region}. If it is lost, {advice}."
     last = task.run
     if last is not None and last.outputs and region not in (last.region, *last.holders):
         remedy += f" To get only what the last run wrote, download with --run {last.n}."

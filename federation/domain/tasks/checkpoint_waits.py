@@ -36,7 +36,6 @@ _MAX_RESTORE_RETRY_MS = HOUR_MS
 _RECHECK_MS = 5_000
 _RESTART_AFTER_MS = 10 * 60_000
 _GONE = (RegionState.LEFT, RegionState.REMOVED)
-_FROM_START = "`intertie task retry --from-start` gives it up"
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,18 +154,18 @@ class CheckpointWaits:
         state = self._state_of(region)
         is_gone = state in _GONE
         detail = f"{snapshot} is at {region}, which is unreachable"
-        next_step = f"continues when {region} returns; {_FROM_START}"
+        next_step = f"continues when {region} returns; {_from_start(task)}"
         regions = (c.region for c in task.copies if c.checkpoint and not c.is_abandoned)
         others = (r for r in regions if self._state_of(r) not in _GONE)
         second = next((other for other in others if other != region), "")
         if second and is_gone:
             detail = f"{region} is gone, and the copy in {second} is unreachable"
-            next_step = f"continues when {second} returns; {_FROM_START}"
+            next_step = f"continues when {second} returns; {_from_start(task)}"
         elif second:
             next_step = f"continues when {region} returns, or from the copy in {second}"
         elif state is RegionState.REMOVED:
             detail = f"all copies of {snapshot} are gone: {region} was removed"
-            next_step = f"waits until it is cancelled; {_FROM_START}"
+            next_step = f"waits until it is cancelled; {_from_start(task)}"
         elif is_gone:
             detail = f"all copies of {snapshot} are gone: {region} has left the federation"
         restart_ns = NEVER
@@ -218,7 +217,7 @@ class CheckpointWaits:
         if run.placements:
             due_ms = task.updated_ms + min(delay_ms, _MAX_RESTORE_RETRY_MS)
         left_ms = min(max(0, due_ms - now.utc_ms), _MAX_RESTORE_RETRY_MS)
-        wait = _wait(task, run.message, f"tries again; {_FROM_START}", now.utc_ms + left_ms)
+        wait = _wait(task, run.message, f"tries again; {_from_start(task)}", now.utc_ms + left_ms)
         return CheckpointWait(wait, route_ns=now.boot_ns + left_ms * NS_PER_MS)
 
     # --- residency -------------------------------------------------------------------------------
@@ -309,6 +308,10 @@ def may_restart(task: Task) -> bool:
     """Return whether a task starts from the beginning if its checkpoint is unavailable."""
     checkpoint = lifecycle.spec_of(task).checkpoint
     return checkpoint is not None and checkpoint.if_unavailable is IfUnavailable.RESTART
+
+
+def _from_start(task: Task) -> str:
+    return f"`intertie task retry {task.id} --from-start` gives it up"
 
 
 def _wait(task: Task, detail: str, next_step: str, next_ms: int) -> Wait:

@@ -41,7 +41,7 @@ _FREE_STORAGE = (
 )
 _NO_CHECKPOINT = (
     "Wait for the checkpoint, or ask the operator of its region to bring it back. To give up all "
-    "saved work, run `intertie task retry --from-start`."
+    "saved work, run `intertie task retry {task} --from-start`."
 )
 _RAN_BEFORE = (
     "The task was placed before, so its hardware may be quarantined or offline. It continues when "
@@ -188,7 +188,7 @@ class Explainer:
             verdicts = tuple(changed(v, success_ms=0, cost=None, assumed=()) for v in verdicts)
             remedy = task.held.remedy if task.held is not None else ""
         elif wait and wait.reason is WaitReason.CHECKPOINT:
-            remedy = _NO_CHECKPOINT
+            remedy = _NO_CHECKPOINT.format(task=task.id)
         elif (wait and wait.reason in (WaitReason.NO_CAPACITY, WaitReason.STORAGE)) or not any(
             v.feasible and v.units_now for v in verdicts
         ):

@@ -525,7 +525,7 @@ def test_user_learns_that_all_copies_are_gone(order: tuple[str, str]) -> None:
         scene.remove(region)
     message = scene.events("CHECKPOINT_UNAVAILABLE")[-1]
     assert "all copies of snapshot 1 are gone" in message
-    assert "intertie task retry --from-start" in message
+    assert f"`intertie task retry {scene.current.id} --from-start`" in message
     assert scene.current.state is TaskState.PENDING
 
 
