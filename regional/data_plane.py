@@ -6,7 +6,7 @@ from functools import partial
 from intertie.api.agent.v1.input_service_pb2_grpc import add_InputServiceServicer_to_server
 from intertie.api.agent.v1.log_service_pb2_grpc import add_LogServiceServicer_to_server
 from intertie.api.agent.v1.site_cache_service_pb2_grpc import add_SiteCacheServiceServicer_to_server
-from intertie.api.federation.v1.blob_service_pb2 import BlobUrl
+from intertie.api.federation.v1.blob_service_pb2 import BatchedBlob
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.api.federation.v1.task_service_pb2_grpc import add_TaskServiceServicer_to_server
 from intertie.api.regional.v1.payload_service_pb2_grpc import add_PayloadServiceServicer_to_server
@@ -206,15 +206,19 @@ class DataPlane:
         payloads = PayloadServicer(self.payloads, self.uploads, self._egress.check_payload)
         add_PayloadServiceServicer_to_server(payloads, gateway)
         add_BlobServiceServicer_to_server(BlobServicer(payloads.authorize), gateway)
-        results = ResultServicer(self.reader.stream, self.peers.locate_runs, self._url_of)
+        results = ResultServicer(self.reader.stream, self.peers.locate_runs, self._sign)
         add_TaskServiceServicer_to_server(results, gateway)
 
-    async def _url_of(self, request: ReadBytes) -> BlobUrl | None:
+    async def _sign(self, request: ReadBytes, batch: Sequence[str]) -> dict[str, BatchedBlob]:
         if caller().role is not Role.SCHEDULER:
-            return None
-        blob, _ = await self.reader.find_blob(request)
+            return {}
+        sizes = await self.reader.find_batch(request, batch)
         store = self.references.blobs.of(project_of(request.task))
-        return await self.direct.serve(store, str(caller()), blob.sha256, blob.size)
+        signed = {}
+        for sha256, size in sizes.items():
+            if url := await self.direct.serve(store, str(caller()), sha256, size):
+                signed[sha256] = BatchedBlob(sha256=sha256, size_bytes=size, url=url)
+        return signed
 
     def _is_home(self, project: str) -> bool:
         core = self._commit_loop.runtime.core

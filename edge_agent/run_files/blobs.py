@@ -27,6 +27,7 @@ from intertie.base.background import in_order
 from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError, IntertieError, Reason, error, invalid
+from intertie.model.chunks import CHUNK_BYTES
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from intertie.tree.sources import Bytes
 from serverlib.blobs.http_client import MAX_WRITE_BYTES, BlobRequestError
@@ -177,7 +178,10 @@ class RegionBlobs:
 
         async def receive() -> None:
             offset = sum(map(len, pieces))
-            stream = self._chunks(sha256, offset, verify=verify, of_snapshot=of_snapshot)
+            in_batch = of_snapshot and size == CHUNK_BYTES and not verify
+            stream = self._chunks(
+                sha256, offset, verify=verify, of_snapshot=of_snapshot, in_batch=in_batch
+            )
             async with self._workers.downloads.slots, aclosing(stream):
                 async for data in stream:
                     pieces.append(data)
@@ -257,6 +261,7 @@ class RegionBlobs:
         *,
         verify: bool = False,
         of_snapshot: bool = False,
+        in_batch: bool = False,
     ) -> AsyncGenerator[bytes, None]:
         """Stream a blob from the region, or from the URL that it answers with."""
         request = pb.ReadBlobRequest(
@@ -274,14 +279,18 @@ class RegionBlobs:
             while True:
                 request.accepted.CopyFrom(self._direct.accepted)
                 redirect = None
-                with window.round_trip():
-                    async with aclosing(self._responses(request)) as responses:
-                        async for response in responses:
-                            if response.HasField("url"):
-                                redirect = response
-                            else:
-                                report_received()
-                                yield response.data
+                if in_batch and window.is_busy and not has_slot:
+                    batches = self._workers.downloads.batches
+                    redirect = await batches.request(_batch_kind("read"), sha256, self._read_urls)
+                if redirect is None:
+                    with window.round_trip():
+                        async with aclosing(self._responses(request)) as responses:
+                            async for response in responses:
+                                if response.HasField("url"):
+                                    redirect = response
+                                else:
+                                    report_received()
+                                    yield response.data
                 if redirect is None:
                     return
                 breaker = self._direct.breaker(redirect.url)
@@ -304,6 +313,26 @@ class RegionBlobs:
                 else:
                     breaker.on_success()
                     return
+
+    async def _read_urls(self, digests: Sequence[str]) -> dict[str, pb.ReadBlobResponse]:
+        """Return URLs for chunks of a snapshot, by digest."""
+        request = pb.ReadBlobRequest(
+            sha256=digests[0],
+            batch=digests[1:],
+            limit=1,  # A region that has no URL sends data.
+            accepted=self._direct.accepted,
+            may_be_arriving=True,
+            scope=current_scope.get(),
+        )
+        answers = {}
+        async with aclosing(self._responses(request)) as responses:
+            async for response in responses:
+                if response.HasField("url"):
+                    answers[request.sha256] = response
+                for blob in response.batch:
+                    answer = pb.ReadBlobResponse(url=blob.url, size_bytes=blob.size_bytes)
+                    answers[blob.sha256] = answer
+        return answers
 
     async def _responses(
         self, request: pb.ReadBlobRequest
@@ -422,7 +451,7 @@ class RegionBlobs:
         attempts = 0
         while True:
             async with limits.slots:
-                answer = await self._upload_url(source)
+                answer = await self._step(source, commit=False)
                 if answer.HasField("url"):
                     try:
                         answer = await self._put(source, answer, in_memory)
@@ -433,13 +462,28 @@ class RegionBlobs:
             if not answer.HasField("url"):
                 return answer
             self._direct.breaker(answer.url).on_success()
-            await self._call_upload(_direct_step(source, pb.DirectUpload(commit=True)))
+            await self._step(source, commit=True)
             return answer
 
-    async def _upload_url(self, source: UploadSource) -> pb.UploadBlobResponse:
-        step = pb.DirectUpload(accepted=self._direct.accepted)
-        with self._workers.uploads.window.round_trip():
-            return await self._call_upload(_direct_step(source, step))
+    async def _step(
+        self, source: UploadSource, *, commit: bool, may_wait: bool = True
+    ) -> pb.UploadBlobResponse:
+        """Request a URL, or commit what was written to it. `may_wait` allows a batch."""
+        limits = self._workers.uploads
+
+        async def call(digests: Sequence[str]) -> dict[str, pb.UploadBlobResponse]:
+            step = pb.DirectUpload(commit=commit, accepted=self._direct.accepted, batch=digests[1:])
+            with limits.window.round_trip():
+                response = await self._call_upload(_direct_step(source, step))
+            answers = {blob.sha256: pb.UploadBlobResponse(url=blob.url) for blob in response.batch}
+            return answers | {source.sha256: response}
+
+        if not may_wait or source.size != CHUNK_BYTES:
+            return (await call([source.sha256]))[source.sha256]
+        kind = _batch_kind("commit" if commit else "sign")
+        answer = await limits.batches.request(kind, source.sha256, call)
+        assert answer is not None, "a call answers for its first blob"
+        return answer
 
     async def _put(
         self, source: UploadSource, answer: pb.UploadBlobResponse, in_memory: bool
@@ -447,7 +491,7 @@ class RegionBlobs:
         """Write a blob when it is its turn. Return the latest answer, which may have no URL."""
         async with self._workers.uploads.window.slot(source.size) as is_url_old:
             if is_url_old or not self._direct.breaker(answer.url).is_usable:
-                answer = await self._upload_url(source)
+                answer = await self._step(source, commit=False, may_wait=False)
             if answer.HasField("url"):
                 if in_memory:
                     content = source.read(0, source.size)
@@ -503,6 +547,12 @@ class RegionBlobs:
                 report_blocked(last_error.message)
             _log.info("blob service unavailable", error=last_error.message, retries=backoff.retries)
             await backoff.wait()
+
+
+def _batch_kind(step: str) -> tuple[str, str, int, str]:
+    """A batch is sent with the scope of its first request, so all must be for the same lease."""
+    scope = current_scope.get() or pb.BlobScope()
+    return step, scope.task, scope.run, scope.claim
 
 
 async def _requests(

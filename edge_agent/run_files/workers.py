@@ -4,8 +4,10 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextvars import ContextVar
-from typing import ParamSpec, TypeVar
+from typing import Generic, ParamSpec, TypeVar
 
+from intertie.api.federation.v1.blob_service_pb2 import ReadBlobResponse, UploadBlobResponse
+from serverlib.blobs.batches import RequestBatches
 from serverlib.blobs.window import TransferWindow
 from serverlib.telemetry.cpu import ChargingExecutor
 
@@ -17,12 +19,13 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class TransferLimits:
+class TransferLimits(Generic[T]):
     """The limits of one direction. `window` applies while the bytes of a blob are on the link."""
 
     def __init__(self) -> None:
         self.slots = asyncio.Semaphore(MAX_TRANSFERS)
         self.window = TransferWindow()
+        self.batches = RequestBatches[T](self.window)
 
 
 class ProjectWorkers:
@@ -30,8 +33,8 @@ class ProjectWorkers:
 
     def __init__(self) -> None:
         self.threads = ChargingExecutor(MAX_THREADS)
-        self.uploads = TransferLimits()
-        self.downloads = TransferLimits()
+        self.uploads = TransferLimits[UploadBlobResponse]()
+        self.downloads = TransferLimits[ReadBlobResponse]()
 
 
 current_workers: ContextVar[ProjectWorkers | None] = ContextVar("intertie_workers", default=None)

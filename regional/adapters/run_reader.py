@@ -118,7 +118,7 @@ class RunReader:
     async def stream(self, request: ReadBytes) -> AsyncGenerator[ByteChunk, None]:
         """Yield chunks up to the end. With `wait_ms`, follow a log until its run ends."""
         if request.checkpoint_blob or request.result_blob:
-            blob, check_egress = await self.find_blob(request)
+            blob, check_egress = await self._find_blob(request)
             offset = request.offset
             async for data in self._blobs(request).read(blob.sha256, offset):
                 check_egress()
@@ -168,7 +168,7 @@ class RunReader:
             request, limit=min(request.limit, MAX_CHUNK), wait_ms=min(request.wait_ms, MAX_WAIT_MS)
         )
         if request.checkpoint_blob or request.result_blob:
-            blob, _ = await self.find_blob(request)
+            blob, _ = await self._find_blob(request)
             return await self._read_blob(blob, request)
         if request.stream not in (*STREAMS, COMBINED, REPORT):
             raise invalid("stream", f"{request.stream[:40]!r} is not stdout, stderr or combined")
@@ -290,10 +290,10 @@ class RunReader:
                 changed(lease, run=request.run, trees=(group,), detail=reference.detail), sizes
             )
 
-    async def find_blob(self, request: ReadBytes) -> tuple[StoredFile, Callable[[], None]]:
+    async def _find_blob(self, request: ReadBytes) -> tuple[StoredFile, Callable[[], None]]:
         """Return the requested blob if it may be sent, and a way to check again."""
         digest = request.checkpoint_blob or request.result_blob
-        check = await self._check_blob(request, digest)
+        _, check = await self._check_blob(request, digest)
         (stat,) = await self._blobs(request).stat([digest])
         if not stat.exists:
             raise blob_not_found(digest)
@@ -301,8 +301,24 @@ class RunReader:
             await self._blobs(request).check_for_reader(stat)
         return StoredFile(path="", sha256=digest, size=stat.size), check
 
-    async def _check_blob(self, request: ReadBytes, digest: str) -> Callable[[], None]:
-        """Raise an error unless the task has a blob and it may be sent. Return the second check."""
+    async def find_batch(self, request: ReadBytes, batch: Sequence[str]) -> dict[str, int]:
+        """Return the sizes of the requested blob, and of those of `batch` in the same reference."""
+        digest = request.checkpoint_blob or request.result_blob
+        reference, _ = await self._check_blob(request, digest)
+        others = await self._references.referenced_by([reference], batch)
+        stats = await self._blobs(request).stat([digest, *others])
+        if not stats[0].exists:
+            raise blob_not_found(digest)
+        return {stat.sha256: stat.size for stat in stats if stat.exists}
+
+    async def _check_blob(
+        self, request: ReadBytes, digest: str
+    ) -> tuple[Reference, Callable[[], None]]:
+        """Raise an error unless the task has a blob and it may be sent.
+
+        Returns:
+            The reference whose blobs may be sent, and a way to check that again.
+        """
         is_for_move = request.checkpoint_blob and request.reader_region and not request.for_copy
         try:
             reference = await self._reference_with(request, digest, may_sync=not is_for_move)
@@ -311,7 +327,7 @@ class RunReader:
                 raise
             if writer := await self._data.wait_for_upload(request.task, digest):
                 self._egress.check(writer, request)
-                return partial(self._egress.check, writer, request)
+                return self._data.lease(writer), partial(self._egress.check, writer, request)
             reference = await self._reference_with(request, digest)
         if copy := copy_of(reference):
             check = partial(
@@ -322,7 +338,7 @@ class RunReader:
         check()
         if request.checkpoint_blob and not request.offset:
             await self._keep_snapshot(request, reference)
-        return check
+        return reference, check
 
     async def _read_blob(self, blob: StoredFile, request: ReadBytes) -> ByteChunk:
         start = request.offset if request.offset >= 0 else max(0, blob.size + request.offset)

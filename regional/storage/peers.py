@@ -24,11 +24,11 @@ from intertie.model.gateway import Scope
 from intertie.model.task import CheckpointOrigin
 from intertie.rules.residency import Constraints
 from intertie.transport.channels import Channels
-from intertie.transport.gateways import Gateways, Metadata, Read, Target
+from intertie.transport.gateways import Gateways, Metadata, Target
 from intertie.transport.rpc_errors import error_from_rpc
 from regional.domain.runs.run import RegionRank
-from regional.storage.pull import DirectSource, PullSource
-from serverlib.blobs.http_client import BlobRoute, RouteBreaker, data_server_route
+from regional.storage.pull import BlobLocation, DirectSource, PullSource
+from serverlib.blobs.http_client import RouteBreaker, data_server_route
 
 _LOCATE_S = 30.0
 
@@ -131,11 +131,17 @@ class Peers:
                 async for response in stream:
                     yield response.data
 
-        async def locate(sha256: str) -> tuple[BlobRoute, str] | None:
-            request = new_request(name=origin.task, run=origin.run, sha256=sha256, wants_url=True)
+        async def locate(digests: Sequence[str]) -> dict[str, BlobLocation]:
+            request = new_request(
+                name=origin.task,
+                run=origin.run,
+                sha256=digests[0],
+                batch=digests[1:],
+                wants_url=True,
+            )
             with suppress(IntertieError, grpc.aio.AioRpcError):
                 return await self._locate(target, method, request)
-            return None
+            return {}
 
         breaker = RouteBreaker(f"the data server of {origin.region}")
         breaker = self._breakers.setdefault(origin.region, breaker)
@@ -144,17 +150,27 @@ class Peers:
         )
 
     async def _locate(
-        self, target: Target, method: str, request: Read
-    ) -> tuple[BlobRoute, str] | None:
+        self,
+        target: Target,
+        method: str,
+        request: pb.ReadTaskOutputRequest | pb.ReadTaskCheckpointRequest,
+    ) -> dict[str, BlobLocation]:
         if (access := await self.gateways.direct_access(target)) is None:
-            return None
+            return {}
         stub, metadata = self.gateways.stub(target.region, access, TaskServiceStub)
-        url = BlobUrl()
+        urls: dict[str, BlobUrl] = {}
         async for response in getattr(stub, method)(request, metadata=metadata, timeout=_LOCATE_S):
-            url = response.url
+            urls = {blob.sha256: blob.url for blob in response.batch[: len(request.batch)]}
+            urls[request.sha256] = response.url
         gateway, name = access.gateway, self.gateways.server_name(target.region)
-        route = data_server_route(gateway.address, url.port, name, gateway.trust_pem)
-        return (route, url.path) if url.path else None
+        return {
+            sha256: (
+                data_server_route(gateway.address, url.port, name, gateway.trust_pem),
+                url.path,
+            )
+            for sha256, url in urls.items()
+            if url.path
+        }
 
     async def _call(self, method: str, request: object) -> Any:  # noqa: ANN401 - its response
         try:

@@ -30,6 +30,7 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.manifest import MAX_BYTES
+from serverlib.blobs.batches import RequestBatches
 from serverlib.blobs.direct import DirectTransfers, is_direct_size
 from serverlib.blobs.http_client import BlobRequestError, BlobRoute, RouteBreaker
 from serverlib.blobs.references import Reference, StorageClass
@@ -46,15 +47,32 @@ _WRONG_CONTENT = frozenset({Reason.DIGEST_MISMATCH, Reason.OFFSET_MISMATCH, Reas
 
 ReadBlob = Callable[[str, int], AsyncGenerator[bytes, None]]
 """Streams the blob with a digest from an offset in bytes. Raises IntertieError."""
+BlobLocation = tuple[BlobRoute, str]
+"""The route to a data server, and a signed path there."""
 
 
-@dataclass(frozen=True, slots=True)
 class DirectSource:
-    """Another region's data server. `locate` returns the route and path for a digest, or None."""
+    """Another region's data server. `sign` asks its region for a batch of locations, by digest."""
 
-    locate: Callable[[str], Awaitable[tuple[BlobRoute, str] | None]]
-    breaker: RouteBreaker
-    window: TransferWindow = field(default_factory=TransferWindow)
+    def __init__(
+        self,
+        sign: Callable[[Sequence[str]], Awaitable[dict[str, BlobLocation]]],
+        breaker: RouteBreaker,
+    ) -> None:
+        self._sign = sign
+        self.breaker = breaker
+        self.window = TransferWindow()
+        self._batches = RequestBatches[BlobLocation](self.window)
+
+    async def locate(self, sha256: str, *, may_wait: bool) -> BlobLocation | None:
+        """Return where a blob is, if it can be read directly. `may_wait` allows a batch."""
+        if may_wait:
+            return await self._batches.request(None, sha256, self._sign_timed)
+        return (await self._sign_timed([sha256])).get(sha256)
+
+    async def _sign_timed(self, digests: Sequence[str]) -> dict[str, BlobLocation]:
+        with self.window.round_trip():
+            return await self._sign(digests)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -234,9 +252,12 @@ class Puller:
     async def _share(self, reference: Reference, sha256: str) -> bool:
         """Take a blob that another pull has received. Return False if it is gone."""
         lease = self.references.pull_lease(reference)
-        sizes = await self.references.retain(lease, [sha256])
-        self._space.consume(lease, sum(sizes.values()))
-        return bool(sizes)
+        blobs = self.references.blobs.of(lease.project)
+        (stat,) = await blobs.stat([sha256])
+        if stat.exists:
+            await self._space.record(lease, sha256, stat.size)
+            (stat,) = await blobs.stat([sha256])  # The collector may have been faster.
+        return stat.exists
 
     async def _admit(self, reference: Reference, sha256: str, size: int) -> None:
         lease, progress = self.references.pull_lease(reference), self.progress(reference)
@@ -254,8 +275,7 @@ class Puller:
         direct, remote = self._direct, source.direct
         if not (direct and remote and remote.breaker.is_usable and is_direct_size(size)):
             return False
-        with remote.window.round_trip():
-            location = await remote.locate(sha256)
+        location = await remote.locate(sha256, may_wait=True)
         if location is None:
             return False
         lease, progress = self.references.pull_lease(reference), self.progress(reference)
@@ -270,7 +290,7 @@ class Puller:
         try:
             async with remote.window.slot(size) as is_url_old:
                 if is_url_old:
-                    location = await remote.locate(sha256)
+                    location = await remote.locate(sha256, may_wait=False)
                 if location is None or not remote.breaker.is_usable:
                     return False
                 await direct.fetch(lease.key, sha256, size, location, on_received)

@@ -5,10 +5,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from intertie.model.chunks import CHUNK_BYTES
+from serverlib.blobs.batches import BATCH_CHUNKS
 from serverlib.blobs.references import Reference, References
 
-MAX_BLOBS = 4
-"""Fewer than a writer has in flight, so that its link stays busy while these wait."""
 MAX_WAIT_S = 0.3
 
 
@@ -33,7 +32,7 @@ class GroupCommit:
         group, commit = self._groups[lease.key]
         group.sizes[sha256] = size
         # Only after a whole chunk is another one likely to follow.
-        if len(group.sizes) >= MAX_BLOBS or size != CHUNK_BYTES:
+        if len(group.sizes) >= BATCH_CHUNKS or size != CHUNK_BYTES:
             group.is_full.set()
         await asyncio.shield(commit)
 

@@ -12,8 +12,10 @@ from contextlib import aclosing
 
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1 import blob_service_pb2_grpc as pb_grpc
+from intertie.base.background import wait_all
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import Reason, error, invalid
+from serverlib.blobs.batches import MAX_BATCH_CHUNKS
 from serverlib.blobs.direct import DirectTransfers, is_direct_size
 from serverlib.blobs.root import blob_not_found
 from serverlib.blobs.store import BlobStore, Upload, check_digests
@@ -141,25 +143,30 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
     ) -> pb.UploadBlobResponse:
         sha256, size = request.sha256, request.size_bytes
         direct = access.direct
-        check_digests([sha256])
+        digests = checked_batch(sha256, request.direct.batch)
         if request.direct.commit:
-            if direct and await direct.commit(
-                access.store, access.owner, sha256, size, access.record
-            ):
-                return pb.UploadBlobResponse(sha256=sha256, size_bytes=size)
-            raise offset_mismatch(size, 0, "Send the blob in a stream.")
-        (stat,) = await access.store.stat([sha256], owner=access.owner)
+            return await _commit(access, digests, size)
+        stat, *others = await access.store.stat(digests, owner=access.owner)
         if stat.exists:  # A caller that cannot see the blob must prove that it has the content.
             visible = await access.retain([sha256])
             (stat,) = await access.store.stat([sha256], owner=access.owner, visible=visible)
-        url = None
-        if direct and not stat.exists and not stat.size and is_direct_size(size):
-            await access.admit(sha256, size, 0)
-            accepted = request.direct.accepted
-            url = await direct.upload_url(access.owner, str(caller()), sha256, size, accepted)
-        return pb.UploadBlobResponse(
-            sha256=sha256, size_bytes=stat.size, exists=stat.exists, url=url
-        )
+        response = pb.UploadBlobResponse(sha256=sha256, size_bytes=stat.size, exists=stat.exists)
+        if not direct or stat.exists or stat.size or not is_direct_size(size):
+            return response
+        # A missing answer would show that a hidden blob exists.
+        visible = await access.visible(digests[1:])
+        new = [s.sha256 for s in others if not (s.sha256 in visible and (s.exists or s.size))]
+        await access.admit(sha256, size * (1 + len(new)), 0)
+        accepted = request.direct.accepted
+        for each in (sha256, *new):
+            url = await direct.upload_url(access.owner, str(caller()), each, size, accepted)
+            if url is None:
+                break
+            if each == sha256:
+                response.url.CopyFrom(url)
+            else:
+                response.batch.add(sha256=each, size_bytes=size, url=url)
+        return response
 
     async def _begin(self, access: BlobCaller, first: pb.UploadBlobRequest) -> Upload:
         sha256 = first.sha256
@@ -211,12 +218,54 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         if (direct := access.direct) is not None and request.offset < size:
             url = await direct.read_url(access.store, str(caller()), sha256, size, request.accepted)
             if url is not None:
-                yield pb.ReadBlobResponse(url=url, size_bytes=size)
+                batch = await _sign_batch(access, direct, request) if request.batch else []
+                yield pb.ReadBlobResponse(url=url, size_bytes=size, batch=batch)
                 return
         offset = request.offset
         async for data in access.store.read(sha256, offset, request.limit):
             yield pb.ReadBlobResponse(data=data, offset=offset)
             offset += len(data)
+
+
+def checked_batch(sha256: str, batch: Sequence[str]) -> list[str]:
+    """Return the distinct digests of a request, `sha256` first. Raises INVALID_FIELD."""
+    if len(batch) > MAX_BATCH_CHUNKS:
+        raise invalid("batch", f"has {len(batch)} digests; send at most {MAX_BATCH_CHUNKS}")
+    digests = list(dict.fromkeys([sha256, *batch]))
+    check_digests(digests)
+    return digests
+
+
+async def _commit(access: BlobCaller, digests: Sequence[str], size: int) -> pb.UploadBlobResponse:
+    committed = set[str]()
+
+    async def commit(sha256: str) -> None:
+        direct = access.direct
+        if direct and await direct.commit(access.store, access.owner, sha256, size, access.record):
+            committed.add(sha256)
+
+    await wait_all(*map(commit, digests))
+    first, *others = digests
+    if first not in committed:
+        raise offset_mismatch(size, 0, "Send the blob in a stream.")
+    batch = [pb.BatchedBlob(sha256=each, size_bytes=size) for each in others if each in committed]
+    return pb.UploadBlobResponse(sha256=first, size_bytes=size, batch=batch)
+
+
+async def _sign_batch(
+    access: BlobCaller, direct: DirectTransfers, request: pb.ReadBlobRequest
+) -> list[pb.BatchedBlob]:
+    _, *digests = checked_batch(request.sha256, request.batch)
+    visible = await access.visible(digests)
+    peer = str(caller())
+    signed = []
+    for stat in await access.store.stat([each for each in digests if each in visible]):
+        if not stat.exists:
+            continue
+        url = await direct.read_url(access.store, peer, stat.sha256, stat.size, request.accepted)
+        if url is not None:
+            signed.append(pb.BatchedBlob(sha256=stat.sha256, size_bytes=stat.size, url=url))
+    return signed
 
 
 async def _is_visible(access: BlobCaller, sha256: str) -> bool:

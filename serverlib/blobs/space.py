@@ -173,10 +173,6 @@ class StoreSpace:
     async def record(self, lease: Reference, sha256: str, size: int) -> None:
         """Add a verified blob to a lease, and take its size from the reservation."""
         await self._commits.add(lease, sha256, size)
-        self.consume(lease, size)
-
-    def consume(self, lease: Reference, size: int) -> None:
-        """Take bytes that a lease has received from its reservation."""
         if reservation := self._reservations.get(lease.key):
             reservation.left_bytes = max(0, reservation.left_bytes - size)
 

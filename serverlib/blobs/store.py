@@ -228,10 +228,12 @@ class BlobStore:
         if visible is not None:
             pairs = zip(digests, sizes, strict=True)
             sizes = [size if sha256 in visible else None for sha256, size in pairs]
+        missing = [sha256 for sha256, size in zip(digests, sizes, strict=True) if size is None]
+        received = await in_thread(self._received, missing, owner) if missing else {}
         return [
             BlobStat(sha256, exists=True, size=size)
             if size is not None
-            else BlobStat(sha256, exists=False, size=await self._received(sha256, owner))
+            else BlobStat(sha256, exists=False, size=received[sha256])
             for sha256, size in zip(digests, sizes, strict=True)
         ]
 
@@ -347,9 +349,9 @@ class BlobStore:
         while page := await in_thread(lambda: next(pages, None)):
             yield page
 
-    async def _received(self, sha256: str, owner: str) -> int:
-        name = self._uploads.name(sha256, owner, self.project)
-        return await in_thread(self._uploads.offset, name) or 0
+    def _received(self, digests: Sequence[str], owner: str) -> dict[str, int]:
+        names = {sha256: self._uploads.name(sha256, owner, self.project) for sha256 in digests}
+        return {sha256: self._uploads.offset(name) or 0 for sha256, name in names.items()}
 
     def _resume(self, name: str, sha256: str, size: int, *, prove: bool) -> int:
         stored_size = None if prove else self.root.size(sha256)

@@ -35,7 +35,13 @@ class TransferWindow:
         self._finished = deque[tuple[float, int]]()
         self._delays_s = deque[float](maxlen=_DELAY_SAMPLES)
         self._turn = asyncio.Lock()
-        self._freed = asyncio.Event()
+        self.changed = asyncio.Event()
+        """Set when a transfer ends or a batch is full. Each waiter checks its own condition."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether enough is in flight that the next transfer need not start at once."""
+        return self._in_flight_bytes >= max(MIN_CHUNKS, self.chunks // 2) * CHUNK_BYTES
 
     @property
     def chunks(self) -> int:
@@ -62,12 +68,12 @@ class TransferWindow:
         counted_bytes = min(size, CHUNK_BYTES)  # One huge blob must not block all others.
         async with self._turn:
             while self._in_flight_bytes >= self.chunks * CHUNK_BYTES:
-                self._freed.clear()
-                await self._freed.wait()
+                self.changed.clear()
+                await self.changed.wait()
             self._in_flight_bytes += counted_bytes
         try:
             yield now_s() - started_s > _FRESH_URL_S
             self._finished.append((now_s(), size))
         finally:
             self._in_flight_bytes -= counted_bytes
-            self._freed.set()
+            self.changed.set()

@@ -7,7 +7,7 @@ from contextlib import aclosing
 import msgspec
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.api.federation.v1.blob_service_pb2 import BlobUrl
+from intertie.api.federation.v1.blob_service_pb2 import BatchedBlob, BlobUrl
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceServicer
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
@@ -17,6 +17,7 @@ from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
 from intertie.model.gateway import DIRECT, REPORT
 from intertie.model.task import OutputTree
 from serverlib.blobs.outputs import OutputFiles
+from serverlib.blobs.service import checked_batch
 from serverlib.blobs.store import check_digests
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.layers.authorization import denied
@@ -29,8 +30,8 @@ POLL_S = 1.0
 
 Stream = Callable[[ReadBytes], AsyncGenerator[ByteChunk, None]]
 """Checks residency, and yields the chunks that have data."""
-FindUrl = Callable[[ReadBytes], Awaitable[BlobUrl | None]]
-"""Checks residency, and returns where the caller can read a blob from the data server."""
+SignUrls = Callable[[ReadBytes, Sequence[str]], Awaitable[dict[str, BatchedBlob]]]
+"""Checks residency, and returns the data server's URLs of a blob and its batch, by digest."""
 LocateRuns = Callable[[pb.ListRunLocationsRequest], Awaitable[pb.ListRunLocationsResponse]]
 """Asks the federation, because a region does not know whether a task has moved on."""
 
@@ -38,8 +39,8 @@ LocateRuns = Callable[[pb.ListRunLocationsRequest], Awaitable[pb.ListRunLocation
 class ResultServicer(TaskServiceServicer):
     """Implements the methods that read a run's data. A gateway refuses all others."""
 
-    def __init__(self, stream: Stream, locate: LocateRuns, url_of: FindUrl) -> None:
-        self._url_of = url_of
+    def __init__(self, stream: Stream, locate: LocateRuns, sign: SignUrls) -> None:
+        self._sign = sign
         self._stream = stream
         self._locate = locate
         # A page token only holds a path. With a constant key, it survives a restart.
@@ -87,9 +88,9 @@ class ResultServicer(TaskServiceServicer):
         self, request: pb.ReadTaskOutputRequest, context: Context
     ) -> AsyncIterator[pb.ReadTaskOutputResponse]:
         if request.wants_url:
-            check_digests([request.sha256])
             read = changed(_read(request.run, 0, 0), result_blob=request.sha256)
-            yield pb.ReadTaskOutputResponse(url=await self._url_of(read))
+            url, batch = await self._urls(read, request.batch)
+            yield pb.ReadTaskOutputResponse(url=url, batch=batch)
             return
         source = _LocalOutputs(self._stream, self._locate, verify=request.verify)
         async with aclosing(self._outputs.read(source, request)) as responses:
@@ -112,10 +113,19 @@ class ResultServicer(TaskServiceServicer):
             verify=request.verify,
         )
         if request.wants_url:
-            yield pb.ReadTaskCheckpointResponse(url=await self._url_of(read))
+            url, batch = await self._urls(read, request.batch)
+            yield pb.ReadTaskCheckpointResponse(url=url, batch=batch)
             return
         async for chunk in self._stream(read):
             yield pb.ReadTaskCheckpointResponse(data=chunk.data, offset=chunk.offset)
+
+    async def _urls(
+        self, read: ReadBytes, batch: Sequence[str]
+    ) -> tuple[BlobUrl | None, list[BatchedBlob]]:
+        sha256, *others = checked_batch(read.checkpoint_blob or read.result_blob, batch)
+        signed = await self._sign(read, others)
+        url = signed.pop(sha256).url if sha256 in signed else None
+        return url, list(signed.values())
 
 
 class _LocalOutputs:

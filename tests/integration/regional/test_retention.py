@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from intertie.api.federation.v1 import blob_service_pb2 as blob_pb
 from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStatus
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
@@ -65,6 +66,10 @@ class Job:
         )
 
     async def read(self, sha256: str, limit: int = 1_000, region: str = "") -> str:
+        request = self.read_request(sha256, limit, region)
+        return (await self.harness.federation.read("eu", request)).error
+
+    def read_request(self, sha256: str, limit: int = 1_000, region: str = "") -> ReadBytes:
         request = ReadBytes(
             id=0,
             task=self.task,
@@ -75,8 +80,7 @@ class Job:
             limit=limit,
             wait_ms=0,
         )
-        request = changed(request, checkpoint_blob=sha256, reader_region=region)
-        return (await self.harness.federation.read("eu", request)).error
+        return changed(request, checkpoint_blob=sha256, reader_region=region)
 
     async def stores(self, digests: set[str]) -> None:
         await eventually(lambda: stored_digests(self.region.config.blobs_url) == digests)
@@ -257,6 +261,32 @@ async def test_a_pilot_without_a_sandbox_reads_only_the_blobs_of_the_named_run(
     private = await job.harness.blobs(other).put(b"a key")
     assert await job.harness.blobs(other).read(private) == b"a key"
     assert (await refusal_of(job.harness.blobs(job.task).read(private))).reason is Reason.NOT_FOUND
+
+    blobs = job.harness.blobs(job.task)
+    hidden = await job.harness.blobs(other).put(b"h" * MIB)
+    first, second = [await blobs.put(byte * MIB) for byte in (b"1", b"2")]
+    accepted = blob_pb.AcceptedUrls(data_server=True)
+    batch = [hidden, second, digest(b"missing")]
+    read = blob_pb.ReadBlobRequest(sha256=first, batch=batch, accepted=accepted, scope=blobs.scope)
+    (answer,) = [each async for each in blobs.stub.ReadBlob(read)]
+    assert [blob.sha256 for blob in answer.batch] == [second]
+    step = blob_pb.DirectUpload(accepted=accepted, batch=batch)
+    write = blob_pb.UploadBlobRequest(
+        sha256=digest(b"new"), size_bytes=MIB, direct=step, scope=blobs.scope
+    )
+    answer = await blobs.stub.UploadBlob([write])
+    assert [blob.sha256 for blob in answer.batch] == [hidden, digest(b"missing")]
+
+
+async def test_a_batch_gives_another_region_only_blobs_of_the_same_snapshot(
+    job: Job, spec: TaskSpec
+) -> None:
+    saved = await job.save(1)
+    other = job.harness.federation.assign("eu", spec).task
+    await eventually(lambda: len(job.agent.runs) == 2)
+    private = await job.harness.blobs(other).put(b"a key")
+    request = job.read_request(tree(1), region="us")
+    assert set(await job.data.reader.find_batch(request, [private, *saved])) == saved
 
 
 def two_saves(step: int) -> tuple[bytes, ...]:

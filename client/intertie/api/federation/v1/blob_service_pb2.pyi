@@ -82,24 +82,38 @@ class AcceptedUrls(_message.Message):
     def __init__(self, store: bool = ..., data_server: bool = ...) -> None: ...
 
 class DirectUpload(_message.Message):
-    __slots__ = ("commit", "accepted")
+    __slots__ = ("commit", "accepted", "batch")
     COMMIT_FIELD_NUMBER: _ClassVar[int]
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
+    BATCH_FIELD_NUMBER: _ClassVar[int]
     commit: bool
     accepted: AcceptedUrls
-    def __init__(self, commit: bool = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ...) -> None: ...
+    batch: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, commit: bool = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class UploadBlobResponse(_message.Message):
-    __slots__ = ("sha256", "size_bytes", "url", "exists")
+    __slots__ = ("sha256", "size_bytes", "url", "exists", "batch")
     SHA256_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     EXISTS_FIELD_NUMBER: _ClassVar[int]
+    BATCH_FIELD_NUMBER: _ClassVar[int]
     sha256: str
     size_bytes: int
     url: BlobUrl
     exists: bool
-    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., exists: bool = ...) -> None: ...
+    batch: _containers.RepeatedCompositeFieldContainer[BatchedBlob]
+    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., exists: bool = ..., batch: _Optional[_Iterable[_Union[BatchedBlob, _Mapping]]] = ...) -> None: ...
+
+class BatchedBlob(_message.Message):
+    __slots__ = ("sha256", "size_bytes", "url")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    size_bytes: int
+    url: BlobUrl
+    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ...) -> None: ...
 
 class StatBlobsRequest(_message.Message):
     __slots__ = ("sha256", "scope")
@@ -126,7 +140,7 @@ class StatBlobsResponse(_message.Message):
     def __init__(self, blobs: _Optional[_Iterable[_Union[BlobStat, _Mapping]]] = ...) -> None: ...
 
 class ReadBlobRequest(_message.Message):
-    __slots__ = ("sha256", "offset", "limit", "restoring_task", "accepted", "verify", "scope", "may_be_arriving")
+    __slots__ = ("sha256", "offset", "limit", "restoring_task", "accepted", "verify", "scope", "may_be_arriving", "batch")
     SHA256_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -135,6 +149,7 @@ class ReadBlobRequest(_message.Message):
     VERIFY_FIELD_NUMBER: _ClassVar[int]
     SCOPE_FIELD_NUMBER: _ClassVar[int]
     MAY_BE_ARRIVING_FIELD_NUMBER: _ClassVar[int]
+    BATCH_FIELD_NUMBER: _ClassVar[int]
     sha256: str
     offset: int
     limit: int
@@ -143,18 +158,21 @@ class ReadBlobRequest(_message.Message):
     verify: bool
     scope: BlobScope
     may_be_arriving: bool
-    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., restoring_task: _Optional[str] = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ..., verify: bool = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ..., may_be_arriving: bool = ...) -> None: ...
+    batch: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., restoring_task: _Optional[str] = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ..., verify: bool = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ..., may_be_arriving: bool = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReadBlobResponse(_message.Message):
-    __slots__ = ("data", "offset", "url", "size_bytes", "fetched_bytes")
+    __slots__ = ("data", "offset", "url", "size_bytes", "fetched_bytes", "batch")
     DATA_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     FETCHED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    BATCH_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     offset: int
     url: BlobUrl
     size_bytes: int
     fetched_bytes: int
-    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., size_bytes: _Optional[int] = ..., fetched_bytes: _Optional[int] = ...) -> None: ...
+    batch: _containers.RepeatedCompositeFieldContainer[BatchedBlob]
+    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., size_bytes: _Optional[int] = ..., fetched_bytes: _Optional[int] = ..., batch: _Optional[_Iterable[_Union[BatchedBlob, _Mapping]]] = ...) -> None: ...

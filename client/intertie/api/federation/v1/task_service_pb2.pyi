@@ -362,13 +362,14 @@ class RetryLimits(_message.Message):
     def __init__(self, timeout_ms: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., budget: _Optional[_Union[_task_spec_pb2.Budget, _Mapping]] = ...) -> None: ...
 
 class ReadTaskCheckpointRequest(_message.Message):
-    __slots__ = ("name", "sha256", "offset", "run", "consumer", "wants_url", "verify")
+    __slots__ = ("name", "sha256", "offset", "run", "consumer", "wants_url", "batch", "verify")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     WANTS_URL_FIELD_NUMBER: _ClassVar[int]
+    BATCH_FIELD_NUMBER: _ClassVar[int]
     VERIFY_FIELD_NUMBER: _ClassVar[int]
     name: str
     sha256: str
@@ -376,18 +377,21 @@ class ReadTaskCheckpointRequest(_message.Message):
     run: int
     consumer: str
     wants_url: bool
+    batch: _containers.RepeatedScalarFieldContainer[str]
     verify: bool
-    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., wants_url: bool = ..., verify: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., wants_url: bool = ..., batch: _Optional[_Iterable[str]] = ..., verify: bool = ...) -> None: ...
 
 class ReadTaskCheckpointResponse(_message.Message):
-    __slots__ = ("data", "offset", "url")
+    __slots__ = ("data", "offset", "url", "batch")
     DATA_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
+    BATCH_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     offset: int
     url: _blob_service_pb2.BlobUrl
-    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[_Union[_blob_service_pb2.BlobUrl, _Mapping]] = ...) -> None: ...
+    batch: _containers.RepeatedCompositeFieldContainer[_blob_service_pb2.BatchedBlob]
+    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[_Union[_blob_service_pb2.BlobUrl, _Mapping]] = ..., batch: _Optional[_Iterable[_Union[_blob_service_pb2.BatchedBlob, _Mapping]]] = ...) -> None: ...
 
 class FenceRunRequest(_message.Message):
     __slots__ = ("name", "attestation", "request_id", "etag")
@@ -601,7 +605,7 @@ class ListTaskOutputsResponse(_message.Message):
     def __init__(self, outputs: _Optional[_Iterable[_Union[TaskOutput, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., other_runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ...) -> None: ...
 
 class ReadTaskOutputRequest(_message.Message):
-    __slots__ = ("name", "path", "offset", "rank", "run", "consumer", "sha256", "wants_url", "verify")
+    __slots__ = ("name", "path", "offset", "rank", "run", "consumer", "sha256", "wants_url", "batch", "verify")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -610,6 +614,7 @@ class ReadTaskOutputRequest(_message.Message):
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     WANTS_URL_FIELD_NUMBER: _ClassVar[int]
+    BATCH_FIELD_NUMBER: _ClassVar[int]
     VERIFY_FIELD_NUMBER: _ClassVar[int]
     name: str
     path: str
@@ -619,18 +624,21 @@ class ReadTaskOutputRequest(_message.Message):
     consumer: str
     sha256: str
     wants_url: bool
+    batch: _containers.RepeatedScalarFieldContainer[str]
     verify: bool
-    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., sha256: _Optional[str] = ..., wants_url: bool = ..., verify: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., sha256: _Optional[str] = ..., wants_url: bool = ..., batch: _Optional[_Iterable[str]] = ..., verify: bool = ...) -> None: ...
 
 class ReadTaskOutputResponse(_message.Message):
-    __slots__ = ("data", "offset", "url")
+    __slots__ = ("data", "offset", "url", "batch")
     DATA_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
+    BATCH_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     offset: int
     url: _blob_service_pb2.BlobUrl
-    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[_Union[_blob_service_pb2.BlobUrl, _Mapping]] = ...) -> None: ...
+    batch: _containers.RepeatedCompositeFieldContainer[_blob_service_pb2.BatchedBlob]
+    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[_Union[_blob_service_pb2.BlobUrl, _Mapping]] = ..., batch: _Optional[_Iterable[_Union[_blob_service_pb2.BatchedBlob, _Mapping]]] = ...) -> None: ...
 
 class IssueCapabilityRequest(_message.Message):
     __slots__ = ("name", "region", "scope", "consumer")
