@@ -1,18 +1,25 @@
-"""Run a service whose retention takes minutes: `python -m bench.short_retention SECONDS MODULE ...`
+"""Run a service whose retention takes minutes.
+
+    python -m bench.short_retention SECONDS CERTIFICATE_SECONDS MODULE ...
 
 The configuration refuses retention periods below 8 days, because a retried request must still find
 its task. This launcher sets the clock of the cleanup jobs ahead, so that a period of `MINIMUM` ends
 after SECONDS, limits references to SECONDS, and runs the hourly jobs more often. All other code has
-the real clock.
+the real clock. With CERTIFICATE_SECONDS of 0, it issues certificates with normal lifetimes.
 """
 
 import importlib
 import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import Any
+from unittest.mock import patch
 
 from intertie.base.clock import SystemClock
 from intertie.base.exit import exit_process
 from intertie.base.values import changed
+from intertie.identity.profile import LEAF_TTL_MS
+from intertie.identity.spiffe import Role
 from serverlib.blobs.references import Reference, References
 from serverlib.config import millis
 
@@ -46,6 +53,13 @@ def shorten(module: str, keep_s: float) -> None:
     plane.TaskData = lambda loop, references, *_: data(loop, references, keep_ms, keep_ms)
 
 
+@contextmanager
+def short_certificates(seconds: float, roles: Iterable[Role]) -> Iterator[None]:
+    """Limit the lifetime of the certificates that this process issues for some roles."""
+    with patch.dict(LEAF_TTL_MS, dict.fromkeys(roles, int(seconds * 1000))):
+        yield
+
+
 def _shorten_references(keep_ms: int) -> None:
     """A clock that is ahead would end the leases of running transfers, so shorten the periods."""
     new = References.new
@@ -59,6 +73,8 @@ def _shorten_references(keep_ms: int) -> None:
 
 
 if __name__ == "__main__":
-    seconds, service, *rest = sys.argv[1:]
+    seconds, certificate_seconds, service, *rest = sys.argv[1:]
     shorten(service, float(seconds))
-    exit_process(importlib.import_module(f"{service}.__main__").main(rest))
+    short_lived = [Role.FEDERATION, Role.SCHEDULER, Role.NODE] if float(certificate_seconds) else []
+    with short_certificates(float(certificate_seconds), short_lived):
+        exit_process(importlib.import_module(f"{service}.__main__").main(rest))

@@ -1,8 +1,12 @@
 """Mixed work on real processes for a long time: `python -m bench.scale --soak 30m`.
 
-Runs a development federation with two agents. Retention is shortened to a fifteenth of the soak,
-and the billing period is closed and archived as often, so that cleanup runs many times. The first
-half is warm-up. Each trend is the least-squares slope over the second half.
+Runs a development federation with two regions of one node each. Beside short tasks, one training
+runs for the whole time while a client follows its log, and another moves every two minutes.
+
+Retention and certificates are shortened to a fifteenth of the soak, and the billing period is
+closed and archived as often. The first region keeps normal certificates, because each renewal
+replaces a region's data server, which would hide its growth.
+The first half is warm-up. Each trend is the least-squares slope over the second half.
 """
 
 import asyncio
@@ -20,22 +24,28 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.harness import Figure, Report
-from bench.processes import anonymous_bytes, descriptors, federation, pids
-from bench.short_retention import MINIMUM
+from bench.processes import anonymous_bytes, descriptors, pids
+from bench.short_retention import MINIMUM, short_certificates
+from bench.soak_trainings import MOVING_SAVE_MIB, Trainings
 from devcluster import configs
 from devcluster.cluster import Cluster
+from devcluster.plan import ClusterPlan
+from edge_agent.supervisor.machine import procfs
 from intertie.base.values import changed
 from intertie.errors import IntertieError
+from intertie.identity.spiffe import Role
 from intertie.model.spec import CheckpointSpec, OutputSpec, RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.sdk.client import Client
-from tests.support.cluster import SMALL
+from tests.support.cluster import SMALL, RealCluster, wait_ready
 from tests.support.functions import run_script
 
 SAMPLES = 120
 RETENTIONS = 15
 """How many retention periods fit into the soak."""
-START_EVERY_S = 1.5
+REGIONS = ("east", "west")
+MOVE_EVERY_S = 120
+START_EVERY_S = 3
 MAX_IN_FLIGHT = 12
 TASK_TIMEOUT_S = 300
 FUNCTION = """
@@ -48,8 +58,12 @@ FLAT = {
     "memory": (0.02, 1 << 20),
     "descriptors": (0.0, 4),
     "disk": (0.1, 512 << 10),
+    "data": (0.0, 2 * MOVING_SAVE_MIB << 20),
+    "files": (0.1, 50),
 }
 """A trend is flat if the second half adds less than this share, or less than this amount."""
+DATA_DIRECTORIES = ("blobs", "cache", "trees", "runs")
+"""Saves come and go there, and would hide the growth of everything else."""
 MAX_JOURNAL = {"agent": 9 << 20, "database": 64 << 20}
 """Journals grow and are then compacted: an agent's two at 4 MiB each, and SQLite's WAL."""
 
@@ -57,28 +71,61 @@ Sample = dict[tuple[str, str], float]
 """Bytes or counts, by kind of resource and process."""
 
 
-class ShortRetention(Cluster):
+class ShortRetention(RealCluster):
     """A development federation that deletes finished work after `keep_s` seconds."""
 
     keep_s = 120.0
 
+    @property
+    def waves(self) -> list[list[str]]:
+        """Add the process that renews the certificate of the first region's node."""
+        return [*super().waves, ["renewal"]]
+
     def _argv(self, name: str) -> list[str]:
         python, flag, *rest = argv = super()._argv(name)
-        if name not in ("federation", "region"):
+        if name not in ("federation", *REGIONS):
             return argv
         self.processes.environment = {"PYTHONPATH": str(Path(__file__).parents[1])}
-        return [python, flag, "bench.short_retention", str(self.keep_s), *rest]
+        certificate_s = 0 if name == REGIONS[0] else self.keep_s
+        return [python, flag, "bench.short_retention", str(self.keep_s), str(certificate_s), *rest]
 
     def _config(self, name: str) -> dict[str, configs.Table]:
-        tables = super()._config(name)
+        # The short leases of a development cluster expire on a busy machine.
+        tables = super()._config(name) | {"timing": {}}
         if name in self.description.agents:
-            return tables | {"": {**tables[""], "cache": "512KiB"}}
+            tables["capacity"] = {"cpu": "8", "memory": "8GiB", "disk": "8GiB"}
+            return tables | {"": {**tables[""], "cache": f"{MOVING_SAVE_MIB}MiB"}}
         kept: configs.Table = {"runs": MINIMUM, "records": MINIMUM}
         tables["retention"] = {"tasks": MINIMUM} if name == "federation" else kept
         tables["blob"] = {"retention": MINIMUM}
         tables["audit"] = {"changes": MINIMUM, "keep": MINIMUM}
-        # The short leases of a development cluster expire on a busy machine.
-        return {table: values for table, values in tables.items() if table != "timing"}
+        return tables
+
+    def start_all(self) -> None:
+        """Start the federation. The second region joins by token, so its node renews as usual."""
+        first, second = REGIONS
+        site = {"jurisdiction": "DE", "coordinates": (50.11, 8.68), "agents": 1}
+        regions = [site | {"id": first}, site | {"id": second, "later": True}]
+        self.describe(plan=ClusterPlan.model_validate({"federation": first, "region": regions}))
+        self.simulate_gpus("H100:1")
+        with short_certificates(self.keep_s, [Role.FEDERATION]):
+            self.up()
+        with short_certificates(self.keep_s, [Role.SCHEDULER]):
+            self.join_region(second)
+            self.approve_region(second, "soak")
+            assert self.join_region(second)
+        self.start_region(second)
+        wait_ready(self)
+
+    def short_lived_certificates(self) -> list[Path]:
+        """Return the files of the federation's, the second region's and its node's certificate."""
+        region = self.description.regions[REGIONS[1]]
+        directories = [
+            self.layout.identity("federation"),
+            self.layout.joined(region.id) / "identity",
+        ]
+        directories += [configs.agent_identity(self.layout, region, each) for each in region.agents]
+        return [directory / "cert.pem" for directory in directories]
 
 
 @dataclass
@@ -87,6 +134,7 @@ class Workload:
 
     cluster: Cluster
     client: Client
+    trainings: Trainings
     tasks: int = 0
     errors: int = 0
 
@@ -96,6 +144,8 @@ class Workload:
         mix += [self.checkpoint, self.short, self.cancellation, self.array]
         slots = asyncio.Semaphore(MAX_IN_FLIGHT)
         async with asyncio.TaskGroup() as group:
+            group.create_task(self._attempt(self.trainings.follow_resident))
+            group.create_task(self._repeat(self.trainings.move, MOVE_EVERY_S))
             for work in (self.function, self.billing):
                 group.create_task(self._repeat(work, keep_s))
             for work in itertools.cycle(mix):
@@ -110,7 +160,7 @@ class Workload:
     async def _attempt(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
-        except (IntertieError, AssertionError, subprocess.TimeoutExpired) as exc:
+        except (IntertieError, AssertionError, TimeoutError, subprocess.TimeoutExpired) as exc:
             self.errors += 1
             print(f"an operation failed: {exc!r}", file=sys.stderr)
 
@@ -190,13 +240,19 @@ def sample(cluster: Cluster, processes: dict[str, int]) -> Sample:
         if name in cluster.names:
             directory, log = cluster.layout.process(name), cluster.layout.log(name)
             found["log", name] = log.stat().st_size
-            found["disk", name] = _size(directory) - _size(log)
+            found["disk", name] = 0
+            found["data", name] = 0
+            for path in set(directory.iterdir()) - {log, directory / "ballast"}:
+                found["data" if path.name in DATA_DIRECTORIES else "disk", name] += _size(path)
+            found["files", name] = sum(len(names) for _, _, names in os.walk(directory))
+    for name in REGIONS:
+        found |= _sample_data_server(f"{name}/data-server", processes[name])
     for name in cluster.description.agents:
         directory = cluster.layout.process(name)
         journals = (directory / "journal", directory / "supervisor" / "journal.log")
         found["journal", name] = sum(map(_size, journals))
         found["disk", name] -= found["journal", name]
-    for name in ("federation", "region"):
+    for name in ("federation", *REGIONS):
         # A database file grows in steps and never shrinks, so count the pages that are in use.
         file = cluster.layout.process(name) / "store.sqlite"
         tables, found["journal", name] = _table_sizes(file), _size(Path(f"{file}-wal"))
@@ -204,6 +260,17 @@ def sample(cluster: Cluster, processes: dict[str, int]) -> Sample:
         found["disk", name] += sum(tables.values()) - kept - _size(file) - found["journal", name]
         if kept:
             found["kept", name] = kept
+    return found
+
+
+def _sample_data_server(name: str, scheduler_pid: int) -> Sample:
+    found: Sample = {("memory", name): 0, ("descriptors", name): 0}
+    scheduler = procfs.read_proc(scheduler_pid)
+    assert scheduler is not None, "a scheduler has exited"
+    for process in procfs.tree(scheduler)[1:]:
+        with contextlib.suppress(OSError, IndexError):  # It is being replaced.
+            found["memory", name] += anonymous_bytes(process.pid)
+            found["descriptors", name] += descriptors(process.pid)
     return found
 
 
@@ -222,14 +289,16 @@ def _table_sizes(file: Path) -> dict[str, int]:
         return dict(database.execute(query).fetchall())
 
 
-def report_trends(out: Report, samples: list[Sample], tasks: int) -> int:
-    """Report the trends of `samples`, which span `tasks` tasks. Return how many are not flat."""
+def report_trends(out: Report, samples: list[Sample], tasks: int, hours: float) -> int:
+    """Report the trends of `samples`, which span some tasks and hours. Return how many grow."""
     growing = 0
     for kind, name in sorted(samples[0]):
         values = [each[kind, name] for each in samples]
+        if not any(values):
+            continue
         growth = statistics.linear_regression(range(len(values)), values).slope * (len(values) - 1)
         if kind == "journal":
-            bound = MAX_JOURNAL["agent" if name.startswith("agent") else "database"]
+            bound = MAX_JOURNAL["database" if name in ("federation", *REGIONS) else "agent"]
             growing += max(values) > bound
             out.add(Figure(f"journal_peak.{name}", max(values) / 2**20, "MiB", f"< {bound >> 20}"))
             continue
@@ -239,23 +308,26 @@ def report_trends(out: Report, samples: list[Sample], tasks: int) -> int:
         level, (share, amount) = statistics.median(values), FLAT[kind]
         limit = max(share * level, amount)
         growing += growth > limit
-        scale, unit = (1, "") if kind == "descriptors" else (1 << 20, "MiB")
-        context = f"at {level / scale:.1f}; flat: < {limit / scale:.1f}"
-        out.add(Figure(f"{kind}_growth.{name}", growth / scale, unit, context))
+        scale, unit = (1, "/h") if kind in ("descriptors", "files") else (1 << 20, "MiB/h")
+        context = f"at {level / scale:.1f}; flat: < {limit / scale / hours:.1f}"
+        out.add(Figure(f"{kind}_slope.{name}", growth / scale / hours, unit, context))
     return growing
 
 
 async def _watch(out: Report, cluster: ShortRetention, seconds: float) -> bool:
     processes = pids(cluster)
     samples: list[tuple[int, Sample]] = []
+    certificates = {path: set[bytes]() for path in cluster.short_lived_certificates()}
     async with Client.from_context("dev", config=cluster.layout.context_file) as client:
-        load = Workload(cluster, client)
+        load = Workload(cluster, client, Trainings(client, cluster.layout.context_file))
         working = asyncio.create_task(load.run(cluster.keep_s))
         clock = asyncio.get_running_loop().time
         started = clock()
         while len(samples) < SAMPLES and not working.done():
             await asyncio.sleep(started + (len(samples) + 1) * seconds / SAMPLES - clock())
             samples.append((load.tasks, await asyncio.to_thread(sample, cluster, processes)))
+            for path, seen in certificates.items():
+                seen.add(path.read_bytes())
             line = {".".join(key): round(value) for key, value in samples[-1][1].items()}
             with (cluster.layout.root / "samples.jsonl").open("a") as file:
                 print(json.dumps({"tasks": load.tasks, **line}), file=file)
@@ -263,17 +335,32 @@ async def _watch(out: Report, cluster: ShortRetention, seconds: float) -> bool:
         with contextlib.suppress(asyncio.CancelledError):
             await working
     half = samples[SAMPLES // 2 :]
-    growing = report_trends(out, [each for _, each in half], half[-1][0] - half[0][0])
+    hours = (len(half) - 1) * seconds / SAMPLES / 3600
+    growing = report_trends(out, [each for _, each in half], half[-1][0] - half[0][0], hours)
+    renewals = min(map(len, certificates.values())) - 1
+    out.add(Figure("soak_renewals", renewals, "renewals", "the fewest of the three; at least 1"))
+    out.add(Figure("soak_moves", load.trainings.moves, "moves"))
+    out.add(Figure("soak_followed_lines", load.trainings.followed_steps, "lines"))
     out.add(Figure("soak_tasks", load.tasks, "tasks", f"in {seconds / 60:g} minutes"))
     out.add(Figure("soak_errors", load.errors, "operations", "must be 0"))
     out.add(Figure("soak_growing", growing, "trends", "must be 0"))
-    return not growing and not load.errors
+    return not growing and not load.errors and renewals > 0
 
 
 def soak(out: Report, seconds: float) -> bool:
     """Run the soak. Return whether all work ended as expected and all trends are flat."""
-    ShortRetention.keep_s = max(60.0, seconds / RETENTIONS)
-    with federation(kind=ShortRetention) as cluster:
-        assert isinstance(cluster, ShortRetention)
-        print(f"samples: {cluster.layout.root / 'samples.jsonl'}", file=sys.stderr)
-        return asyncio.run(_watch(out, cluster, seconds))
+    directory = Path(tempfile.mkdtemp(prefix="it-soak-"))
+    directory.chmod(0o711)
+    cluster = ShortRetention(directory)
+    cluster.keep_s = max(2 * MOVE_EVERY_S, seconds / RETENTIONS)
+    print(f"samples: {directory / 'samples.jsonl'}", file=sys.stderr)
+    try:
+        cluster.start_all()
+        has_passed = asyncio.run(_watch(out, cluster, seconds))
+    finally:
+        cluster.down()
+    if has_passed:
+        cluster.end()
+    else:
+        print(f"The samples, logs and state stay in {directory}", file=sys.stderr)
+    return has_passed
