@@ -53,7 +53,7 @@ DEADLINE_MS = 120_000
 MOVES = 3
 LARGE_FACTOR = 6
 SAMPLE_S = 0.25
-TIMEOUT_S = 600
+TIMEOUT_S = 1800
 POLL_S = 1.0
 """Rare, so that watching costs little CPU. All times come from the job's log and its runs."""
 
@@ -110,13 +110,12 @@ class _CpuLog:
 
 @dataclass(slots=True)
 class _Job:
-    """The running job. `copy` is the baseline, and `cold_s` the time that its start took."""
+    """The running job. `cold_s` is the time that its start took."""
 
     regions: TwoRegions
     user: User
     task: Task
     scale: float
-    copy: BareCopy
     out: Report
     cold_s: float = 0
     reclaims_s: list[float] = field(default_factory=list)
@@ -206,22 +205,29 @@ class _Job:
 
 
 async def _moves(job: _Job) -> None:
-    gaps_s = []
+    """Compare each move with a copy just before it, because the machine's speed drifts."""
+    gap_ratios = []
+    cpu_ratios = []
     for _ in range(MOVES):
         await job.empty_destination()
-        gaps_s.append(await job.reclaim("move_gap"))
-    cpu_s = statistics.median(sum(each.values()) for each in job.cpu_s)
+        copy = await asyncio.to_thread(_copy, round(CHECKPOINT_MIB * job.scale))
+        job.out.add(Figure("copy", copy.save_s, "s", "hashed, TLS, fsync"))
+        job.out.add(Figure("copy_cpu", copy.save_cpu_s, "s"))
+        gap_ratios.append(await job.reclaim("move_gap") / copy.save_s)
+        cpu_ratios.append(sum(job.cpu_s[-1].values()) / copy.save_cpu_s)
     gib = CHECKPOINT_MIB * job.scale / 1024
     schedulers_s = statistics.median(each["schedulers"] for each in job.cpu_s) / gib
-    gap = statistics.median(gaps_s) / job.copy.save_s
+    gap = statistics.median(gap_ratios)
+    cpu = statistics.median(cpu_ratios)
     job.out.add(Figure("move_gap_vs_copy", gap, "x", "all hosts share this machine's cores"))
-    job.out.add(Figure("move_cpu_vs_copy", cpu_s / job.copy.save_cpu_s, "x", "target: at most 3.1"))
+    job.out.add(Figure("move_cpu_vs_copy", cpu, "x", "target: at most 3.1"))
     job.out.add(Figure("scheduler_cpu_per_gib", schedulers_s, "s", "both; target: at most 3.3"))
 
 
 async def _large(job: _Job) -> None:
+    copy = await asyncio.to_thread(_copy, round(CHECKPOINT_MIB * job.scale))
     gap_s = await job.reclaim("large_move_gap") / LARGE_FACTOR
-    job.out.add(Figure("large_move_gap_vs_copy", gap_s / job.copy.save_s, "x", "for equal sizes"))
+    job.out.add(Figure("large_move_gap_vs_copy", gap_s / copy.save_s, "x", "for equal sizes"))
     peaks = dict(sorted((role, peak_mib(pid)) for role, pid in _processes(job.regions.cluster)))
     text = ", ".join(f"{role} {mib:.0f}" for role, mib in peaks.items())
     job.out.add(Figure("peak_memory", max(peaks.values()), "MiB", f"{text}; target: under 300"))
@@ -298,17 +304,7 @@ def _copy(mib: int) -> BareCopy:
         return measure_bare(Path(directory), mib * MIB)
 
 
-def _baseline(out: Report, mib: int) -> BareCopy:
-    fastest, median, slowest = sorted(_copy(mib) for _ in range(3))
-    text = f"{mib} MiB, hashed, TLS, fsync; from {fastest.save_s:.2f} to {slowest.save_s:.2f}"
-    out.add(Figure("copy", median.save_s, "s", text))
-    out.add(Figure("copy_cpu", median.save_cpu_s, "s"))
-    return median
-
-
-async def _measure(
-    regions: TwoRegions, out: Report, parts: list[str], scale: float, copy: BareCopy
-) -> None:
+async def _measure(regions: TwoRegions, out: Report, parts: list[str], scale: float) -> None:
     mib = round(CHECKPOINT_MIB * scale)
     period_s = SAVE_EVERY_S * scale
     spec = regions.spec
@@ -325,7 +321,7 @@ async def _measure(
     command = ("python3", "-c", program, str(mib), str(round(period_s / STEP_S)))
     spec = changed(spec, run=changed(spec.run, command=command))
     async with connect(regions.cluster) as user:
-        job = _Job(regions, user, await user.create(spec), scale, copy, out)
+        job = _Job(regions, user, await user.create(spec), scale, out)
         run = await job.running()
         (ready,) = await job.events(run, "ready")
         job.cold_s = ready.at_s - run.assigned_ms / 1000
@@ -358,12 +354,11 @@ def main() -> None:
     out = Report("moves", options.output == "json")
     mib = round(CHECKPOINT_MIB * options.scale)
     if PARTS.keys() & options.only:
-        copy = _baseline(out, mib)
         for shared in FEDERATIONS:
             if parts := [name for name in shared if name in options.only]:
                 is_bare = options.bare or parts == ["large"]
                 with two_regions(options.scale, is_bare=is_bare) as regions:
-                    asyncio.run(_measure(regions, out, parts, options.scale, copy))
+                    asyncio.run(_measure(regions, out, parts, options.scale))
     if "trainer" in options.only:
         measure_trainer(out)
     if "rclone" in options.only:
