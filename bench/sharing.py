@@ -8,6 +8,7 @@ owns the number of 8-GPU nodes that is nearest to a load of 70%.
 Default jobs save nothing. Figures that end in `_checkpoints` are for interruptible jobs with a save
 of 20 GB: 30 s to write it, 1 Gbit/s between labs, and 1 GB/s to restore it. No job states its
 duration. A lab alone has the same scheduler, and a wait includes the queues after interruptions.
+The part `backfill` is a model of a batch system that knows each job's exact duration.
 """
 
 import argparse
@@ -18,15 +19,19 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import reduce
+from itertools import product
 from statistics import fmean
 from typing import NamedTuple
 
 from bench.datasets import MissingDataError, require
 from bench.harness import Figure, Report
+from bench.one_region import JobSpec
+from bench.queueing_baselines import BASELINES
 from bench.week import JOBS, NODE, pin_runs
 from intertie.base.values import changed
 from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH
 from intertie.model.lending import Lending
+from intertie.model.pool import ResourceRequest
 from intertie.model.project import Project
 from intertie.model.spec import (
     Accelerators,
@@ -124,15 +129,19 @@ def _spec(scenario: Scenario, lab: str, gpus: int) -> TaskSpec:
     return with_defaults(spec)
 
 
-def _region(scenario: Scenario, lab: str, jobs: Sequence[LabJob]) -> RegionSnapshot:
+def _node_count(scenario: Scenario, lab: str, jobs: Sequence[LabJob]) -> int:
     gpus = sum(job.work_ms * job.gpus for job in jobs if job.lab == lab) / FORTNIGHT_MS
+    return max(1, round(gpus / scenario.load / 8))
+
+
+def _region(scenario: Scenario, lab: str, jobs: Sequence[LabJob]) -> RegionSnapshot:
     lending = policies.initial_lending(_project_of(lab))
     if lab in scenario.lenders:
         lending = reduce(policies.lending_with, map(_project_of, LABS), lending)
     return RegionSnapshot(
         name=lab,
         jurisdiction="DE",
-        nodes=(NodeGroup(count=max(1, round(gpus / scenario.load / 8)), capability=NODE),),
+        nodes=(NodeGroup(count=_node_count(scenario, lab, jobs), capability=NODE),),
         lending=changed(lending, revision=1) if scenario.has_homes else Lending(),
         bandwidth=ASSUMED_BANDWIDTH,
         failures_per_hour=FAILURES_PER_HOUR if lab in scenario.unreliable else 0.0,
@@ -183,6 +192,27 @@ def simulate(scenario: Scenario) -> Results:
         simulation.run_until()
         results |= {jobs[int(result.name)]: result for result in simulation.results()}
     return results
+
+
+def backfill_wait_h(scenario: Scenario) -> float:
+    """Return the mean wait under EASY backfill with fair share, in one cluster or in each lab."""
+    clusters = [LABS] if scenario.is_merged else [(lab,) for lab in LABS]
+    waits_ms: list[int] = []
+    for week, labs in product({job.week for job in scenario.jobs}, clusters):
+        jobs = [job for job in scenario.jobs if job.week == week and job.lab in labs]
+        specs = [
+            JobSpec(
+                name=f"{job.lab}-{job.number}",
+                project=job.lab,
+                submit_ms=job.submit_ms,
+                work_ms=job.work_ms,
+                resources=ResourceRequest(cpu=0, memory=0, disk=0, devices=job.gpus),
+            )
+            for job in sorted(jobs, key=lambda job: job.submit_ms)
+        ]
+        nodes = sum(_node_count(scenario, lab, jobs) for lab in labs)
+        waits_ms += (each.waited_ms for each in BASELINES["easy_fair_share"](specs, nodes).run())
+    return fmean(waits_ms) / HOUR_MS
 
 
 def _wait_h(results: Results) -> float:
@@ -279,6 +309,10 @@ def figures(scenario: Scenario, parts: Sequence[str]) -> Iterator[Figure]:
     if "merged" in parts:
         merged = simulate(replace(scenario, has_homes=False, is_merged=True))
         yield from compare(merged, alone, "merged_")
+    if "backfill" in parts and not scenario.has_checkpoints:  # It never interrupts a job.
+        merged_h = backfill_wait_h(replace(scenario, is_merged=True))
+        yield Figure("backfill_alone_wait", backfill_wait_h(scenario), "h")
+        yield Figure("backfill_merged_wait", merged_h, "h")
     if "inputs" in parts:
         yield from compare(simulate(replace(scenario, input_bytes=50 * GB)), alone, "inputs_")
     if "free_rider" in parts:
@@ -287,9 +321,39 @@ def figures(scenario: Scenario, parts: Sequence[str]) -> Iterator[Figure]:
         yield from _unreliable(scenario)
 
 
+def overview(jobs: Sequence[LabJob], load: float) -> dict[str, dict[str, float]]:
+    """Return the README's figures for each set-up.
+
+    `delay_h` is the mean completion time beyond a job's own work. Unlike `wait_h`, it includes
+    repeated work, saves and restores. `lost_percent` is their part of the held GPU time.
+    """
+    scenario = Scenario(jobs=jobs, load=load, has_checkpoints=False)
+    work_h = fmean(job.work_ms for job in jobs) / HOUR_MS
+
+    def with_backfill(setup: Scenario) -> dict[str, float]:
+        wait_h = backfill_wait_h(setup)
+        return {"wait_h": wait_h, "delay_h": wait_h, "lost_percent": 0.0}
+
+    def with_intertie(setup: Scenario) -> dict[str, float]:
+        results = simulate(setup)
+        return {
+            "wait_h": _wait_h(results),
+            "delay_h": _completion_h(results) - work_h,
+            "lost_percent": 100 * _lost_gpu_h(results) / _held_gpu_h(results),
+        }
+
+    return {
+        "alone_backfill": with_backfill(scenario),
+        "alone": with_intertie(replace(scenario, lenders=())),
+        "sharing": with_intertie(scenario),
+        "sharing_checkpoints": with_intertie(replace(scenario, has_checkpoints=True)),
+        "merged_backfill": with_backfill(replace(scenario, is_merged=True)),
+    }
+
+
 def main() -> int:
     """Run the study, or skip it if its data is missing."""
-    parts = ("sharing", "merged", "inputs", "free_rider", "unreliable")
+    parts = ("sharing", "merged", "backfill", "inputs", "free_rider", "unreliable")
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     parser.add_argument("--only", nargs="+", choices=parts, default=parts)
