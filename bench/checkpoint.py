@@ -6,8 +6,8 @@ changes 1% of the file. The baseline copies the same chunks over parallel gRPC s
 SHA-256 at each receiver and at the uploader, and fsync at the server. Both restores read from the
 disk, because a large checkpoint does not stay in the page cache.
 
-Then a gang of four resumes from its shards. If SeaweedFS is installed (`make test-all`), the
-first two tasks run again in a region whose blob root is in S3.
+Then a gang of four resumes from its shards. The first two tasks run again in a region whose
+blob root is in S3.
 
 `pause_share` is the pause that a busy program sees during a snapshot, divided by the default
 interval. The same measure over an equal time without a snapshot shows the machine's noise.
@@ -25,7 +25,6 @@ import multiprocessing
 import os
 import sqlite3
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator
@@ -41,7 +40,7 @@ import grpc
 
 from bench.checkpoint_shared import shared_save
 from bench.checkpoint_store import collection, retention
-from bench.harness import Figure, Report
+from bench.harness import CLUSTER, TEST_BED, Figure, Report, require
 from bench.processes import federation, peak_mib, pids, usage
 from devcluster import configs
 from devcluster.cluster import Cluster
@@ -55,7 +54,7 @@ from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
 from intertie.sdk.client import Client
 from intertie.tree.packer import WINDOW
 from tests.support.cluster import User, count_metric
-from tests.support.s3_server import WEED, S3Server
+from tests.support.s3_server import S3Server
 
 MIB = 1 << 20
 RANKS = 4
@@ -414,13 +413,18 @@ def main() -> None:
     parser.add_argument("--size", type=parse_bytes, default="4GiB", help="size of the checkpoint")
     parser.add_argument("--only", choices=parts, help="measure only this part")
     options = parser.parse_args()
+    chosen = [options.only] if options.only else list(parts)
+    needs = {
+        "single": (*CLUSTER, "openssl"),
+        "shared": (*TEST_BED, "sshfs", "/usr/lib/openssh/sftp-server"),
+        "s3": (*CLUSTER, "weed"),
+        "collection": (),
+    }
+    require(*(need for name in chosen for need in needs.get(name, CLUSTER)))
     out = Report("checkpoint", options.output == "json")
-    for name in [options.only] if options.only else parts:
-        if name == "s3" and not WEED.exists():
-            print("S3 is not measured, because SeaweedFS is not installed.", file=sys.stderr)
-        else:
-            with patch.object(configs, "AGENT_DISK", f"{2 * options.size // MIB + 1024}MiB"):
-                parts[name](out, options.size)
+    for name in chosen:
+        with patch.object(configs, "AGENT_DISK", f"{2 * options.size // MIB + 1024}MiB"):
+            parts[name](out, options.size)
 
 
 if __name__ == "__main__":

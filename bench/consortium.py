@@ -43,6 +43,7 @@ jobs' processes held devices. It leaves out waiting, which training_slowdown inc
 import argparse
 import json
 import logging
+import os
 import statistics
 import sys
 import tempfile
@@ -68,7 +69,7 @@ from bench.consortium_sites import (
     operator,
 )
 from bench.consortium_storage import MIN_DISKS, MIN_SAVES_DURING_UPLOAD, StorageWatch, find_leaks
-from bench.harness import Figure, Report
+from bench.harness import Figure, Report, require
 from intertie.base.clock import SystemClock
 from intertie.model.meters import DEVICE_METER
 from tests.support.guest.bundle import built_bundle
@@ -354,6 +355,7 @@ def main() -> None:
     parser.add_argument("--logs", type=Path, help="default: a new temporary directory")
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     options = parser.parse_args()
+    require("root", *(() if os.environ.get("INTERTIE_TEST_BUNDLES") else ("micromamba",)))
     options.logs = options.logs or Path(tempfile.mkdtemp(prefix="consortium-"))
     options.logs.mkdir(parents=True, exist_ok=True)
     progress = logging.StreamHandler()

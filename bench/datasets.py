@@ -8,19 +8,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 DATA = Path(os.environ.get("INTERTIE_DATA") or ROOT / ".data").absolute()
-
-
-class MissingDataError(Exception):
-    """A file that a benchmark reads does not exist."""
-
-
-def require(*paths: Path) -> None:
-    """Raise MissingDataError unless all of these files exist."""
-    for path in paths:
-        if not path.is_file():
-            raise MissingDataError(describe_missing(path))
+REMEDY = "set INTERTIE_DATA, or see docs/internals/benchmark-data.md"
 
 
 def describe_missing(path: Path) -> str:
     """Return the message, with its remedy, for a file of `DATA` that does not exist."""
-    return f"{path} does not exist: set INTERTIE_DATA, or see docs/internals/benchmark-data.md"
+    return f"{path} does not exist: {REMEDY}"

@@ -20,7 +20,7 @@ from typing import Any
 
 import grpc.aio
 
-from bench.harness import Figure, Report, quantile, report
+from bench.harness import Figure, Report, quantile, report, require
 from bench.submit import PARENT
 from devcluster.ports import free_ports
 from intertie.api.federation.v1 import task_service_pb2 as pb
@@ -232,6 +232,8 @@ def _kills() -> int:
 
 if __name__ == "__main__":
     kills = _kills()
+    output = report("failover", __doc__ or "")
+    require("etcd", "postgres")
     # uvloop starts subprocesses with fork(), which is unsafe with gRPC's threads.
-    asyncio.run(measure(report("failover", __doc__ or ""), kills))
+    asyncio.run(measure(output, kills))
     sys.exit(0)

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from statistics import fmean
 
-from bench.harness import Figure, Report
+from bench.harness import CLUSTER, Figure, Report, require
 from devcluster.plan import ClusterPlan, RegionPlan
 from intertie.formats.snapshot_file import load_snapshot, save_snapshot
 from intertie.model.lending import Lending
@@ -177,6 +177,7 @@ def main() -> int:
     parser.add_argument("--keep", type=Path, metavar="FILE", help="save the snapshot")
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     options = parser.parse_args()
+    require(*CLUSTER)
     out, change = Report("fidelity", options.output == "json"), CHANGES[options.change]
     jobs = workload(options.seconds, options.seed)
 

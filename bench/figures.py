@@ -1,7 +1,6 @@
 """Generate docs/figures: `make figures`, or `python -m bench.figures [NAME...]`.
 
-Each figure is written as CSV and SVG and printed as Markdown. If its input data is missing, the
-figure is skipped and its existing files are kept.
+Each figure is written as CSV and SVG and printed as Markdown.
 """
 
 import csv
@@ -12,14 +11,24 @@ from pathlib import Path
 import matplotlib as mpl
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
+from matplotlib.layout_engine import ConstrainedLayoutEngine
 
-from bench import placement, queueing
-from bench.datasets import MissingDataError, require
+from bench import placement, queueing, sharing
+from bench.harness import require
 from bench.studies import stale
-from bench.week import UNITS, load, table
+from bench.week import FILES, JOBS, UNITS, load, table
 
 DIRECTORY = Path(__file__).resolve().parents[1] / "docs" / "figures"
 Rows = Mapping[str, Mapping[str, float]]
+LAB_SETUPS = {
+    "alone_backfill": ("Each lab alone\nbackfill, exact run times", "#6e7781"),
+    "alone": ("Each lab alone\nIntertie", "#6e7781"),
+    "sharing": ("Sharing with Intertie\njobs save nothing", "#0969da"),
+    "sharing_checkpoints": ("Sharing with Intertie\njobs save checkpoints", "#0969da"),
+    "merged_backfill": ("One cluster, no owners\nbackfill, exact run times", "#6e7781"),
+}
+"""The label and colour of each row of `sharing.overview`."""
+LOSS_COLOR = "#e8890c"
 
 mpl.use("svg")
 mpl.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "intertie", "font.size": 9})
@@ -28,17 +37,15 @@ mpl.rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "intertie", "font.s
 def main(names: Sequence[str]) -> int:
     """Generate the named figures, or all of them."""
     DIRECTORY.mkdir(exist_ok=True)
-    for name in names or FIGURES:
-        try:
-            FIGURES[name]()
-        except MissingDataError as missing:
-            print(f"{name}: skipped: {missing}")
+    chosen = [FIGURES[name] for name in names or FIGURES]
+    require(*(path for _, files in chosen for path in files))
+    for draw, _ in chosen:
+        draw()
     return 0
 
 
 def old_summaries() -> None:
     """Plot task wait time against the age of region summaries."""
-    require(stale.ROUND_TRIPS)
     rtts, _ = stale.round_trips(1)
     by_period = {period: stale.waits(period, rtts) for period in stale.PERIODS}
     rows = {
@@ -74,7 +81,6 @@ def week() -> None:
 
 def packing() -> None:
     """Plot the GPUs that each placement policy fails to allocate on the openb trace."""
-    require(placement.NODES, placement.PODS)
     nodes, pods = placement.read_nodes(placement.NODES), placement.read_pods(placement.PODS)
     lists = {"any model": pods, "a third name models": placement.with_named_models(pods, nodes)}
     curves = {name: placement.mean_curves(nodes, each, seeds=3) for name, each in lists.items()}
@@ -92,7 +98,6 @@ def packing() -> None:
 
 def queues() -> None:
     """Plot completion times and waits for the reported windows of the Philly trace."""
-    require(queueing.PHILLY)
     windows = queueing.full_windows(queueing.read_trace(queueing.PHILLY))
     reported = windows[queueing.TUNING_WINDOWS :]
     rows = queueing.summarise([queueing.compare(each) for each in reported])
@@ -111,6 +116,45 @@ def queues() -> None:
     waits.set(xlabel="GPUs of the job", ylabel="mean wait (hours)")
     waits.legend()
     _save("queueing", figure)
+
+
+def labs() -> None:
+    """Plot what five labs gain and lose by sharing, in the tuning weeks and in the others."""
+    jobs = sharing.read_jobs(range(2, 12))
+    load = 0.7
+    rows = sharing.overview(jobs, load)
+    _table("sharing", rows)
+    labels, colors = zip(*(LAB_SETUPS[name] for name in rows), strict=True)
+    waits_h = [row["wait_h"] for row in rows.values()]
+    repeats_h = [row["delay_h"] - row["wait_h"] for row in rows.values()]
+    lost = [row["lost_percent"] for row in rows.values()]
+
+    # An opaque background keeps the text readable on dark pages.
+    layout = ConstrainedLayoutEngine(w_pad=0.15, h_pad=0.1)
+    figure = Figure(figsize=(8, 3.5), layout=layout, facecolor="white")
+    title = f"Simulation: five labs at {load:.0%} load, with jobs from Microsoft's Philly trace"
+    figure.suptitle(title, fontweight="bold")
+    delays, losses = figure.subplots(1, 2, sharey=True, width_ratios=(5, 2))
+    delays.barh(labels, waits_h, 0.6, color=colors)
+    bars = delays.barh(labels, repeats_h, 0.6, left=waits_h, color=LOSS_COLOR)
+    delays.bar_label(bars, list(map(_describe_delay, waits_h, repeats_h)), padding=4)
+    delays.set_title("Mean delay of a job", loc="left", fontsize=10)
+    delays.set_xlim(0, 1.2 * max(waits_h))
+    delays.invert_yaxis()
+    bars = losses.barh(labels, lost, 0.6, color=LOSS_COLOR)
+    losses.bar_label(bars, [f"{round(abs(percent), 2):.2g}%" for percent in lost], padding=4)
+    losses.set_title("Cost: GPU time lost", loc="left", fontsize=10)
+    losses.set_xlim(0, 1.4 * max(lost))
+    for axes in (delays, losses):
+        axes.spines[["top", "right", "bottom"]].set_visible(False)
+        axes.tick_params(length=0, labelbottom=False, pad=6)
+    _save("sharing", figure)
+
+
+def _describe_delay(wait_h: float, repeat_h: float) -> str:
+    if round(repeat_h, 1) == 0:
+        return f"{wait_h + repeat_h:.1f} h"
+    return f"{wait_h + repeat_h:.1f} h: {wait_h:.1f} queued, {repeat_h:.1f} repeating work"
 
 
 def _plot(parts: int) -> tuple[Figure, Sequence[Axes]]:
@@ -136,11 +180,12 @@ def _table(name: str, rows: Rows) -> None:
         print(f"| {router} | " + " | ".join(f"{row[column]:.4g}" for column in columns) + " |")
 
 
-FIGURES: dict[str, Callable[[], None]] = {
-    "stale": old_summaries,
-    "week": week,
-    "queueing": queues,
-    "placement": packing,
+FIGURES: dict[str, tuple[Callable[[], None], Sequence[Path]]] = {
+    "sharing": (labs, [JOBS]),
+    "stale": (old_summaries, [stale.ROUND_TRIPS]),
+    "week": (week, FILES),
+    "queueing": (queues, [queueing.PHILLY]),
+    "placement": (packing, [placement.NODES, placement.PODS]),
 }
 
 if __name__ == "__main__":

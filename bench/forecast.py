@@ -21,8 +21,8 @@ from pathlib import Path
 
 import numpy as np
 
-from bench.datasets import DATA, describe_missing
-from bench.harness import Figure, Report
+from bench.datasets import DATA
+from bench.harness import Figure, Report, require
 from serverlib.scheduling.forecast.forecaster import (
     LEVELS,
     MIN_STEPS,
@@ -33,6 +33,8 @@ from serverlib.scheduling.forecast.forecaster import (
 from serverlib.scheduling.forecast.models import Model, all_models, persistence
 
 TRACES = DATA / "traces"
+PHILLY = TRACES / "philly_jobs.csv.gz"
+PODS = TRACES / "alibaba_gpu2023_openb_pods_default.csv.gz"
 STEP_S = 300
 Job = tuple[float, float, float]
 """The start and the end in seconds, and the number of GPUs."""
@@ -119,14 +121,14 @@ def traces() -> dict[str, dict[str, list[float]]]:
     The forecaster was developed on the first halves of openb, of Philly, and of its first, third
     and fifth largest virtual clusters. The ones returned here are the second, fourth and sixth.
     """
-    philly = read_rows(TRACES / "philly_jobs.csv.gz")
+    philly = read_rows(PHILLY)
     jobs: dict[str, list[Job]] = {"openb": [], "philly": []}
     jobs |= {f"philly-{vc}": [] for vc, _ in Counter(r["vc"] for r in philly).most_common(6)[1::2]}
     for row in philly:
         start = float(row["submit_s"])
         for name in jobs.keys() & {"philly", f"philly-{row['vc']}"}:
             jobs[name].append((start, start + float(row["duration_s"]), float(row["num_gpus"])))
-    for row in read_rows(TRACES / "alibaba_gpu2023_openb_pods_default.csv.gz"):
+    for row in read_rows(PODS):
         gpus = int(row["num_gpu"]) * int(row["gpu_milli"]) / 1000
         jobs["openb"].append((float(row["creation_time"]), float(row["deletion_time"]), gpus))
     return {name: series_of(each) for name, each in jobs.items()}
@@ -155,10 +157,9 @@ def main() -> None:
         parser.error("give both --series and --column")
     if options.series is not None:
         figures = accuracy(read_series(options.series, options.column), options.column)
-    elif TRACES.is_dir():
-        figures = default_figures()
     else:
-        sys.exit(f"{describe_missing(TRACES)}; or give --series and --column")
+        require(PHILLY, PODS)
+        figures = default_figures()
     report = Report("forecast", options.output == "json")
     for figure in figures:
         report.add(figure)

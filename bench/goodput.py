@@ -24,7 +24,7 @@ from pathlib import Path
 from statistics import fmean, stdev
 
 from bench.datasets import DATA
-from bench.harness import Figure, Report
+from bench.harness import Figure, Report, require
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.model.agent_session import AgentHello
@@ -340,6 +340,7 @@ def main() -> None:
     parser.add_argument("--spares", type=int, default=usual.spares)
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     options = parser.parse_args()
+    require(options.stats)
     scenario = Scenario(options.bad_nodes, options.bad_hours, options.repair_hours, options.spares)
     try:
         mix = read_mix(options.stats)

@@ -1,4 +1,4 @@
-"""Shared benchmark code: reporting, certificates and a replica in a separate process.
+"""Shared benchmark code: prerequisites, reporting, and a replica in a separate process.
 
 With `-o json` a benchmark prints one line per figure, with the fields bench, metric, value, unit,
 compared_with, machine and versions. Benchmarks do not use the product's clocks to measure time.
@@ -9,27 +9,89 @@ import asyncio
 import json
 import os
 import platform
+import shutil
 import signal
 import sys
 import tempfile
+from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from importlib import metadata
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 import grpc.aio
 
+from bench.datasets import REMEDY
+from devcluster.postgres import postgres_programs
 from intertie.base.clock import SystemClock
+from intertie.base.programs import SYSTEM_PATH
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import federation_dns_name
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
 from tests.support.pki import FederationPki, federation_pki
+from tools import environment
 
 LIBRARIES = ("grpcio", "protobuf", "msgspec", "uvloop", "cryptography")
 START_S = 120.0
+
+CLUSTER = ("etcd", "catatonit", "crun", "nft", "slirp4netns")
+"""The needs of a development cluster whose tasks run in the sandbox."""
+TEST_BED = ("root", "catatonit", "crun", "dnsmasq", "gcc", "ip", "nft", "slirp4netns")
+DISTANT_BUCKET = ("root", "gcc", "ip", "weed")
+IMAGES = ("root", "busybox", "docker-registry", "skopeo")
+
+_INSTALL_TEST = "run `make environment-test`"
+_INSTALL_HEAVY = "run `python3 tools/environment.py heavy`, which needs micromamba"
+_PROGRAM_REMEDIES = {
+    **dict.fromkeys(environment.GUEST_PROGRAMS, "run `python3 tools/environment.py hosts`"),
+    **dict.fromkeys(environment.TEST_PROGRAMS, _INSTALL_TEST),
+    "micromamba": "see https://mamba.readthedocs.io",
+}
+_IN_TOOLS = {
+    **{name: f"conda/bin/{name}" for name in environment.CONDA_PROGRAMS},
+    **{name: f"ml/lib/*/site-packages/{name}" for name in ("gguf", "torch", "transformers")},
+    "torch wheel": "wheels/torch-*.whl",
+}
+"""What the benchmarks use only from `.tools/`, so a copy elsewhere does not count."""
+
+
+def require(*needs: str | Path) -> None:
+    """Exit with a list of all missing needs and their remedies. Call it before the first figure.
+
+    It appends the system's programs and those of `make test-all` to PATH.
+
+    Args:
+        needs: Each is "root", the name of a program or Python package, or the path of a data file.
+    """
+    search = (*os.get_exec_path(), SYSTEM_PATH, str(environment.CONDA_PREFIX / "bin"))
+    os.environ["PATH"] = os.pathsep.join(search)
+    missing = defaultdict(list)
+    for need in dict.fromkeys(needs):
+        is_present, remedy = _look_for(need)
+        if not is_present:
+            missing[remedy].append(str(need))
+    if missing:
+        lines = (f"  {', '.join(names)}: {remedy}" for remedy, names in missing.items())
+        sys.exit("\n".join(("This benchmark cannot start without:", *lines)))
+
+
+def _look_for(need: str | Path) -> tuple[bool, str]:
+    """Return whether this machine has something, and how to get it."""
+    if isinstance(need, Path):
+        return need.exists(), REMEDY
+    if need == "root":
+        return os.geteuid() == 0, "run it with `sudo -E`"
+    if need == "atheris":
+        return find_spec(need) is not None, "run `.venv/bin/pip install --group fuzzing`"
+    if need == "postgres":
+        return postgres_programs() is not None, _INSTALL_TEST
+    if need in _IN_TOOLS:
+        return any(environment.TOOLS.glob(_IN_TOOLS[need])), _INSTALL_HEAVY
+    return shutil.which(need) is not None, _PROGRAM_REMEDIES[need]
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +163,8 @@ def report(bench: str, description: str, stores: Sequence[str] = ("sqlite",)) ->
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     parser.add_argument("--store", choices=stores, default=stores[0])
     options = parser.parse_args()
+    if options.store == "postgres":
+        require("postgres")
     name = bench if options.store == stores[0] else f"{bench}-{options.store}"
     return Report(name, options.output == "json", options.store)
 

@@ -3,15 +3,13 @@
 Each attack has its own process (`tests/support/hostile`). They send raw requests and specs to the
 federation and a gateway, tasks with hostile file trees, requests to the console, and anonymous
 calls to the join port. Meanwhile another project submits and lists tasks, and the operator reclaims
-the pool every few seconds. Afterwards, atheris fuzzes the parsers if it is installed
-(`pip install --group fuzzing`). The slowest inputs are printed to stderr.
-As root, it also measures the network of tasks (`bench.hostile_network`).
+the pool every few seconds. Afterwards, atheris fuzzes the parsers. The slowest inputs are printed
+to stderr. The last part measures the network of tasks (`bench.hostile_network`).
 """
 
 import argparse
 import asyncio
 import contextlib
-import importlib.util
 import json
 import logging
 import os
@@ -25,8 +23,8 @@ from urllib.request import urlopen
 
 import httpx
 
-from bench.harness import Figure, Report, quantile
-from bench.hostile_network import network_figures
+from bench.harness import CLUSTER, Figure, Report, quantile, require
+from bench.hostile_network import NETWORK_NEEDS, network_figures
 from devcluster.layout import Layout
 from intertie.errors import IntertieError
 from intertie.model.lending import Quantity, ReclaimState
@@ -318,9 +316,6 @@ def _add_results(out: Report, name: str, results: list[Any]) -> None:
 
 async def fuzz_parsers(out: Report, seconds: float, seed: int) -> None:
     """Run `bench.hostile_parsers`, which stops at the first crash or slow input."""
-    if importlib.util.find_spec("atheris") is None:
-        print("parser_crashes: skipped: atheris is not installed", file=sys.stderr)
-        return
     flags = (f"-max_total_time={max(1, round(seconds))}", f"-seed={seed}")
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "bench.hostile_parsers", *flags, stderr=asyncio.subprocess.PIPE
@@ -339,22 +334,25 @@ async def main() -> None:
     parser.add_argument("--seconds", type=float, default=600, help="duration of the attack")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--attack", nargs="+", choices=ATTACKS, default=ATTACKS)
+    needs = {"attacks": CLUSTER, "parsers": ("atheris",), "network": NETWORK_NEEDS}
+    parser.add_argument("--only", nargs="+", choices=needs, default=list(needs))
     options = parser.parse_args()
+    require(*(need for name in options.only for need in needs[name]))
     out = Report("hostile", options.output == "json")
-    cluster = make_cluster(AGENTS)
-    del cluster.changes["federation"]["console"]
-    try:
-        cluster.up(AGENTS)
-        await under_attack(out, cluster, options)
-    finally:
-        cluster.end()
-        os.sched_setaffinity(0, ALL_CPUS)
-    await fuzz_parsers(out, options.seconds / 10, options.seed)
-    if os.geteuid() == 0:
+    if "attacks" in options.only:
+        cluster = make_cluster(AGENTS)
+        del cluster.changes["federation"]["console"]
+        try:
+            cluster.up(AGENTS)
+            await under_attack(out, cluster, options)
+        finally:
+            cluster.end()
+            os.sched_setaffinity(0, ALL_CPUS)
+    if "parsers" in options.only:
+        await fuzz_parsers(out, options.seconds / 10, options.seed)
+    if "network" in options.only:
         for figure in await asyncio.to_thread(network_figures):
             out.add(figure)
-    else:
-        print("network_cpu_vs_host: skipped: needs root", file=sys.stderr)
 
 
 if __name__ == "__main__":

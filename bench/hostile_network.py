@@ -7,7 +7,6 @@ kernel's work on their packets, minus that of an empty transfer.
 """
 
 import asyncio
-import os
 import resource
 import socket
 import statistics
@@ -18,12 +17,13 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-from bench.harness import Figure, report
+from bench.harness import Figure, report, require
 from edge_agent.domain.settings import SandboxSettings
 from edge_agent.sandbox.limits import HelperLimits
 from edge_agent.sandbox.runtime import HelperResult, Sandbox
 from tests.support.namespaces import PUBLIC, network
 
+NETWORK_NEEDS = ("root", "catatonit", "crun", "ip", "nft", "slirp4netns")
 ROUNDS = 9
 BLOCK_BYTES = 1 << 20
 BLOCKS = {"host": 1_024, "veth": 1_024, "slirp4netns": 64}
@@ -97,7 +97,6 @@ def _children_cpu_s() -> float:
 
 if __name__ == "__main__":
     output = report("hostile", "CPU cost of a task's network")
-    if os.geteuid() != 0:
-        sys.exit("this benchmark needs root")
+    require(*NETWORK_NEEDS)
     for figure in network_figures():
         output.add(figure)

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import httpx
 
-from bench.harness import Figure, Report, quantile, report
+from bench.harness import Figure, Report, quantile, report, require
 from intertie.model.spec import ServiceAffinity
 from tests.support.examples import EXAMPLES
 from tests.support.serving import campus
@@ -187,6 +187,7 @@ async def measure(out: Report) -> None:
 def main() -> None:
     """Prepare the model and measure."""
     out = report("llm", __doc__)
+    require("haproxy", "llama-server", *(() if GGUF.exists() else ("gguf", "transformers")))
     prepare_model()
     asyncio.run(measure(out))
 

@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from bench.harness import Figure, Report, report
+from bench.harness import CLUSTER, Figure, Report, report, require
 from edge_agent.staging.log_shipper import INTERVAL_S
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
@@ -141,7 +141,9 @@ def main() -> None:
     """Report all figures."""
     _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))
-    asyncio.run(measure(report("logs", __doc__ or "")))
+    out = report("logs", __doc__ or "")
+    require(*CLUSTER)
+    asyncio.run(measure(out))
 
 
 if __name__ == "__main__":

@@ -25,7 +25,7 @@ from itertools import pairwise
 from pathlib import Path
 
 from bench.checkpoint import BareCopy, measure_bare
-from bench.harness import Figure, Report
+from bench.harness import CLUSTER, DISTANT_BUCKET, TEST_BED, Figure, Report, require
 from bench.moves_baselines import measure_link, measure_rclone
 from bench.moves_job import MIB, STEP_S
 from bench.moves_links import measure_links
@@ -336,6 +336,17 @@ async def _measure(regions: TwoRegions, out: Report, parts: list[str], scale: fl
         user.names.clear()  # It ends with the federation. A cancel would upload another save.
 
 
+def _needs(part: str, *, is_bare: bool) -> tuple[str, ...]:
+    if part in ("links", "link"):
+        return TEST_BED
+    if part == "rclone":
+        return ("openssl", "rclone")
+    regions = (*CLUSTER, *DISTANT_BUCKET, "openssl")
+    if part == "trainer":
+        return regions if "INTERTIE_TEST_ML_PYTHON" in os.environ else (*regions, "transformers")
+    return regions if is_bare or part == "large" else (*regions, "torch", "torch wheel")
+
+
 def main() -> None:
     """Measure the chosen parts."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -351,6 +362,7 @@ def main() -> None:
         help="leave out PyTorch and the weights, which a slow machine cannot prepare in time",
     )
     options = parser.parse_args()
+    require(*(need for part in options.only for need in _needs(part, is_bare=options.bare)))
     out = Report("moves", options.output == "json")
     mib = round(CHECKPOINT_MIB * options.scale)
     if PARTS.keys() & options.only:

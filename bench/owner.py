@@ -22,7 +22,7 @@ from functools import partial
 from pathlib import Path
 from statistics import median
 
-from bench.harness import Figure, Report
+from bench.harness import CLUSTER, Figure, Report, require
 from devcluster.faults import inject
 from devcluster.layout import describe
 from intertie.base.values import changed
@@ -171,6 +171,8 @@ def main() -> None:
     parser.add_argument("--ssh", action="store_true", help="measure in the Debian guest")
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
+    guest = ("depmod", "mkfs.ext4", "mmdebstrap", "qemu-system-x86_64", "rsync", "ssh")
+    require("root", *CLUSTER, *(guest if options.ssh else ()))
     report = Report("owner-ssh" if options.ssh else "owner", options.output == "json")
     measure = in_debian if options.ssh else on_this_machine
     measure(report, options.rounds)

@@ -23,7 +23,7 @@ import uv
 
 import intertie
 from bench import roundtrip
-from bench.harness import Figure, Report, report
+from bench.harness import CLUSTER, Figure, Report, report, require
 from bench.peer_systems import (
     BATCH_SIZE,
     BATCHED_CALLS,
@@ -184,7 +184,9 @@ def durable_per_s(cluster: Cluster, count: int) -> float:
 def main() -> None:
     """Measure Dask and HyperQueue, then durable tasks, then functions beside Ray."""
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))  # not in JSON
-    out, python = report("peers", __doc__ or ""), peers_python()
+    out = report("peers", __doc__ or "")
+    require(*CLUSTER)
+    python = peers_python()
     with peer(python, "distributed") as dask:
         note = f"version {dask('version')}; a task per call, in memory, no TLS; at least once"
         out.add(Figure("dask_calls_per_s", dask("calls_per_s"), "calls/s", note))

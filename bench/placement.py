@@ -24,7 +24,7 @@ from typing import Any
 import msgspec
 
 from bench.datasets import DATA
-from bench.harness import Figure, Report, quantile
+from bench.harness import Figure, Report, quantile, require
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.model.agent_session import AgentHello, AgentRunUpdate, StartRun
@@ -295,6 +295,7 @@ def main() -> None:
     parser.add_argument("--only", choices=["packing", "cost", "memory"])
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     options = parser.parse_args()
+    require(options.nodes, options.pods)
     try:
         nodes, pods = read_nodes(options.nodes), read_pods(options.pods)
     except (OSError, KeyError, ValueError) as error:

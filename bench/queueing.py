@@ -41,7 +41,7 @@ if not __package__:  # Also work as `python bench/queueing.py`.
     sys.path[0] = str(Path(__file__).resolve().parents[1])
 
 from bench.datasets import DATA
-from bench.harness import Figure, Report, quantile
+from bench.harness import Figure, Report, quantile, require
 from bench.one_region import JobResult, JobSpec, Simulation
 from bench.one_region_checks import NoDelayByBackfill, NoOversubscription
 from bench.queueing_baselines import BASELINES, NODE_DEVICES, devices_of
@@ -245,6 +245,7 @@ def main() -> None:
     parser.add_argument("--processes", type=int, default=2)
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     options = parser.parse_args()
+    require(options.jobs)
     if min(options.days, options.load, options.processes) <= 0 or options.restart < 0:
         parser.error("--days, --load and --processes must be positive, and --restart at least 0")
     try:

@@ -20,7 +20,7 @@ from pathlib import Path
 import uvloop
 
 from bench import bare_crun
-from bench.harness import Figure, Report, report
+from bench.harness import CLUSTER, Figure, Report, report, require
 from bench.processes import federation, machine_cpu_s, pids, tree_cpu_s, usage
 from devcluster import configs
 from devcluster.cluster import Cluster
@@ -155,6 +155,7 @@ async def measure_crun(cluster: Cluster) -> tuple[float, float]:
 def main() -> None:
     """Start a federation, measure, stop it."""
     out = report("roundtrip", __doc__ or "")
+    require(*CLUSTER)
     if not configs.has_sandbox():
         raise SystemExit("This machine has no sandbox. Run `intertie server agent doctor`.")
     with federation() as cluster:

@@ -12,11 +12,12 @@ Regions are synthetic. Each has 8 node classes and sends one summary per second.
 import csv
 import gzip
 import random
+import sys
 import time
 import tracemalloc
 from collections.abc import Iterator
 
-from bench.datasets import DATA
+from bench.datasets import DATA, describe_missing
 from bench.harness import Figure, Report, quantile, report
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.sampling import sample_cumulative
@@ -58,7 +59,7 @@ def resource_requests() -> list[tuple[Resources, str]]:
     """Return the resource requests of the trace's pods, or synthetic ones if it is missing."""
     path = DATA / TRACE
     if not path.exists():
-        print(f"{TRACE} is missing: using synthetic resource requests")
+        print(f"Using synthetic resource requests. {describe_missing(path)}", file=sys.stderr)
         rng = random.Random(1)
         return [(_resources(rng.choice((2, 4, 8, 12)) * 1000, 4096, 1, ""), "LS")] * 8_000
     with gzip.open(path, "rt", encoding="utf-8") as rows:

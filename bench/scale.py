@@ -26,7 +26,7 @@ from pathlib import Path
 
 import uvloop
 
-from bench.harness import Figure, Report, quantile, report
+from bench.harness import CLUSTER, Figure, Report, quantile, report, require
 from bench.light_peers import LONG, LightAgent, LightRegion, Observed
 from bench.processes import descriptors, federation, usage
 from bench.soak import soak
@@ -261,6 +261,8 @@ def main() -> int:
         parser.print_help()
     options, sys.argv[1:] = parser.parse_known_args()
     out = report("scale", __doc__ or "")
+    servers = ("etcd", "postgres") if options.regions else ("etcd",)
+    require(*(CLUSTER if options.soak else servers))
     if options.soak:
         return 0 if soak(out, options.soak / 1000) else 1
     logs.set_up(SystemClock(), service="peers", level="ERROR")

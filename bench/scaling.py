@@ -22,13 +22,13 @@ from pathlib import Path
 
 import numpy as np
 
-from bench.datasets import describe_missing
-from bench.forecast import TRACES, read_rows, traces
-from bench.harness import Figure, Report
+from bench.forecast import PHILLY, PODS, TRACES, read_rows, traces
+from bench.harness import Figure, Report, require
 from bench.scaling_model import SETTINGS, ProductionScalers, ReactiveScalers, Request, simulate
 from federation.domain.services.scaling.policy import ScalingGoal
 from intertie.model.spec import ServiceSpec
 
+AZURE = TRACES / "azure_llm2023_conv.csv.gz"
 MAX_REPLICAS = 64
 
 
@@ -64,7 +64,7 @@ def traffic_shapes() -> dict[str, list[Request]]:
     """Return 12 hours of Azure's LLM requests: its one hour repeated, and following other loads."""
     azure = [  # A token of the prompt takes 0.2 ms, and a generated one 30 ms.
         (float(r["t_s"]), 0.0002 * int(r["context_tokens"]) + 0.03 * int(r["generated_tokens"]))
-        for r in read_rows(TRACES / "azure_llm2023_conv.csv.gz")
+        for r in read_rows(AZURE)
     ]
     shapes = {"azure": [(at + n * azure[-1][0], d) for n in range(12) for at, d in azure]}
     derived = traces()
@@ -141,8 +141,8 @@ def main() -> None:
         options.concurrency = 1 if options.requests else spec.concurrency
     if min(options.start, options.concurrency) < 1:
         parser.error("--start and --concurrency must be at least 1")
-    if not (options.requests or TRACES.is_dir()):
-        sys.exit(f"{describe_missing(TRACES)}; or give --requests")
+    if not options.requests:
+        require(AZURE, PHILLY, PODS)
     services = read_requests(options.requests) if options.requests else traffic_shapes()
     goal = ScalingGoal(
         concurrency=options.concurrency,

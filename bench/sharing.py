@@ -23,8 +23,7 @@ from itertools import product
 from statistics import fmean
 from typing import NamedTuple
 
-from bench.datasets import MissingDataError, require
-from bench.harness import Figure, Report
+from bench.harness import Figure, Report, require
 from bench.one_region import JobSpec
 from bench.queueing_baselines import BASELINES
 from bench.week import JOBS, NODE, pin_runs
@@ -97,8 +96,7 @@ class Scenario:
 
 
 def read_jobs(weeks: Sequence[int]) -> list[LabJob]:
-    """Return the jobs of the fortnights that begin in these weeks. Raises MissingDataError."""
-    require(JOBS)
+    """Return the jobs of the fortnights that begin in these weeks."""
     with gzip.open(JOBS, "rt", encoding="utf-8") as file:
         rows = [row for row in csv.DictReader(file) if int(row["num_gpus"]) <= 8]
     jobs = []
@@ -352,7 +350,7 @@ def overview(jobs: Sequence[LabJob], load: float) -> dict[str, dict[str, float]]
 
 
 def main() -> int:
-    """Run the study, or skip it if its data is missing."""
+    """Run the study."""
     parts = ("sharing", "merged", "backfill", "inputs", "free_rider", "unreliable")
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
@@ -360,11 +358,8 @@ def main() -> int:
     parser.add_argument("--weeks", nargs="+", type=int, default=(3, 5, 7, 9, 11))
     parser.add_argument("--load", type=float, default=0.7)
     options = parser.parse_args()
-    try:
-        jobs = read_jobs(options.weeks)
-    except MissingDataError as missing:
-        print(f"skipped: {missing}")
-        return 0
+    require(JOBS)
+    jobs = read_jobs(options.weeks)
     out = Report("sharing", options.output == "json", digits=4)
     out.add(Figure("jobs", len(jobs), "jobs"))
     for suffix in ("", "_checkpoints"):

@@ -38,7 +38,7 @@ from urllib.parse import urlsplit
 
 import uvloop
 
-from bench.harness import Figure, Report, quantile
+from bench.harness import CLUSTER, Figure, Report, quantile, require
 from devcluster.plan import read_plan
 from intertie.model.lending import Quantity
 from intertie.model.services import ServiceRegion
@@ -484,6 +484,7 @@ def main() -> None:
     options = parser.parse_args()
     if not options.max_rate >= RATE * BURST:
         parser.error(f"--max-rate must be at least {RATE * BURST:g}, the mean rate of the burst")
+    require(*CLUSTER, "haproxy")
     rng = random.Random(1)
     gaps = read_gaps(options.trace) if options.trace else [rng.expovariate(1) for _ in range(5000)]
     if options.clumps:

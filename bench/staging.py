@@ -9,7 +9,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable
 
-from bench.harness import Figure, Report
+from bench.harness import CLUSTER, DISTANT_BUCKET, IMAGES, Figure, Report, require
 from bench.staging_inputs import site_cache_figures, small_object_figures
 from bench.staging_mount import mount_figures
 from bench.staging_software import build_figures, environment_figures, image_figures
@@ -21,6 +21,14 @@ PARTS: dict[str, Callable[[float], AsyncIterator[Figure]]] = {
     "objects": small_object_figures,
     "site": site_cache_figures,
     "mount": mount_figures,
+}
+NEEDS = {
+    "image": (*IMAGES, "podman", "runc"),
+    "environment": ("root", "torch", "torch wheel"),
+    "build": IMAGES,
+    "objects": (*DISTANT_BUCKET, "s5cmd"),
+    "site": DISTANT_BUCKET,
+    "mount": (*DISTANT_BUCKET, "rclone", "torch"),
 }
 
 
@@ -36,6 +44,8 @@ def main() -> None:
     parser.add_argument("--only", choices=PARTS, help="measure only this part")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies all sizes")
     options = parser.parse_args()
+    chosen = [options.only] if options.only else list(PARTS)
+    require(*CLUSTER, *(need for name in chosen for need in NEEDS[name]))
     if options.only:
         out = Report("staging", options.output == "json")
         asyncio.run(_report(out, PARTS[options.only](options.scale)))

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import uvloop
 
-from bench.harness import Figure, Report, report
+from bench.harness import CLUSTER, IMAGES, Figure, Report, report, require
 from bench.processes import TICKS, pids
 from intertie.model.spec import Placement, PythonSpec, RunSpec, TaskSpec
 from intertie.model.states import TaskState
@@ -111,6 +111,7 @@ async def measure(site: SoftwareCluster, image: str, digest: str, out: Report) -
 def main() -> None:
     """Start the registry and the federation, and measure."""
     out = report("startup", __doc__)
+    require(*CLUSTER, *IMAGES, "podman", "runc")
     off: Settings = {"sandbox": {"mode": "off", "guests_without_sandbox": True}}
     with software_cluster({SANDBOXED: 1, PLAIN: 1}, by_region={PLAIN: off}) as site:
         root, image = site.cluster.layout.root, f"{site.registry.address}/python"

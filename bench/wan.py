@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
-from bench.harness import Figure, Report
+from bench.harness import TEST_BED, Figure, Report, require
 from tests.support.processes import task_pids
 from tests.support.sites.deployment import HELLO, Deployment, deploy, join_node
 from tests.support.sites.host import Host
@@ -181,6 +181,7 @@ def main() -> None:
     options = parser.parse_args()
     if unknown := set(options.figures) - set(MEASUREMENTS):
         parser.error(f"no figure {', '.join(unknown)}; choose from {', '.join(MEASUREMENTS)}")
+    require(*TEST_BED)
     if reason := why_unavailable():
         sys.exit(reason)
     out = Report("wan", options.output == "json")

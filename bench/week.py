@@ -19,8 +19,8 @@ import sys
 from collections.abc import Iterable, Sequence
 from statistics import fmean
 
-from bench.datasets import DATA, MissingDataError, require
-from bench.harness import Figure, quantile, report
+from bench.datasets import DATA
+from bench.harness import Figure, quantile, report, require
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.meters import DEVICE_METER
@@ -57,6 +57,7 @@ JOBS = DATA / "traces" / "philly_jobs.csv.gz"
 ROUND_TRIPS = DATA / "regions" / "rtt_ms.csv.gz"
 COUNTRIES = DATA / "residency" / "region_jurisdiction.csv"
 PRICES = DATA / "prices" / "gpu_prices_by_region.csv"
+FILES = (JOBS, ROUND_TRIPS, COUNTRIES, PRICES)
 WEEK = 5
 """Week of the trace, counted from 0. It is the second busiest and not dominated by one user."""
 WEEK_S = 7 * 86_400
@@ -75,8 +76,7 @@ UNITS = {
 
 
 def load(seed: int = 1) -> TwinSnapshot:
-    """Read the measured data and generate the rest. Raises MissingDataError."""
-    require(JOBS, ROUND_TRIPS, COUNTRIES, PRICES)
+    """Read the measured data and generate the rest."""
     with gzip.open(JOBS, "rt", encoding="utf-8") as file:
         rows = [
             (float(row["submit_s"]) % WEEK_S, float(row["duration_s"]), gpus, row["vc"])
@@ -214,13 +214,10 @@ def table(snapshot: TwinSnapshot) -> dict[str, dict[str, float]]:
 
 
 def main() -> int:
-    """Run the study, or skip it if its data is missing."""
+    """Run the study."""
     out = report("week", __doc__ or "")
-    try:
-        snapshot = load()
-    except MissingDataError as missing:
-        print(f"skipped: {missing}")
-        return 0
+    require(*FILES)
+    snapshot = load()
     nodes = sum(region.nodes[0].count for region in snapshot.regions)
     out.add(Figure("jobs", len(snapshot.arrivals), f"{nodes} nodes of 8 devices"))
     rows = table(snapshot)

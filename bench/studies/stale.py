@@ -29,7 +29,7 @@ from itertools import count
 
 import numpy as np
 
-from bench.datasets import DATA
+from bench.datasets import DATA, describe_missing
 from bench.harness import Figure, Report, report
 from federation.domain.routing import ranking, sampling, weights
 from intertie.model.decision import OfferPart
@@ -264,6 +264,8 @@ def waits(period: float, rtts: Sequence[Sequence[float]]) -> dict[str, tuple[flo
 def measure(out: Report) -> None:
     """Report every policy at every period."""
     rtts, source = round_trips(1)
+    if not ROUND_TRIPS.is_file():
+        print(f"Using synthetic round trips. {describe_missing(ROUND_TRIPS)}", file=sys.stderr)
     for period in PERIODS:
         found = waits(period, rtts)
         for policy, (mean, p99) in found.items():
