@@ -6,12 +6,14 @@ PYTHON ?= python3
 VENV   := .venv/bin
 PART   ?=
 RESUME ?=
+WORKERS ?=
 MINUTES ?= 3
 AGENTS  ?= 4
 SEED    ?= 1
 
 # Each suite has the name of its target. PART="unit mypy" selects parts; RESUME=1 skips what has passed.
-RUN_SUITE = $(VENV)/python -m tools.check --suite $@ $(if $(filter-out 0,$(RESUME)),--resume) $(PART)
+# WORKERS=2 sets how many parts run at once. The default follows the cores and the memory.
+RUN_SUITE = $(VENV)/python -m tools.check --suite $@ $(if $(filter-out 0,$(RESUME)),--resume) $(if $(WORKERS),--workers $(WORKERS)) $(PART)
 
 .DEFAULT_GOAL := help
 .PHONY: help demo bundle test-fast test test-all test-hosts test-parts coverage explore chaos lint fmt stubs docs site figures baseline pins environment environment-test clean

@@ -18,6 +18,8 @@ from hypothesis import HealthCheck, settings
 import serverlib.runtime.process  # noqa: F401 - as in services, logs get no slow, coloured tracebacks
 from tests.support.properties import examples
 
+MAX_ID_LENGTH = 200
+
 # Every setting that Hypothesis would change when it detects CI is fixed here. Tests share the
 # machine, so a time limit for one example would fail at random.
 settings.register_profile(
@@ -117,6 +119,13 @@ def no_open_transports() -> Iterator[None]:
 def has_short_leases(request: pytest.FixtureRequest) -> bool:
     """Whether the test has the mark `short_leases`. Other tests get leases that outlast pauses."""
     return request.node.get_closest_marker("short_leases") is not None
+
+
+def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
+    """Keep large inputs out of test IDs, which go into logs, variables and command lines."""
+    if isinstance(val, str | bytes) and len(val) > MAX_ID_LENGTH:
+        return f"{argname} of length {len(val)}"
+    return None
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

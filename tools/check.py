@@ -17,20 +17,25 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor, as_completed
+from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tools.checklist import GUARANTEES, SUITES, Check
 from tools.environment import ROOT
+from tools.progress import SuiteProgress
 from tools.results import RecordedTest, read_results
+from tools.workers import default_workers
 
 LOGS = ROOT / ".tools" / "logs"
 SHOWN_LINES = 150
 SHOWN_COLUMNS = 300
 SHOWN_SLOWEST = 15
-WORKERS = 3
-"""Three checks keep two cores busy, because many tests wait for timers."""
+WORKER_BYTES = 2 << 30
+HEAVY_WORKER_BYTES = 6 << 30
+"""A part of `make test-all` can run PyTorch on several nodes."""
+LONG_PART_S = 180
+"""`make test` names the parts that take longer. They still pass, because machines differ."""
 MAX_REPEATED = 5
 """More failures in one check are no accident, so none of them is repeated."""
 CLEANUP_S = 60
@@ -79,12 +84,14 @@ class Result:
 
 
 class CheckRunner:
-    """Runs checks, and keeps the log and the results of each in `directory`."""
+    """Runs `workers` checks at once, and keeps the log and the results of each in `directory`."""
 
-    def __init__(self, directory: Path, commit: str) -> None:
+    def __init__(self, directory: Path, commit: str, workers: int) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = directory
         self._commit = commit
+        self._workers = workers
+        self._progress = SuiteProgress(0)
         self._interrupted = threading.Event()
 
     def run_all(self, checks: Sequence[Check], *, resume: bool = False) -> list[Result]:
@@ -94,10 +101,14 @@ class CheckRunner:
                 for path in self._directory.glob(f"{check.name}.*"):
                     path.unlink()
         results = []
-        with ThreadPoolExecutor(WORKERS) as pool:
+        self._progress = SuiteProgress(len(checks))
+        with ThreadPoolExecutor(self._workers) as pool:
             try:
-                shared = [pool.submit(self._run, check) for check in checks if not check.alone]
-                for future in as_completed(shared):
+                shared: dict[str, Future[Result]] = {}
+                for check in checks:
+                    if not check.alone:
+                        shared[check.name] = pool.submit(self._run, check, shared.get(check.after))
+                for future in as_completed(shared.values()):
                     results.append(future.result())
                     self._report(results[-1])
             except KeyboardInterrupt:
@@ -110,7 +121,9 @@ class CheckRunner:
                 self._report(results[-1])
         return [self._repeat(result) if result.may_repeat else result for result in results]
 
-    def _run(self, check: Check) -> Result:
+    def _run(self, check: Check, after: Future[Result] | None = None) -> Result:
+        if after is not None:
+            after.result()
         record = self._file(check, "passed")
         if record.exists():
             earlier = json.loads(record.read_text(encoding="utf-8"))
@@ -125,6 +138,7 @@ class CheckRunner:
         names = tuple(test.name for test in first.failures)
         check = replace(first.check, name=f"{first.check.name}.repeat", tests=names)
         self._file(check, "jsonl").unlink(missing_ok=True)
+        self._progress.add_check()
         second = self._execute(replace(check, title="the failed tests again, alone"))
         self._report(second)
         passed = {test.name for test in second.tests if test.outcome == "passed"}
@@ -133,14 +147,15 @@ class CheckRunner:
     def _execute(self, check: Check) -> Result:
         started = time.perf_counter()
         command = list(check.command)
+        results = self._file(check, "jsonl")
         if check.tests:
-            results = self._file(check, "jsonl")
             command += ["-p", "tools.results", f"--results={results}", *check.tests]
         environment = {**os.environ, **check.environment, "PYTHONUNBUFFERED": "1", "NO_COLOR": "1"}
         # Without cached bytecode, every pytest process would compile the test helpers again.
         environment.pop("PYTHONDONTWRITEBYTECODE", None)
         log = self._file(check, "log")
         with (
+            self._progress.running(check.name, results),
             log.open("wb") as stream,
             subprocess.Popen(
                 command,
@@ -164,6 +179,7 @@ class CheckRunner:
             while time.perf_counter() < deadline and not self._interrupted.is_set():
                 with contextlib.suppress(subprocess.TimeoutExpired):
                     return process.wait(timeout=0.5)
+                self._progress.refresh()
             return None
         finally:
             if process.returncode is None:
@@ -180,10 +196,12 @@ class CheckRunner:
         title = result.check.title
         if result.earlier_commit:
             title = f"passed earlier, at commit {result.earlier_commit}"
-        print(f"{result.check.name:20} {mark:7} {result.seconds:6.1f} s  {title}", flush=True)
-        if not result.ok:
-            print(f"    The whole log is in {os.path.relpath(self._file(result.check, 'log'))}")
-            print_tail(result.output)
+        line = f"{result.check.name:20} {mark:7} {result.seconds:6.1f} s  {title}"
+        with self._progress.reporting() as counter:
+            print(counter, line, flush=True)
+            if not result.ok:
+                print(f"    The whole log is in {os.path.relpath(self._file(result.check, 'log'))}")
+                print_tail(result.output)
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -193,27 +211,38 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--suite", choices=SUITES, default="test", help="the suite to run")
     parser.add_argument("--list", action="store_true", help="list the checks and stop")
     parser.add_argument("--resume", action="store_true", help="skip what passed in the last run")
+    parser.add_argument("--workers", type=int, help="checks at once (default: by cores and memory)")
     options = parser.parse_args(arguments)
+    workers = options.workers
+    if workers is None:
+        is_heavy = options.suite == "test-all"
+        workers = default_workers(HEAVY_WORKER_BYTES if is_heavy else WORKER_BYTES)
+    if workers < 1:
+        parser.error(f"--workers must be at least 1, not {workers}")
     checks = SUITES[options.suite]
     if options.list:
         print("\n".join(f"{check.name:20} {check.title}" for check in checks))
         return 0
-    known = [check.name for check in checks]
+    known = dict.fromkeys(name for check in checks for name in (check.group, check.name))
     if unknown := sorted(set(options.names) - set(known)):
         parser.error(f"no check named {', '.join(unknown)}; choose from: {', '.join(known)}")
-    chosen = [check for check in checks if not options.names or check.name in options.names]
+    names = options.names or known
+    chosen = [check for check in checks if check.name in names or check.group in names]
     commit = current_commit()
-    print(f"{options.suite} at commit {commit}", flush=True)
+    print(f"{options.suite} at commit {commit}, WORKERS={workers}", flush=True)
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     started = time.perf_counter()
     cpu_before_s = machine_cpu_s()
+    runner = CheckRunner(LOGS / options.suite, commit, workers)
     try:
-        results = CheckRunner(LOGS / options.suite, commit).run_all(chosen, resume=options.resume)
+        results = runner.run_all(chosen, resume=options.resume)
     except KeyboardInterrupt:
-        print(f"interrupted; continue with: make {options.suite} RESUME=1")
+        print(f"\ninterrupted; continue with: make {options.suite} RESUME=1")
         return 128 + signal.SIGINT
     print_slowest(results)
+    if options.suite == "test":
+        print_long_parts(results)
     minutes = (time.perf_counter() - started) / 60
     cpu_minutes = (machine_cpu_s() - cpu_before_s) / 60
     print(f"{minutes:.1f} minutes, and {cpu_minutes:.1f} CPU-minutes on this machine")
@@ -255,6 +284,16 @@ def print_slowest(results: Sequence[Result]) -> None:
         print("slowest tests, with their fixtures:")
     for test in sorted(tests, key=lambda test: -test.seconds)[:SHOWN_SLOWEST]:
         print(f"{test.seconds:8.1f} s  {test.name[:SHOWN_COLUMNS]}")
+
+
+def print_long_parts(results: Sequence[Result]) -> None:
+    """Name the parts that took longer than `LONG_PART_S`."""
+    for result in results:
+        if result.seconds > LONG_PART_S:
+            print(
+                f"SLOW {result.check.name} took {result.seconds:.0f} s, over {LONG_PART_S} s; "
+                "make it cheaper, or split it in tools/checklist.py"
+            )
 
 
 def summarise(results: Sequence[Result], suite: str = "test") -> int:

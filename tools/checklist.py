@@ -4,7 +4,9 @@ The tests are divided into parts, and each part is one pytest process. It import
 tests, and starts each shared federation once. Long parts come first, so that all end together.
 """
 
+import bisect
 import os
+import re
 import secrets
 import sys
 from collections.abc import Mapping
@@ -55,6 +57,7 @@ class Check:
     Attributes:
         tests: The test files, if the command is pytest.
         alone: Whether it runs with nothing beside it, after the other checks.
+        after: An earlier check that must end first, if it runs at all.
         limit_s: Its timeout, which only protects against hangs.
     """
 
@@ -63,8 +66,14 @@ class Check:
     command: tuple[str, ...]
     tests: tuple[str, ...] = ()
     alone: bool = False
+    after: str = ""
     limit_s: int = 2_400
     environment: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def group(self) -> str:
+        """The name that selects all numbered parts, such as `unit` for `unit-2`."""
+        return re.sub(r"-\d+$", "", self.name)
 
 
 Parts = Mapping[str, tuple[str, tuple[str, ...]]]
@@ -100,6 +109,27 @@ def _divide(parts: Parts, marks: str) -> tuple[Check, ...]:
     return tuple(_pytest(name, title, marks, files[name]) for name, (title, _) in parts.items())
 
 
+def _without_slow_files(check: Check) -> Check:
+    """Leave out files whose first mark is for a slow suite. Importing them would waste time."""
+    mark = re.compile(rb"^pytestmark = \[?\s*pytest\.mark\.(heavy|hosts)[],\n]", re.MULTILINE)
+    files = (file for file in check.tests if not mark.search((ROOT / file).read_bytes()))
+    return replace(check, tests=tuple(files))
+
+
+def _split(check: Check) -> list[Check]:
+    """Divide a check into numbered parts at its entries in `_SPLITS`."""
+    starts = sorted(f"tests/{path}" for path in _SPLITS.get(check.name, ()))
+    if not starts:
+        return [check]
+    parts = []
+    for index in range(len(starts) + 1):
+        name = f"{check.name}-{index + 1}"
+        files = tuple(file for file in check.tests if bisect.bisect(starts, file) == index)
+        assert files, f"{name} has no test files; remove an entry from _SPLITS"
+        parts.append(replace(check, name=name, tests=files))
+    return parts
+
+
 def _alone(name: str, title: str, marks: str) -> Check:
     files = [file for file in _TEST_FILES if b"mark.alone" in (ROOT / file).read_bytes()]
     return replace(_pytest(name, title, marks, files), alone=True)
@@ -129,7 +159,12 @@ def _with_coverage(check: Check) -> Check:
     return replace(check, command=command, environment=environment, limit_s=10_800)
 
 
-_MYPY = Check("mypy", "strict type check", _module("mypy", "--no-error-summary"))
+_MYPY = _module("mypy", "--no-error-summary")
+# The second part checks every file, and finds the results of the first in mypy's cache.
+_SERVICE_TYPES = Check(
+    "mypy-1", "strict type check of the services", (*_MYPY, "federation", "regional", "edge_agent")
+)
+_ALL_TYPES = Check("mypy-2", "strict type check of all other code", _MYPY, after="mypy-1")
 _QUICK_LINT = (
     Check(
         "ruff", "style and likely errors", _tool("ruff", "check", "--output-format=concise", ".")
@@ -142,7 +177,7 @@ _QUICK_LINT = (
     Check("protocol-break", "no breaking change", _module("tools.protocol", "breaking")),
     Check("generated", "generated documents are current", _module("tools.generated", "--check")),
 )
-_LINT = (_MYPY, *_QUICK_LINT)
+_LINT = (_SERVICE_TYPES, *_QUICK_LINT, _ALL_TYPES)
 
 _SITE = Check(
     "site",
@@ -178,6 +213,31 @@ _PARTS: Parts = {
     "other": ("separate hosts, comparisons with other tools, and architecture", ("tests/",)),
     "simulation": ("federations in virtual time", ("tests/simulation/",)),
 }
+_SPLITS = {
+    "e2e": ("e2e/test_checkpoints", "e2e/test_files", "e2e/test_money", "e2e/test_smoke"),
+    "agent": (
+        "integration/edge_agent/test_exact_disk",
+        "integration/edge_agent/test_real_region",
+        "integration/edge_agent/test_sandbox",
+        "integration/edge_agent/test_staging",
+    ),
+    "servers": (
+        "integration/federation/test_console_tasks",
+        "integration/federation/test_notifications",
+        "integration/regional/test_console",
+    ),
+    "integration": ("integration/etcd", "integration/joining/test_login", "integration/serving"),
+    "unit": ("unit/federation", "unit/fingerprint", "unit/residency"),
+    "e2e-devices": ("e2e/test_providers",),
+    "e2e-regions": ("e2e/test_data_path", "e2e/test_two_regions"),
+    "contract": ("contract/store",),
+    "other": ("sites",),
+    "simulation": ("simulation/test_captures",),
+}
+"""Where the next numbered part starts, among a part's files in alphabetical order.
+
+Aim for two minutes on two cores. More parts cost time for imports and shared federations.
+"""
 _HEAVY_PARTS: Parts = {
     "heavy-examples": (
         "the demo, the tutorials and the examples",
@@ -229,10 +289,11 @@ _HOST_PARTS: Parts = {
 }
 
 _QUICK = "not heavy and not hosts"
-_TESTS = (
+_GROUPS = (
     *_divide(_PARTS, f"{_QUICK} and not alone"),
     _alone("alone", "tests that measure real time", f"{_QUICK} and alone"),
 )
+_TESTS = tuple(part for group in _GROUPS for part in _split(_without_slow_files(group)))
 _SEEDS = _seeds("seeds", 20, first=0)
 _HEAVY = (
     *_divide(_HEAVY_PARTS, "heavy and not hosts and not alone"),
@@ -251,8 +312,8 @@ _FLOORS = Check("floors", "minimum branch coverage", _module("tools.coverage_flo
 
 SUITES: Mapping[str, tuple[Check, ...]] = {
     "lint": _LINT,
-    "test-fast": (*(check for check in _TESTS if check.name == "unit"), *_LINT, _SEEDS, _SMOKE),
-    "test": (_MYPY, *_TESTS, _SEEDS, *_QUICK_LINT),
+    "test-fast": (*(check for check in _TESTS if check.group == "unit"), *_LINT, _SEEDS, _SMOKE),
+    "test": (_SERVICE_TYPES, *_TESTS, _ALL_TYPES, _SEEDS, *_QUICK_LINT),
     "test-all": (*map(_slow, (*_HEAVY, *_TESTS)), *_LINT, _SEEDS, _SITE),
     "test-hosts": tuple(replace(_slow(each), alone=True) for each in _divide(_HOST_PARTS, "hosts")),
     "coverage": (*map(_with_coverage, _TESTS), _FLOORS),

@@ -35,6 +35,16 @@ def read_results(path: Path) -> dict[str, RecordedTest]:
     return {test.name: test for test in tests}
 
 
+def percent_done(path: Path) -> int | None:
+    """Return the percentage of a running pytest's tests that have ended, or None if unknown."""
+    try:
+        total = int(path.with_suffix(".total").read_text(encoding="ascii"))
+        ended = path.read_bytes().count(b"\n")
+    except (FileNotFoundError, ValueError):  # The tests are not collected yet.
+        return None
+    return 100 * ended // max(total, 1)
+
+
 class _Recorder:
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -47,6 +57,7 @@ class _Recorder:
         passed = {name for name, test in earlier.items() if test.outcome == "passed"}
         unfinished = {item.path for item in items if item.nodeid not in passed}
         self._path.write_text("", encoding="utf-8")
+        self._path.with_suffix(".total").write_text(str(len(items)), encoding="ascii")
         for item in items:
             if item.path not in unfinished:
                 self._append(earlier[item.nodeid])

@@ -3,6 +3,7 @@
 import functools
 import gzip
 import hashlib
+import os
 import re
 import shutil
 import subprocess
@@ -67,7 +68,7 @@ def program_layer(name: str) -> Layer:
 def debian_layer() -> Layer:
     """Debian with apt, gosu and Redis. The first call downloads it into `.tools`."""
     if not _DEBIAN.exists():
-        unfinished = _DEBIAN.with_suffix(".new.tar")
+        unfinished = _DEBIAN.with_suffix(f".{os.getpid()}.tar")
         options = ("--variant=apt", "--include=gosu,redis-server", "--quiet")
         subprocess.run(
             ["unshare", "--mount", "mmdebstrap", *options, "bookworm", unfinished, DEFAULT_MIRROR],

@@ -32,9 +32,9 @@ from tests.support.registry import (
     entry,
     layer,
 )
+from tests.support.user_ids import UserIdRanges
 
 MIB = 1 << 20
-HELPER_UID = 190_000
 
 
 class SoftwareNode:
@@ -112,7 +112,8 @@ def software_node() -> Iterator[SoftwareNode]:
     directories = Directories(Path(tempfile.mkdtemp(prefix="it-")), None)
     directories.prepare()
     settings = SandboxSection(allow_egress=["127.0.0.1:1024-65535"]).as_settings()
-    uid = HELPER_UID if os.geteuid() == 0 else None
+    user_ids = UserIdRanges()
+    uid = user_ids.first_uid("node") if os.geteuid() == 0 else None
     try:
         if problem := host_problems()["images"] or host_problems()["network"]:
             pytest.skip(problem)
@@ -121,6 +122,7 @@ def software_node() -> Iterator[SoftwareNode]:
         yield SoftwareNode(directories, sandbox)
     finally:
         remove_tree(str(directories.state))
+        user_ids.release()
 
 
 def marker(text: str) -> Any:

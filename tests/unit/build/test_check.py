@@ -1,15 +1,20 @@
 """The check runner, with real pytest processes, and the division of the tests into suites."""
 
+import ast
+import contextlib
 import itertools
 import re
 import sys
+from dataclasses import replace
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
-from tools.check import CheckRunner, print_slowest, summarise
+from tools.check import CheckRunner, main, print_slowest, summarise
 from tools.checklist import GUARANTEES, SUITES, Check
 from tools.environment import ROOT
+from tools.workers import MAX_WORKERS, default_workers
 
 Capture = pytest.CaptureFixture[str]
 COUNTING = """
@@ -28,16 +33,19 @@ class Project:
     def __init__(self, root: Path) -> None:
         self.root = root
 
-    def tests(self, files: dict[str, str]) -> Check:
+    def write(self, files: dict[str, str]) -> None:
         for name, text in files.items():
             (self.root / name).parent.mkdir(parents=True, exist_ok=True)
             (self.root / name).write_text(text)
+
+    def tests(self, files: dict[str, str]) -> Check:
+        self.write(files)
         environment = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
         command = (sys.executable, "-m", "pytest", "--rootdir=.")
         return Check("tests", "tests", command, tuple(files), environment=environment)
 
     def run(self, *checks: Check, commit: str = "c1", resume: bool = False) -> int:
-        results = CheckRunner(self.root / "logs", commit).run_all(checks, resume=resume)
+        results = CheckRunner(self.root / "logs", commit, 3).run_all(checks, resume=resume)
         print_slowest(results)
         return summarise(results)
 
@@ -102,9 +110,79 @@ def test_a_resumed_run_skips_only_what_has_passed(project: Project, capsys: Capt
     assert project.run(once) == 1, "a new run starts from the beginning"
 
 
+def test_a_group_selects_its_parts_and_slow_ones_are_named(
+    project: Project, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    second = replace(shell("a-2", "test -e logs/test/a-1.passed"), after="a-1")
+    checks = (shell("a-1", "sleep 0.2"), second, shell("a-b", "false"))
+    monkeypatch.setattr("tools.check.SUITES", {"test": checks})
+    monkeypatch.setattr("tools.check.LOGS", project.root / "logs")
+    monkeypatch.setattr("tools.check.LONG_PART_S", 0)
+    with mock.patch("signal.signal"):
+        assert main(["--workers=2", "a"]) == 0
+    output = capsys.readouterr().out
+    assert "SLOW a-1 took" in output
+    assert output.splitlines()[-1] == "2 passed, 0 failed"
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_progress_is_shown_while_a_check_runs(
+    project: Project, monkeypatch: pytest.MonkeyPatch, is_terminal: bool
+) -> None:
+    waits = """
+import os
+def test_a(): pass
+def test_b(): os.system("until grep -q 'running tests 50%' output; do sleep 0.1; done")
+"""
+    monkeypatch.setattr("tools.progress.LOG_INTERVAL_S", 0)
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv("COLUMNS", "80")
+    path = project.root / "output"
+    with path.open("w") as output, contextlib.redirect_stdout(output):
+        monkeypatch.setattr(output, "isatty", lambda: is_terminal)
+        assert project.run(replace(project.tests({"test_a.py": waits}), limit_s=60)) == 0
+    separator = b"\r\x1b[K" if is_terminal else b"\n"
+    assert b"%" + separator + b"[ 1/1] tests" in path.read_bytes()
+
+
+@pytest.mark.parametrize(
+    ("cores", "quota", "memory_gib", "expected"),
+    [
+        (2, "max", 64, 3),
+        (64, "400000", 64, 6),
+        (64, "50000", 64, 1),
+        (64, "max", 9, 4),
+        (64, "max", 512, MAX_WORKERS),
+    ],
+)
+def test_workers_follow_the_cores_the_quota_and_the_memory(
+    project: Project, cores: int, quota: str, memory_gib: int, expected: int
+) -> None:
+    project.write(
+        {
+            "proc/meminfo": f"MemAvailable: {memory_gib << 20} kB",
+            "proc/self/cgroup": "0::/",
+            "proc/self/mountinfo": "1 0 0:1 / /cgroup rw - cgroup2 none rw",
+            "cgroup/cgroup.controllers": "cpu",
+            "cgroup/cpu.max": f"{quota} 100000",
+        }
+    )
+    with mock.patch("os.sched_getaffinity", return_value=set(range(cores))):
+        assert default_workers(2 << 30, project.root) == expected
+
+
 def test_every_check_has_a_unique_name() -> None:
     for checks in SUITES.values():
         assert len({check.name for check in checks}) == len(checks)
+
+
+def module_marks(path: Path) -> set[str]:
+    """Return the marks without arguments that all tests of a file have."""
+    for node in ast.parse(path.read_text()).body:
+        if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "pytestmark":
+            marks = node.value.elts if isinstance(node.value, ast.List) else [node.value]
+            return {mark.attr for mark in marks if isinstance(mark, ast.Attribute)}
+    return set()
 
 
 def selects(check: Check, marks: set[str]) -> bool:
@@ -120,9 +198,15 @@ def test_every_test_belongs_to_exactly_one_part() -> None:
         if not path.name.startswith("test_"):
             assert not is_alone, "only marks in test files are found"
             continue
-        containing = [check for check in checks if str(path.relative_to(ROOT)) in check.tests]
+        file = str(path.relative_to(ROOT))
+        containing = [check for check in checks if file in check.tests]
+        is_quick = any(file in check.tests for check in SUITES["test"])
+        common = set() if is_quick else module_marks(path)
         for marks in itertools.product(["", "heavy"], ["", "hosts"], ["", "alone" * is_alone]):
-            assert sum(selects(check, set(marks)) for check in containing) == 1, (path, marks)
+            assert sum(selects(check, {*marks, *common}) for check in containing) == 1, (
+                path,
+                marks,
+            )
 
 
 def test_no_test_that_the_guarantees_cite_is_repeated() -> None:
