@@ -114,7 +114,11 @@ class ChunkCache:
     async def wait_for_disk(self) -> None:
         """Wait until `put` will not skip a blob because of earlier writes."""
         while self._is_behind():
-            await asyncio.wrap_future(self._writer.submit(lambda: None))
+            await self.flush()
+
+    async def flush(self) -> None:
+        """Wait for all earlier writes and deletions."""
+        await asyncio.wrap_future(self._writer.submit(lambda: None))
 
     def _is_behind(self) -> bool:
         return sum(map(len, self._unwritten.values())) >= _MAX_UNWRITTEN_BYTES
@@ -123,7 +127,7 @@ class ChunkCache:
         """Evict until the limit holds and the disk has `free_bytes`. Wait for all writes."""
         missing = free_bytes - shutil.disk_usage(self._directory).free if free_bytes else 0
         self._evict(min(self.max_bytes, self.used_bytes - missing))
-        await asyncio.wrap_future(self._writer.submit(lambda: None))
+        await self.flush()
 
     def discard(self, owners: Container[ChunkOwner], keep: Container[str] = ()) -> None:
         """Remove the blobs of some owners, except the digests in `keep`."""

@@ -39,6 +39,7 @@ from intertie.tree.s3 import (
     manifest_uri,
     verified_manifest,
 )
+from serverlib.blobs.window import MAX_CHUNKS
 
 _BATCH_BYTES = 1 << 30
 """What one start of the transfer helper downloads."""
@@ -88,6 +89,8 @@ class SnapshotStager(FileStager):
         self._expected: dict[str, int] = {}
         self._downloaded: set[str] = set()
         self._lock = asyncio.Lock()
+        # A chunk keeps its slot until it is written, so a slow disk does not fill the memory.
+        self._prefetch_slots = asyncio.Semaphore(MAX_CHUNKS)
         self._unconfirmed: set[str] = set()
 
     async def aclose(self) -> None:
@@ -179,14 +182,16 @@ class SnapshotStager(FileStager):
         await self._cache.trim()
 
     async def _prefetch_blob(self, sha256: str, size: int) -> None:
-        async with self._cache.lock(self._owner, sha256):
+        async with self._cache.lock(self._owner, sha256), self._prefetch_slots:
             if sha256 in self._uris:
                 data = await self.fetch(sha256, size)
             else:  # The restore verifies what it reads from the cache.
                 pieces = await self._region.read_unverified(sha256, size, of_snapshot=True)
                 data = await asyncio.to_thread(b"".join, pieces)
+                pieces.clear()
             await self._cache.wait_for_disk()
             self._cache.put(self._owner, sha256, data)
+            await self._cache.flush()
 
     async def fetch(self, sha256: str, size: int) -> bytes:
         """Download and verify a blob."""
