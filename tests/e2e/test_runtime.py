@@ -25,6 +25,7 @@ WRAPPERS = {
     "non-root": unprivileged.COMMAND,
 }
 ML_PYTHON = os.environ.get("INTERTIE_TEST_ML_PYTHON", "")
+each_privilege = pytest.mark.parametrize("any_cluster", WRAPPERS, indirect=True)
 needs_torch = pytest.mark.skipif(not ML_PYTHON, reason="INTERTIE_TEST_ML_PYTHON is not set")
 
 
@@ -50,9 +51,10 @@ class RestrictedCluster(RealCluster):
 @pytest.fixture(
     scope="module",
     params=[
+        # pytest groups tests by the position of a parameter, which `each_privilege` must match.
+        *(pytest.param(mode, marks=pytest.mark.heavy) for mode in WRAPPERS),
         "shared_cluster",
         pytest.param("caller_cluster", marks=pytest.mark.heavy),
-        *(pytest.param(mode, marks=pytest.mark.heavy) for mode in WRAPPERS),
     ],
 )
 def any_cluster(request: pytest.FixtureRequest) -> Iterator[RealCluster]:
@@ -204,6 +206,7 @@ PROGRAMS = {
 }
 
 
+@each_privilege
 @pytest.mark.heavy
 @pytest.mark.parametrize("program", PROGRAMS)
 async def test_common_programs_work(any_user: User, program: str) -> None:
@@ -233,6 +236,7 @@ dist.destroy_process_group()
 """
 
 
+@each_privilege
 @pytest.mark.heavy
 @needs_torch
 async def test_a_training_loop_with_data_loader_workers_runs_and_saves(any_user: User) -> None:
@@ -241,10 +245,15 @@ async def test_a_training_loop_with_data_loader_workers_runs_and_saves(any_user:
     assert b"saved" in await cancel(any_user, task)
 
 
+@each_privilege
 @pytest.mark.heavy
 @needs_torch
 @pytest.mark.parametrize("nodes", [1, 2])
-async def test_torchrun_needs_no_options(any_user: User, nodes: int) -> None:
+async def test_torchrun_needs_no_options(
+    any_cluster: RestrictedCluster, any_user: User, nodes: int
+) -> None:
     script = f'echo "$CODE" > train.py; {Path(ML_PYTHON).with_name("torchrun")} train.py'
     spec = shell(script, 1024, CODE=ALL_REDUCE, PET_NPROC_PER_NODE=str(2 // nodes))
-    assert "total 2.0" in "".join(await output(any_user, changed(spec, gang=Gang(nodes=nodes))))
+    cannot_share = nodes > 1 and any_cluster.mode == "no-sandbox"
+    gang = Gang(nodes=nodes, shared=() if cannot_share else None)
+    assert "total 2.0" in "".join(await output(any_user, changed(spec, gang=gang)))

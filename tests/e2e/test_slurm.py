@@ -67,7 +67,9 @@ async def test_a_task_starts_from_zero(user: User, slurm: Slurm) -> None:
 
 
 async def test_a_gang_gets_a_pilot_on_each_node(user: User) -> None:
-    task = await user.wait(await user.submit("echo $INTERTIE_NODES", gang=Gang(nodes=NODES)))
+    # These pilots may lack access to /dev/fuse. test_slurm_bundle.py shares a directory.
+    gang = Gang(nodes=NODES, shared=())
+    task = await user.wait(await user.submit("echo $INTERTIE_NODES", gang=gang))
     assert task.state is TaskState.SUCCEEDED, task
     assert await user.logs(task) == f"{NODES}\n".encode()
 

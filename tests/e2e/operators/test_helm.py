@@ -188,7 +188,7 @@ def test_a_training_moves_from_slurm_to_kubernetes_and_has_one_bill(deployment: 
         first, *_, last = finish(deployment, task)
         assert slurm.jobs()[owner] == "RUNNING"
         assert (first["region"], last["region"]) == ("campus", REGION)
-        assert int(wait_for_log(deployment, task, r"after step (\d+)(?!.*after step)")[1]) >= 10
+        assert int(wait_for_log(deployment, task, r"(?s).*after step (\d+)")[1]) >= 10
 
         deployment.cli("bill", "close", "--early")
         (number,) = deployment.cli("bill", "invoice", "-o", "name", context="ann").split()
