@@ -10,15 +10,6 @@ def test_the_guest_has_only_cgroup_v2(guest: Guest) -> None:
     assert guest.output("stat --file-system --format=%T /sys/fs/cgroup") == "cgroup2fs"
 
 
-async def test_a_root_unit_runs_a_task(guest: Guest, nodes: GuestNodes, user: User) -> None:
-    nodes.join(Launch.ROOT_UNIT)
-
-    task = await user.wait(await user.submit("uname -r"), TIMEOUT_S)
-
-    assert task.state is TaskState.SUCCEEDED, task.message
-    assert (await user.logs(task)).decode().strip() == guest.output("uname -r")
-
-
 async def test_a_host_without_network_namespaces_keeps_its_sandbox(
     guest: Guest, nodes: GuestNodes, user: User
 ) -> None:

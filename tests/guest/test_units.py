@@ -31,6 +31,10 @@ UNITS = {
     # Debian 12 has systemd 252, which does not know this setting.
     "no-subgroup": (Launch.ROOT_UNIT, "DelegateSubgroup="),
 }
+# A test runs in all units only if it depends on the layout of their cgroups. pytest groups tests
+# by the position of a parameter, so these lists keep the order of UNITS.
+as_root = pytest.mark.parametrize("node", ["root"], indirect=True)
+as_root_and_user = pytest.mark.parametrize("node", ["root", "user"], indirect=True)
 DEVICES = "/srv/devices"
 CREATE_DEVICES = f"""
 mkdir -p {DEVICES}/dev/dri
@@ -157,6 +161,7 @@ async def test_a_task_is_inside_the_unit_and_leaves_no_cgroup(node: GuestNode, u
     assert node.run("ls -d /sys/fs/cgroup/intertie-* 2>/dev/null || true") == ""
 
 
+@as_root
 async def test_memory_is_limited_but_the_page_cache_is_no_oom(user: User) -> None:
     assert await output(user, "head -c 96M /dev/zero >file; wc -c <file") == [str(96 * MIB)]
 
@@ -181,12 +186,14 @@ async def test_the_owners_limit_binds_and_is_not_the_tasks_fault(
     assert "the task is not the cause" in held.held.remedy
 
 
+@as_root
 async def test_processes_are_limited(user: User) -> None:
     script = "sh -c 'for i in $(seq 99); do sleep 600 & echo $i; done' || true"
 
     assert 30 < len(await output(user, script)) < 40
 
 
+@as_root_and_user
 async def test_the_scan_finds_files_below_a_long_path(user: User) -> None:
     descend = f"for i in $(seq 20); do mkdir {'d' * 250}; cd -P {'d' * 250}; done"
     fill = "for i in $(seq 12); do head -c 6M /dev/zero >$i; done"
@@ -198,6 +205,7 @@ async def test_the_scan_finds_files_below_a_long_path(user: User) -> None:
     assert "allowed by resources.disk" in stopped.runs[0].message
 
 
+@as_root_and_user
 async def test_the_network_is_filtered_and_leaves_nothing_on_the_node(
     cluster: RealCluster, node: GuestNode, registry: Registry, user: User
 ) -> None:
@@ -218,6 +226,7 @@ async def test_the_network_is_filtered_and_leaves_nothing_on_the_node(
     eventually_sync(lambda: not node.guest.output(leftovers), TIMEOUT_S, 1, what="the cleanup")
 
 
+@as_root_and_user
 async def test_cpu_is_limited_and_metered_as_used(
     cluster: RealCluster, user: User, tmp_path: Path
 ) -> None:
@@ -243,6 +252,7 @@ async def test_cpu_is_limited_and_metered_as_used(
     assert 29_000 * 0.25 < totals["cpu.held_core_ms"] < 90_000 * 0.25
 
 
+@as_root_and_user
 async def test_a_task_opens_only_its_own_devices(user: User) -> None:
     script = "for file in /dev/kfd /dev/dri/*; do true <>$file; echo $file; done"
 
@@ -251,6 +261,7 @@ async def test_a_task_opens_only_its_own_devices(user: User) -> None:
     assert files in (["/dev/kfd", "/dev/dri/renderD128"], ["/dev/kfd", "/dev/dri/renderD129"])
 
 
+@as_root_and_user
 async def test_an_image_with_a_user_gets_hooks_but_no_privileges(
     registry: Registry, user: User
 ) -> None:
@@ -262,6 +273,7 @@ async def test_an_image_with_a_user_gets_hooks_but_no_privileges(
     assert lines == ["1234", "ready", "CapEff:\t0000000000000000"]
 
 
+@as_root_and_user
 async def test_an_image_changes_its_user_only_under_a_root_agent(
     registry: Registry, node: GuestNode, user: User
 ) -> None:
@@ -273,6 +285,7 @@ async def test_an_image_changes_its_user_only_under_a_root_agent(
     assert lines == (["1234", "private", "denied"] if is_root else ["failed"])
 
 
+@as_root_and_user
 async def test_tasks_can_lock_as_much_memory_as_the_manager_allows(
     node: GuestNode, user: User
 ) -> None:
@@ -324,6 +337,7 @@ def helper_cgroups(node: GuestNode) -> list[str]:
     return node.run(f"find {unit_cgroup(node)} -type d -name 'intertie-helper-*'").split()
 
 
+@as_root
 async def test_a_build_that_exceeds_its_memory_is_the_users_error(
     node: GuestNode, user: User, tmp_path: Path
 ) -> None:

@@ -1,7 +1,10 @@
 """Build the bundle, and install it in a bare guest."""
 
+import fcntl
 import functools
+import hashlib
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -12,7 +15,7 @@ from tests.support.guest.image import CACHE, Recipe
 from tests.support.guest.machine import Guest, named_directory
 from tests.support.upgrade import OLD_COMMIT
 from tools.bundle.__main__ import build
-from tools.environment import ROOT
+from tools.environment import PACKAGES, ROOT
 
 UNPACK_TIMEOUT_S = 1_200
 ARCHIVE = "/var/tmp/intertie.tar.gz"
@@ -25,7 +28,27 @@ def built_bundle(architecture: str) -> Path:
     if directory := os.environ.get("INTERTIE_TEST_BUNDLES"):
         (archive,) = Path(directory).glob(f"intertie-*-{architecture}.tar.gz")
         return archive
-    return build(architecture, CACHE / "bundles")
+    cache = CACHE / f"bundles-{architecture}"
+    target = cache / _source_digest()
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with cache.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not any(target.glob("*.sha256")):  # A build writes the checksum last.
+            shutil.rmtree(cache, ignore_errors=True)
+            build(architecture, target)
+    (archive,) = target.glob("*.tar.gz")
+    return archive
+
+
+def _source_digest() -> str:
+    """Identify the files that a bundle is built from, so that all parts of a suite share one."""
+    sources = (*PACKAGES.values(), "*pyproject.toml", "tools/bundle", "tools/constraints.txt")
+    command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", *map(str, sources)]
+    digest = hashlib.sha256()
+    for name in sorted(subprocess.check_output(command, cwd=ROOT, text=True).splitlines()):
+        if (ROOT / name).is_file():
+            digest.update(name.encode() + (ROOT / name).read_bytes())
+    return digest.hexdigest()[:12]
 
 
 def released_bundle() -> Path:
