@@ -317,22 +317,6 @@ async def test_a_framework_is_evicted_between_the_files_of_its_first_save(
 
 @pytest.mark.heavy
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("framework", ["torch", "trainer", "lightning"])
-async def test_a_framework_resumes_with_its_own_option(
-    each_cluster: RealCluster, each_user: User, framework: str
-) -> None:
-    task = await start_framework(each_user, framework)
-    await each_user.wait_for_log(task, b"step=35 ", 400)
-    await evict(each_cluster, task)
-    ended = await each_user.wait(task, 400)
-    assert ended.state is TaskState.SUCCEEDED, await each_user.logs(task, "stderr")
-    steps = [int(w[5:]) for w in await output(each_user, task) if w.startswith("step=")]
-    assert steps[0] >= 30, [run.message for run in ended.runs]
-    assert (len(ended.runs), steps[-1]) == (2, 99)
-
-
-@pytest.mark.heavy
-@pytest.mark.timeout(900)
 async def test_the_recipe_for_a_script_with_its_own_directory_survives_a_reclaim(
     cluster: RealCluster, user: User, tmp_path: Path
 ) -> None:

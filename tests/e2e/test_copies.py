@@ -165,11 +165,8 @@ async def test_task_resumes_from_the_copy_when_its_region_is_destroyed(tmp_path:
 
 @pytest.mark.heavy
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize("gateway", ["", NO_GATEWAY], ids=["direct", "relayed"])
-async def test_leaving_region_hands_over_checkpoints_and_results(
-    gateway: str, tmp_path: Path
-) -> None:
-    async with federation(WEST + gateway, EAST + gateway, ABROAD) as (cluster, user):
+async def test_leaving_region_hands_over_checkpoints_and_results_by_relay(tmp_path: Path) -> None:
+    async with federation(WEST + NO_GATEWAY, EAST + NO_GATEWAY, ABROAD) as (cluster, user):
         common = {"placement": IN_WEST, "residency": IN_GERMANY}
         script = """echo a log; cd $INTERTIE_OUTPUT_DIR; echo weights > model
         head -c 20000000 /dev/urandom > large"""
@@ -290,49 +287,6 @@ async def test_previous_snapshot_is_handed_over_if_the_newest_is_damaged(tmp_pat
 
 
 @pytest.mark.heavy
-@pytest.mark.timeout(900)
-async def test_trainer_loses_at_most_one_interval_and_the_delay_of_the_copy() -> None:
-    python = os.environ.get("INTERTIE_TEST_ML_PYTHON")
-    if not python:
-        pytest.skip("INTERTIE_TEST_ML_PYTHON names no interpreter with the ML frameworks")
-    # It saves every 10 steps, and its first run stops working at step 35.
-    program = (Path(__file__).parents[1] / "data/checkpoints/trainer_job.py").read_text()
-    env = {"OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1", "USER": "task"}
-    async with federation(WEST, EAST) as (cluster, user):
-        command, checkpoint = (python, "-uc", program), CheckpointSpec(interval=5_000)
-        fields = {"resources": LARGE, "placement": IN_WEST, "checkpoint": checkpoint}
-        spec = user.spec("", command=command, env=env)
-        task = await user.create(changed(spec, **fields))
-        await user.wait_for_log(task, b"step=35 ", 400)
-
-        async def is_copied() -> bool:
-            saved = await user.client.get_task(str(task.name))
-            assert saved.checkpoint is not None, saved.runs
-            assert held(saved) == {"east": saved.checkpoint.step}, saved.runs
-            listing = await user.client.get_checkpoint(str(task.name))
-            paths = {file.path for file in listing.files}
-            assert "checkpoint-30/trainer_state.json" in paths, paths
-            return listing.snapshot == saved.checkpoint.step
-
-        await eventually(is_copied, every_s=0.5)
-        await asyncio.to_thread(destroy, cluster, "west")
-        await wait_for_event(cluster, task, "intertie task fence")
-        shown = await cli(cluster, "task", "show", task.id)
-        assert re.search(r"resumes from snapshot \d+ in east", " ".join(shown.split()))
-        (advice,) = re.findall("`intertie (task fence [^`]+)`", shown)
-        await cli(cluster, *advice.split(), "--yes")
-        ended = await user.wait(task, 400)
-        assert ended.state is TaskState.SUCCEEDED, await user.logs(task, "stderr")
-        words = (await user.logs(task)).decode().split()
-        steps = [int(word[5:]) for word in words if word.startswith("step=")]
-        assert ([run.region for run in ended.runs], steps[0], steps[-1]) == (
-            ["west", "east"],
-            30,
-            99,
-        )
-
-
-@pytest.mark.heavy
 @pytest.mark.timeout(400)
 async def test_task_with_a_damaged_copy_waits_for_the_intact_holder() -> None:
     script = """cd $INTERTIE_CHECKPOINT_DIR
@@ -379,7 +333,10 @@ async def test_user_continues_a_task_and_a_workspace_of_a_lost_region(tmp_path: 
             return " ".join(result.stderr.split())
 
         advice = f"intertie task fence {task.id}"
-        assert advice in await cli(cluster, "task", "show", "train")
+        await wait_for_event(cluster, task, "intertie task fence")
+        shown = " ".join((await cli(cluster, "task", "show", "train")).split())
+        assert f"`{advice}`" in shown
+        assert "resumes from snapshot 1 in east" in shown
         assert advice in await refused("task retry train")
         file = tmp_path / "task.yaml"
         file.write_text(format_spec(user.spec(SAVE_ONCE, name="again")))

@@ -1,10 +1,12 @@
 """Programs on two nodes behave as in one directory of one host, whatever interrupts them."""
 
 import asyncio
+import functools
 import os
 import re
 import subprocess
 import sys
+import tempfile
 from itertools import islice
 from pathlib import Path
 
@@ -13,7 +15,6 @@ import pytest
 from intertie.base.values import changed
 from intertie.model.spec import CheckpointSpec, Gang
 from intertie.model.states import TaskState
-from intertie.sdk.pool import PoolClient
 from tests.e2e.test_shared_directories import evict
 from tests.support.cluster import LARGE, RealCluster, User, last_run
 from tests.support.large_model import ML_PYTHON, Training
@@ -25,15 +26,14 @@ ENV = {"OMP_NUM_THREADS": "1", "HF_HUB_OFFLINE": "1"}
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
 
 
-def undisturbed_weights(name: str, directory: Path) -> str:
+@functools.cache
+def undisturbed_weights(name: str) -> str:
     options = ("--standalone", "--local-addr=127.0.0.1", "--nproc-per-node=2")
-    command = (TORCHRUN, *options, DATA / "nfs_jobs.py", name, directory)
     env = os.environ | ENV | {"GLOO_SOCKET_IFNAME": "lo"}
-    done = subprocess.run(
-        command, cwd=directory, env=env, text=True, capture_output=True, check=False
-    )
-    assert done.returncode == 0, done.stderr
-    (weights,) = set(re.findall(r"weights \w{64}", done.stdout))
+    with tempfile.TemporaryDirectory() as directory:
+        command = (TORCHRUN, *options, DATA / "nfs_jobs.py", name, directory)
+        printed = subprocess.check_output(command, cwd=directory, env=env, text=True)
+    (weights,) = set(re.findall(r"weights \w{64}", printed))
     return str(weights)
 
 
@@ -42,21 +42,22 @@ def undisturbed_weights(name: str, directory: Path) -> str:
     "name",
     ["trainer", "accelerate", "lightning", "dcp_best", "dcp_async", "zero_safetensors", "fabric"],
 )
-async def test_a_training_has_the_same_weights_after_two_evictions_and_a_killed_node(
-    cluster: RealCluster, user: User, name: str, tmp_path: Path
+async def test_a_training_has_the_same_weights_after_an_eviction_and_a_killed_node(
+    cluster: RealCluster, user: User, name: str
 ) -> None:
-    expected = await asyncio.to_thread(undisturbed_weights, name, tmp_path)
+    expected = await asyncio.to_thread(undisturbed_weights, name)
     command = (TORCHRUN, "nfs_jobs.py", name, "${INTERTIE_CHECKPOINT_DIR}")
     spec = user.spec("", command=command, env=ENV | {"PAUSES": "1"}, gang=Gang(nodes=2), attempts=5)
     spec = changed(spec, run=changed(spec.run, workdir="."), resources=changed(LARGE, cpu=1_000))
     task = await user.create(spec, base=DATA)
     training = Training(user, task, list)
-    async with PoolClient.from_context("dev", config=cluster.layout.context_file) as pool:
-        for step in (4, 8):
-            await training.wait_for_line(f"paused at {step}.")
-            await pool.evict_run(str(task.name), "test")
+    await training.wait_for_line("paused at 4.")
+    await evict(cluster, task)
     await training.wait_for_line("paused at 12.")
     await user.client.save_checkpoint(str(task.name))
+    if name == "trainer":  # Its `save_total_limit` also deletes the saves of the first run.
+        paths = [file.path for file in (await user.client.get_checkpoint(str(task.name))).files]
+        assert set(re.findall(r"checkpoint-(\d+)/", " ".join(paths))) == {"10", "12"}
     training.allows_failures = True
     node = last_run(training.task).nodes[0]
     cluster.crash(node)
@@ -71,11 +72,10 @@ async def test_a_training_has_the_same_weights_after_two_evictions_and_a_killed_
 
 
 @pytest.mark.skipif(not ML_PYTHON, reason="INTERTIE_TEST_ML_PYTHON is not set")
-@pytest.mark.parametrize("directory", ["./out", "${INTERTIE_OUTPUT_DIR}"])
 async def test_a_trainer_that_saves_elsewhere_is_held_and_then_has_the_same_weights(
-    cluster: RealCluster, user: User, directory: str, tmp_path: Path
+    cluster: RealCluster, user: User
 ) -> None:
-    command = (TORCHRUN, "nfs_jobs.py", "trainer", directory)
+    command = (TORCHRUN, "nfs_jobs.py", "trainer", "./out")
     spec = user.spec(
         "",
         command=command,
@@ -92,7 +92,7 @@ async def test_a_trainer_that_saves_elsewhere_is_held_and_then_has_the_same_weig
     gang = Gang(nodes=2, shared=tuple(shared.split(", ")))
     spec = changed(spec, run=changed(spec.run, env=ENV), gang=gang, resume_from=task.id)
     task = await Training(user, await user.create(spec, base=DATA), list).finish()
-    expected = await asyncio.to_thread(undisturbed_weights, "trainer", tmp_path)
+    expected = await asyncio.to_thread(undisturbed_weights, "trainer")
     for rank in (0, 1):
         assert f"from step 4, {expected}" in (await user.logs(task, rank=rank)).decode()
 

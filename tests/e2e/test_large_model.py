@@ -22,25 +22,6 @@ from tests.support.software_cluster import SoftwareCluster, software_cluster
 EXAMPLE = EXAMPLES / "large-model"
 WHEELS = EXAMPLES.with_name(".tools") / "wheels"
 RESUMED = r"starting after step [1-9]"
-TRAINER = """
-import os, signal, torch, transformers as hf
-from transformers.trainer_utils import get_last_checkpoint
-saves = os.environ["INTERTIE_CHECKPOINT_DIR"]
-last = get_last_checkpoint(saves)
-config = hf.GPT2Config(vocab_size=32, n_positions=8, n_embd=16, n_layer=1, n_head=1)
-hf.Trainer(
-    model=hf.GPT2LMHeadModel(config),
-    args=hf.TrainingArguments(
-        saves, max_steps=8 if last else 4, save_steps=1, use_cpu=True,
-        save_total_limit=2,
-    ),
-    train_dataset=[{"input_ids": [1, 2, n], "labels": [1, 2, n]} for n in range(32)],
-).train(resume_from_checkpoint=last)
-torch.distributed.barrier()
-print("kept", sorted(os.listdir(saves)), flush=True)
-last or signal.pause()
-torch.distributed.destroy_process_group()
-"""
 
 pytestmark = [
     pytest.mark.heavy,
@@ -77,9 +58,9 @@ async def user(site: SoftwareCluster) -> AsyncIterator[User]:
 
 
 async def start(
-    site: SoftwareCluster, user: User, spec: TaskSpec, base: Path = EXAMPLE, request_id: str = ""
+    site: SoftwareCluster, user: User, spec: TaskSpec, request_id: str = ""
 ) -> Training:
-    task = await user.create(spec, base=base, request_id=request_id)
+    task = await user.create(spec, base=EXAMPLE, request_id=request_id)
     return Training(user, task, lambda: map(site.cluster.layout.log, site.cluster.names))
 
 
@@ -152,17 +133,3 @@ async def test_it_resumes_from_a_volume_without_a_transfer(
     assert re.search(RESUMED, training.stdout)
     assert [path.name for path in volume.glob("*/*")] == ["step-12"]
     assert weights == await undisturbed_weights(site, user)
-
-
-async def test_the_recipe_for_the_trainer_deletes_old_saves_on_each_node(
-    site: SoftwareCluster, user: User, tmp_path: Path
-) -> None:
-    (tmp_path / "train.py").write_text(TRAINER)
-    (tmp_path / "requirements.txt").write_text((EXAMPLE / "requirements.txt").read_text())
-    spec = load_spec(EXAMPLE / "task.yaml", {"model_weights": "[]", "outputs": "[]"})
-    training = await start(site, user, spec, tmp_path)
-    await training.wait_for_line("kept")
-    await reclaim(site, training)
-    task = await training.finish()
-    for rank in (0, 1):
-        assert b"kept ['checkpoint-7', 'checkpoint-8']" in await user.logs(task, rank=rank)

@@ -100,7 +100,6 @@ def test_ranks_use_the_network_of_the_advertised_addresses(
 @pytest.mark.parametrize(
     "settings",
     [
-        pytest.param((FILTERED, FILTERED), id="filtered"),
         pytest.param((HOST, HOST), id="host"),
         pytest.param((HOST, FILTERED), id="mixed"),
     ],

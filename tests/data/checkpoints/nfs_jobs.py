@@ -1,7 +1,7 @@
 """Trainings that were written for a shared file system: `torchrun nfs_jobs.py NAME DIRECTORY`.
 
 Each has 16 steps, saves after every second, and prints a digest of its weights. With PAUSES, it
-waits to be stopped four steps after each start, except near its end.
+waits to be stopped after steps 4 and 12.
 """
 
 import hashlib
@@ -22,7 +22,7 @@ seen = []
 
 def before_step(step):
     seen.append(step)
-    if os.environ.get("PAUSES") and step == seen[0] + 4:
+    if os.environ.get("PAUSES") and step in (4, 12) and step != seen[0]:
         dist.barrier()
         print(f"paused at {step}.", flush=True)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)

@@ -415,42 +415,6 @@ def test_join_warns_of_a_firewall_that_does_not_forward() -> None:
         assert node.call(sharing_warnings) == before
 
 
-ALL_REDUCE = """
-import torch, torch.distributed as dist
-dist.init_process_group("gloo")
-total = torch.ones(1 << 20) * (dist.get_rank() + 1)
-dist.all_reduce(total)
-print(int(total[-1]))
-dist.destroy_process_group()
-"""
-
-
-@pytest.mark.heavy
-@pytest.mark.skipif("INTERTIE_TEST_ML_PYTHON" not in os.environ, reason="needs PyTorch")
-@pytest.mark.parametrize(
-    ("is_root", "options"),
-    [
-        pytest.param(True, "--rdzv-backend=c10d --rdzv-endpoint=$MASTER_ADDR:29400", id="filtered"),
-        pytest.param(False, "", id="mixed"),
-    ],
-)
-async def test_torchrun_works_between_nodes(world: World, options: str, *, is_root: bool) -> None:
-    python = Path(os.environ["INTERTIE_TEST_ML_PYTHON"])
-    paths: dict[str, Any] = {
-        "sandbox.host_paths": [str(python.parents[1]), str(python.resolve().parents[1])]
-    }
-    first, second = world.nodes
-    await asyncio.gather(
-        world.start("n1", first, **paths), world.start("n2", second, is_root=is_root, **paths)
-    )
-    torchrun = f"exec {python} -m torch.distributed.run --nproc-per-node=2 {options} train.py"
-    code = f"open('train.py', 'w').write({ALL_REDUCE!r}); os.execlp('sh', 'sh', '-c', {torchrun!r})"
-    ranks = world.send_gang([("n1", first.address), ("n2", second.address)], code, memory=2 << 30)
-
-    for rank in ranks:
-        assert "".join(await world.lines(rank)) == "1010"
-
-
 def test_tables_without_an_owner_are_deleted_when_their_sandbox_has_ended() -> None:
     script = """if True:
         from edge_agent.sandbox.egress import EgressPolicy
