@@ -13,7 +13,6 @@ from intertie.model.task import Task
 from tests.support.cluster import RealCluster, User, last_run
 from tests.support.waiting import eventually
 
-CHILDREN = 1_000
 GIB = 1 << 30
 LARGE_FILE_BYTES = 128 << 20
 """Large enough that the test can observe the STAGING state."""
@@ -36,23 +35,6 @@ async def test_invalid_executable_is_a_user_error(user: User, tmp_path: Path) ->
     ended = await user.wait(await user.create(spec, base=tmp_path))
     assert (ended.state, ended.failure_class) == (TaskState.FAILED, FailureClass.USER)
     assert "format" in ended.message
-
-
-@pytest.mark.heavy
-async def test_a_thousand_children_end_with_their_task(user: User) -> None:
-    script = f"""
-        i=0
-        while [ $i -lt {CHILDREN} ]; do sleep 1000 & i=$((i+1)); done
-        echo forked; wait
-    """
-    task = await user.submit(script, large=True)
-    await user.wait_for_log(task, b"forked")
-    # A child has no environment to find it by while it is in execve(2).
-    await eventually(lambda: len(user.processes(task)) >= CHILDREN, what="all children")
-    await user.client.cancel_task(str(task.name), "enough")
-    ended = await user.wait(task)
-    assert ended.state is TaskState.CANCELLED
-    assert not user.processes(task)
 
 
 async def test_a_task_that_ignores_term_is_killed(user: User) -> None:

@@ -150,7 +150,7 @@ def leaked(cluster: RealCluster, marks: Mapping[str, str]) -> set[str]:
 async def cli(
     cluster: RealCluster, context: str, *arguments: str | Path, code: int = 0, secret: str = ""
 ) -> str:
-    env = {"TOKEN": secret}
+    env = {"TOKEN": secret} if secret else None  # A variable costs the start of a new interpreter.
     done = await asyncio.to_thread(cluster.cli, "--context", context, *arguments, env=env)
     assert done.returncode == code, done.stdout + done.stderr
     return done.stdout + done.stderr

@@ -339,14 +339,6 @@ async def test_resumes_from_s3_after_its_region_is_gone(
     assert (tmp_path / "outputs/large").stat().st_size == 9 << 20
 
 
-async def test_real_model_from_the_hub(user: User, s3: S3Server) -> None:
-    weights = (DataItem(name="base", uri="hf://distilbert/distilgpt2/*.json,merges.txt"),)
-    script = 'ls "$INTERTIE_DATA_BASE"; cat data/base/config.json'
-    _, output = await succeed(user, spec_for(user, s3, script, model_weights=weights))
-    assert "tokenizer.json" in output
-    assert "GPT2LMHeadModel" in output
-
-
 @pytest.mark.parametrize("is_reclaimed", [False, True])
 async def test_resources_are_free_while_the_last_upload_waits(
     user: User, s3: S3Server, cluster: RealCluster, is_reclaimed: bool

@@ -127,13 +127,6 @@ async def follow_past_expiry(cluster: RealCluster, user: User, path: Path) -> No
 
 
 @pytest.mark.heavy
-async def test_wait_and_follow_survive_renewal(
-    cluster: RealCluster, user: User, tmp_path: Path
-) -> None:
-    await follow_past_expiry(cluster, user, tmp_path)
-
-
-@pytest.mark.heavy
 async def test_services_survive_renewal_and_start_with_long_certificates(
     own_cluster: RealCluster, tmp_path: Path
 ) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -44,24 +45,25 @@ find . -path ./.local -prune -o -type f -exec sha256sum {} + | sort
 
 @dataclass
 class Lab:
-    """The workspace `lab`."""
+    """One workspace."""
 
     client: Client
+    name: str = "lab"
 
     async def create(self, **fields: Any) -> Workspace:
-        spec = changed(TaskSpec(name="lab", run=RunSpec(), resources=SIZE), **fields)
+        spec = changed(TaskSpec(name=self.name, run=RunSpec(), resources=SIZE), **fields)
         await self.client.create_workspace(spec)
         return await self.start()
 
     async def start(self, **resources: int) -> Workspace:
         changes = WorkspaceChanges(resources=changed(SIZE, **resources) if resources else None)
-        await asyncio.gather(*(self.client.start_workspace("lab", changes) for _ in range(2)))
-        workspace = await self.client.wait_for_workspace("lab")
+        await asyncio.gather(*(self.client.start_workspace(self.name, changes) for _ in range(2)))
+        workspace = await self.client.wait_for_workspace(self.name)
         assert workspace.state is WorkspaceState.RUNNING, format_workspace(workspace)
         return workspace
 
     async def stop(self) -> Workspace:
-        await asyncio.gather(*(self.client.stop_workspace("lab") for _ in range(2)))
+        await asyncio.gather(*(self.client.stop_workspace(self.name) for _ in range(2)))
         return await self.stopped()
 
     async def stopped(self) -> Workspace:
@@ -81,7 +83,7 @@ class Lab:
         await eventually(check, 180, 0.2)
 
     async def get(self) -> Workspace:
-        return await self.client.get_workspace("lab")
+        return await self.client.get_workspace(self.name)
 
     async def run(self, script: str, *, check: bool = True, **options: Any) -> bytes:
         name = str((await self.get()).task.name)
@@ -196,18 +198,7 @@ async def test_settings_change_at_once_or_at_the_next_start(cluster: RealCluster
     assert (await lab.start()).spec.resources.memory == 300 << 20
 
 
-@pytest.mark.heavy
-@pytest.mark.parametrize(
-    ("step", "use"),
-    [
-        ("echo >> log", "FILES"),
-        ("echo >> /tmp/log", "FILES"),
-        ("echo", "OUTPUT"),
-        ('python3 -Sc "while __import__(\\"time\\").process_time() < 0.03: pass"', "CPU"),
-    ],
-    ids=["home", "tmp", "terminal", "3% of a core"],
-)
-async def test_a_quiet_job_is_use_until_it_ends(lab: Lab, step: str, use: str) -> None:
+async def check_quiet_job(lab: Lab, step: str, use: str) -> None:
     # The agent looks four times per timeout, and Linux updates a terminal's times only every 8 s.
     await lab.create(workspace=WorkspaceSpec(idle_timeout=36_000))
     job = f"for i in $(seq 50); do {step}; sleep 1; done; touch .local/done; sleep 600"
@@ -215,9 +206,24 @@ async def test_a_quiet_job_is_use_until_it_ends(lab: Lab, step: str, use: str) -
     await lab.reports("stops soon")
     usage = (await lab.client.with_last_use(await lab.get())).usage
     assert usage is not None
-    assert usage.last_use == use
+    assert usage.last_use == use, lab.name
     name = str((await lab.stopped()).task.name)
     assert ".local/done" in {file.path for file in (await lab.client.get_checkpoint(name)).files}
+
+
+@pytest.mark.heavy
+async def test_a_quiet_job_is_use_until_it_ends(user: User) -> None:
+    """The jobs mostly wait, so they run at the same time. The last uses 3% of a core."""
+    jobs = {
+        "home": ("echo >> log", "FILES"),
+        "tmp": ("echo >> /tmp/log", "FILES"),
+        "terminal": ("echo", "OUTPUT"),
+        "cpu": ('python3 -Sc "while __import__(\\"time\\").process_time() < 0.03: pass"', "CPU"),
+    }
+    async with AsyncExitStack() as cleanup, asyncio.TaskGroup() as group:
+        for name, (step, use) in jobs.items():
+            cleanup.push_async_callback(user.client.delete_workspace, name)
+            group.create_task(check_quiet_job(Lab(user.client, name), step, use))
 
 
 @pytest.mark.heavy

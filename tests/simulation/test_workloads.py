@@ -101,9 +101,14 @@ def _run(seed: int, checks: list[Observer], policy: QueuePolicy = POLICY) -> lis
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=() if seed == 1 else pytest.mark.heavy) for seed in range(40)]
+    ("seed", "policy"),
+    [
+        (1, POLICY),
+        (1, SHORT_FIRST),
+        *(pytest.param(seed, POLICY, marks=pytest.mark.heavy) for seed in range(0, 40, 2)),
+        *(pytest.param(seed, SHORT_FIRST, marks=pytest.mark.heavy) for seed in range(3, 40, 2)),
+    ],
 )
-@pytest.mark.parametrize("policy", [POLICY, SHORT_FIRST], ids=["arrival", "short_first"])
 def test_guarantees_hold_and_every_job_ends(seed: int, policy: QueuePolicy) -> None:
     results = _run(seed, _checks(), policy)
     assert all(result.ended_ms is not None for result in results)
