@@ -16,7 +16,7 @@ SEED    ?= 1
 RUN_SUITE = $(VENV)/python -m tools.check --suite $@ $(if $(filter-out 0,$(RESUME)),--resume) $(if $(WORKERS),--workers $(WORKERS)) $(PART)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo bundle test-fast test test-all test-hosts test-parts coverage explore chaos lint fmt stubs docs site figures baseline pins environment environment-test clean
+.PHONY: help demo bundle test-fast test test-all test-hosts test-parts durations coverage explore chaos lint fmt stubs docs site figures baseline pins environment environment-test clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
@@ -33,7 +33,7 @@ test-fast: environment-test  ## lint, types, unit tests, some seeds and one end-
 test: environment-test  ## run what CI checks for every change
 	@$(RUN_SUITE)
 
-test-all: environment-test  ## also heavy tests, chaos, 1,000 seeds, the wheels and the site (needs micromamba and several GB); RESUME=1 continues
+test-all: environment-test  ## all that `make test` leaves out: heavy tests, chaos, more seeds, the wheels and the site (needs micromamba and several GB); RESUME=1 continues
 	@$(PYTHON) tools/environment.py heavy
 	@$(RUN_SUITE)
 
@@ -43,6 +43,9 @@ test-hosts: environment-test  ## Slurm, Kubernetes and Debian guests (needs root
 
 test-parts: environment-test  ## list the parts of the suites; to run some: make test PART="unit mypy"
 	@for suite in test test-all test-hosts; do echo "make $$suite"; $(VENV)/python -m tools.check --suite $$suite --list | sed 's/^/  /'; done
+
+durations: environment-test  ## merge the times of the slow parts that have run into tests/durations.json
+	@$(VENV)/python -m tools.durations
 
 coverage: environment-test  ## run the tests of `make test` under coverage, and check the minimum of each package
 	@$(if $(filter-out 0,$(RESUME)),,rm -rf .tools/coverage;) mkdir -p .tools/coverage

@@ -130,9 +130,13 @@ def _split(check: Check) -> list[Check]:
     return parts
 
 
+def _only_alone(check: Check) -> Check:
+    files = tuple(file for file in check.tests if b"mark.alone" in (ROOT / file).read_bytes())
+    return replace(check, tests=files, alone=True)
+
+
 def _alone(name: str, title: str, marks: str) -> Check:
-    files = [file for file in _TEST_FILES if b"mark.alone" in (ROOT / file).read_bytes()]
-    return replace(_pytest(name, title, marks, files), alone=True)
+    return _only_alone(_pytest(name, title, marks, _TEST_FILES))
 
 
 def _slow(check: Check) -> Check:
@@ -239,53 +243,95 @@ _SPLITS = {
 Aim for two minutes on two cores. More parts cost time for imports and shared federations.
 """
 _HEAVY_PARTS: Parts = {
-    "heavy-examples": (
-        "the demo, the tutorials and the examples",
-        (
-            "tests/e2e/tour/",
-            *_files("e2e", "demo function_examples migration_guides pytorch_examples tutorials"),
-        ),
-    ),
     "heavy-same-result": (
         "interrupted ML programs, compared with local runs",
         ("tests/differential/same_result/",),
     ),
+    "heavy-demo": ("the demo and the tour", ("tests/e2e/tour/", *_files("e2e", "demo"))),
+    "heavy-tutorials": (
+        "tutorials, guides and remote functions",
+        _files("e2e", "function_examples function_failures migration_guides tutorials"),
+    ),
+    "heavy-large-model": ("a sharded fine-tune and its service", _files("e2e", "large_model")),
+    "heavy-pytorch": (
+        "PyTorch examples, and their failures",
+        _files("e2e", "diagnosis pytorch_examples recovery runtime"),
+    ),
+    "heavy-gangs": (
+        "shared directories",
+        _files("e2e", "gang_programs gang_sizes shared_directories"),
+    ),
+    "heavy-launchers": ("launchers on separate hosts", _files("sites", "gangs launchers")),
     "heavy-training": (
-        "distributed training on separate hosts",
-        _files("sites", "flower gangs launchers training"),
+        "trainings and workspaces that change their site",
+        _files("sites", "flower stalled_gang training workspaces"),
+    ),
+    "heavy-wan": (
+        "slow and failing links between hosts",
+        _files("sites", "checkpoint_import large_files links slow_moves spillover wan"),
     ),
     "heavy-sites": ("all other tests on separate hosts", ("tests/sites/",)),
-    "heavy-services": (
-        "services, the console, tunnels, links and workspaces",
+    "heavy-services": ("services and the console", ("tests/e2e/console/", "tests/e2e/services/")),
+    "heavy-workspaces": (
+        "workspaces, tunnels and links",
         (
-            *("tests/e2e/console/", "tests/e2e/services/"),
-            *_files("e2e", "links port_forward ssh_and_cp workspaces"),
+            *_files("e2e", "links port_forward ssh_and_cp submit_from_inside workspace_files"),
+            *_files("e2e", "workspaces"),
+        ),
+    ),
+    "heavy-checkpoints": (
+        "checkpoints and disks",
+        (
+            "tests/e2e/disks/",
+            *_files("e2e", "checkpoints going_back interrupted_results move_cost"),
+        ),
+    ),
+    "heavy-copies": (
+        "lost, leaving and untrusted regions",
+        _files("e2e", "catalog_upgrade checkpoint_waits copies handover trusted_regions"),
+    ),
+    "heavy-data": (
+        "inputs, outputs and software",
+        (
+            *_files("e2e", "data data_path files open_protocol pipeline_s3 pipelines s3"),
+            *_files("e2e", "s3_blob_root software warm_inputs"),
+        ),
+    ),
+    "heavy-devices": (
+        "simulated devices and pilots",
+        (
+            *_files("e2e", "device_computation device_load device_quota devices gpu_software"),
+            *_files("e2e", "health late_driver owner pilots preemption providers variants"),
         ),
     ),
     "heavy-e2e": ("all other heavy end-to-end tests", ("tests/e2e/",)),
-    "heavy-integration": ("heavy tests of one real service", ("tests/integration/",)),
-    "heavy-data": (
-        "checkpoints, inputs, outputs and disks",
-        (
-            "tests/e2e/disks/",
-            *_files("e2e", "checkpoints copies data data_path pipeline_s3 pipelines"),
-            *_files("e2e", "s3 s3_blob_root sharded_checkpoints"),
-        ),
-    ),
-    "heavy-faults": (
-        "failing devices, recovery, pilots and upgrades",
-        (
-            *_files("e2e", "diagnosis function_failures health mixed_versions pilots"),
-            *_files("e2e", "preemption providers recovery region_clock shutdown"),
-        ),
-    ),
-    "heavy-differential": ("comparisons with podman, pip, uv and others", ("tests/differential/",)),
+    "heavy-agent": ("real agents", ("tests/integration/edge_agent/",)),
+    "heavy-integration": ("all other tests of one real service", ("tests/integration/",)),
+    "heavy-images": ("comparisons with podman", _files("differential", "builds images")),
+    "heavy-differential": ("comparisons with pip, uv and others", ("tests/differential/",)),
     "heavy-other": ("the wheels, and heavy unit, contract and simulation tests", ("tests/",)),
 }
 _HOST_PARTS: Parts = {
-    "clusters": ("Slurm and Kubernetes", ("tests/",)),
-    "lab": ("a lab that is set up from the bundle", _files("sites", "lab large_model")),
-    "guest": ("nodes on Debian's kernel and systemd", ("tests/guest/",)),
+    "bundle": (
+        "the bundle on this host",
+        (*_files("guest", "bundle bundle_upgrade"), *_files("sites", "large_model")),
+    ),
+    "lab": ("one lab, and two that share", _files("sites", "lab two_labs")),
+    "lab-operations": ("backups, restores and upgrades of a lab", _files("sites", "run_a_lab")),
+    "slurm": ("pilots on Slurm", _files("e2e", "slurm slurm_bundle")),
+    "clusters": ("Kubernetes, and the contract of providers", ("tests/",)),
+    "guest-units": ("limits in systemd units", _files("guest", "units")),
+    "guest-reboots": (
+        "restarts, reboots and uninstalling",
+        _files("guest", "agent_restart shutdown unit_life_cycle"),
+    ),
+    "guest-files": (
+        "disk quotas and shared directories",
+        _files("guest", "disk_quotas shared_directories"),
+    ),
+    "guest-desktop": ("the demo in a desktop terminal", _files("guest", "desktop")),
+    "guest-bundles": ("the bundle on Debian 11 and on aarch64", _files("guest", "arm debian11")),
+    "guest": ("all other tests on Debian's kernel and systemd", ("tests/guest/",)),
 }
 
 _QUICK = "not heavy and not hosts"
@@ -295,11 +341,26 @@ _GROUPS = (
 )
 _TESTS = tuple(part for group in _GROUPS for part in _split(_without_slow_files(group)))
 _SEEDS = _seeds("seeds", 20, first=0)
+_HEAVY_ALONE_PARTS: Parts = {
+    "heavy-chaos": (
+        "chaos, and failing disks and stores",
+        ("tests/", "tests/e2e/chaos/", "tests/e2e/disks/"),
+    ),
+    "heavy-alone": ("outages and idle stops in real time", ("tests/e2e/",)),
+}
+PROPERTIES_PART = "properties"
+_PROPERTY_FILES = [file for file in _TEST_FILES if b"hypothesis" in (ROOT / file).read_bytes()]
 _HEAVY = (
     *_divide(_HEAVY_PARTS, "heavy and not hosts and not alone"),
-    _seeds("more-seeds", 980, first=20),
+    *(_seeds(f"seeds-{first}", 245, first) for first in range(20, 1_000, 245)),
     Check("mutants", "the simulator detects every mutant", _module("tests.simulation.mutants")),
-    _alone("heavy-alone", "chaos, and other faults in real time", "heavy and not hosts and alone"),
+    _pytest(
+        PROPERTIES_PART,
+        "property tests with more examples",
+        f"{_QUICK} and not alone",
+        _PROPERTY_FILES,
+    ),
+    *map(_only_alone, _divide(_HEAVY_ALONE_PARTS, "heavy and not hosts and alone")),
 )
 _SMOKE = _pytest("smoke", "one end-to-end task", _QUICK, ["tests/e2e/test_smoke.py"])
 _PROPERTIES = Check(
@@ -314,7 +375,7 @@ SUITES: Mapping[str, tuple[Check, ...]] = {
     "lint": _LINT,
     "test-fast": (*(check for check in _TESTS if check.group == "unit"), *_LINT, _SEEDS, _SMOKE),
     "test": (_SERVICE_TYPES, *_TESTS, _ALL_TYPES, _SEEDS, *_QUICK_LINT),
-    "test-all": (*map(_slow, (*_HEAVY, *_TESTS)), *_LINT, _SEEDS, _SITE),
+    "test-all": (*map(_slow, _HEAVY), _SITE),
     "test-hosts": tuple(replace(_slow(each), alone=True) for each in _divide(_HOST_PARTS, "hosts")),
     "coverage": (*map(_with_coverage, _TESTS), _FLOORS),
     "explore": (_PROPERTIES, _seeds("seeds", 100, first=secrets.randbelow(10**9))),

@@ -21,19 +21,18 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      # Each slow part gets a job. The parts of `make test`, here with more examples, share one.
+      # Each slow part gets a job.
       - id: list
         run: |
           python3 - >> "$GITHUB_OUTPUT" <<'END'
           import json
           from tools.checklist import SUITES
 
-          quick = [check.name for check in SUITES["test"]] + ["site"]
-          jobs = [{"name": "thorough", "suite": "test-all", "parts": " ".join(quick)}]
-          for suite in ("test-all", "test-hosts"):
-              for check in SUITES[suite]:
-                  if check.name not in quick:
-                      jobs.append({"name": check.name, "suite": suite, "parts": check.name})
+          jobs = [
+              {"name": check.name, "suite": suite}
+              for suite in ("test-all", "test-hosts")
+              for check in SUITES[suite]
+          ]
           print(f"jobs={json.dumps(jobs)}")
           END
 
@@ -64,7 +63,7 @@ jobs:
         timeout-minutes: 300
         env:
           SUITE: ${{ matrix.suite }}
-          PARTS: ${{ matrix.parts }}
+          PARTS: ${{ matrix.name }}
         run: |
           sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
           sudo env "PATH=$PATH" PIP_NO_CACHE_DIR=1 make "$SUITE" PART="$PARTS"

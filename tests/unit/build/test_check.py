@@ -12,7 +12,7 @@ from unittest import mock
 import pytest
 
 from tools.check import CheckRunner, main, print_slowest, summarise
-from tools.checklist import GUARANTEES, SUITES, Check
+from tools.checklist import GUARANTEES, PROPERTIES_PART, SUITES, Check
 from tools.environment import ROOT
 from tools.workers import MAX_WORKERS, default_workers
 
@@ -191,8 +191,8 @@ def selects(check: Check, marks: set[str]) -> bool:
 
 
 def test_every_test_belongs_to_exactly_one_part() -> None:
-    assert {each.name for each in SUITES["test"]} <= {each.name for each in SUITES["test-all"]}
-    checks = (*SUITES["test-all"], *SUITES["test-hosts"])
+    parts = (*SUITES["test"], *SUITES["test-all"], *SUITES["test-hosts"])
+    checks = [check for check in parts if check.name != PROPERTIES_PART]
     for path in ROOT.glob("tests/**/*.py"):
         is_alone = re.search(r"mark\.alone", path.read_text()) is not None
         if not path.name.startswith("test_"):
