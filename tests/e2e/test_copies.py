@@ -335,7 +335,7 @@ async def test_user_continues_a_task_and_a_workspace_of_a_lost_region(tmp_path: 
         advice = f"intertie task fence {task.id}"
         await wait_for_event(cluster, task, "intertie task fence")
         shown = " ".join((await cli(cluster, "task", "show", "train")).split())
-        assert f"`{advice}`" in shown
+        (fence,) = re.findall("`intertie (task fence [^`]+)`", shown)
         assert "resumes from snapshot 1 in east" in shown
         assert advice in await refused("task retry train")
         file = tmp_path / "task.yaml"
@@ -344,7 +344,7 @@ async def test_user_continues_a_task_and_a_workspace_of_a_lost_region(tmp_path: 
         assert "resumed 7" in resumed
         assert advice in resumed
         assert "runs twice" in await refused("task fence train")
-        await cli(cluster, "task", "fence", "train", "--yes")
+        await cli(cluster, *fence.split(), "--yes")
         assert (await user.wait(task, 120)).state is TaskState.SUCCEEDED
         assert await user.logs(task) == b"resumed 7\n"
 
