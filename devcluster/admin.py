@@ -3,9 +3,12 @@
 import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from typing import Any, TypeVar
 
+from devcluster.identities import issue_user
 from devcluster.layout import PROJECT, Layout
+from intertie.base.clock import SystemClock
 from intertie.model.project import ProjectSettings
 from intertie.model.spec import Priority
 from intertie.rules.residency import Policy
@@ -32,6 +35,16 @@ async def create_project(layout: Layout) -> None:
         if PROJECT not in [project.id async for project in client.list()]:
             settings = ProjectSettings(max_priority=Priority.GUARANTEED)
             await client.set(PROJECT, settings, create=True, reason=REASON)
+
+
+async def add_project(layout: Layout, project: str) -> None:
+    """Create another project, and a context of that name for one user. Raises ALREADY_EXISTS."""
+    contexts = load_contexts(layout.context_file)
+    async with ProjectClient(contexts.get(ADMIN).federation()) as client:
+        await client.set(project, ProjectSettings(), create=True, reason=REASON)
+    identity = issue_user(layout, project, SystemClock())
+    context = replace(contexts.get("dev"), name=project, project=project, identity=str(identity))
+    replace(contexts, by_name={**contexts.by_name, project: context}).save()
 
 
 async def set_initial_policy(layout: Layout, policy: Policy) -> bool:

@@ -94,6 +94,15 @@ def issue_all(layout: Layout, description: Description, clock: Clock) -> None:
             _issue(layout, authorities, spec, clock)
 
 
+def issue_user(layout: Layout, project: str, clock: Clock) -> Path:
+    """Issue an identity in another project, and return its directory. It is not renewed."""
+    spec = IdentitySpec(
+        f"{project}-user", f"spiffe://{TRUST_DOMAIN}/project/{project}/user", "root"
+    )
+    _issue(layout, {"root": load_authority(layout.ca, TRUST_DOMAIN)}, spec, clock)
+    return layout.identity(spec.name)
+
+
 def renew(layout: Layout, description: Description, clock: Clock, rng: random.Random) -> list[str]:
     """Renew certificates past half to two thirds of their lifetime, and return their names."""
     authorities = _authorities(layout, description, clock)

@@ -26,7 +26,8 @@ async def bill(client: Client, layout: Layout, report: Report) -> None:
     regions = await report.until("the regions' usage records", lambda: _metered_regions(client))
     async with Client.from_context("dev-billing", config=layout.context_file) as office:
         month = month_of(SystemClock().now().utc_ms)
-        (invoice,) = (await office.metering.close_period(month, early=True)).invoices
+        invoices = (await office.metering.close_period(month, early=True)).invoices
+    (invoice,) = [each for each in invoices if each.lines[0].project == client.project]
     report.table(("REGION", "GPU", "CPU", "COST"), *(_row(invoice, each) for each in regions))
 
     report.progress("downloading the invoice and the metering logs")

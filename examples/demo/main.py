@@ -19,6 +19,7 @@ from devcluster.plan import read_plan
 from devcluster.readiness import wait_ready
 from edge_agent.run_files.trees import remove_tree
 from examples.demo.billing import bill
+from examples.demo.labs import set_homes
 from examples.demo.report import Report
 from examples.demo.serving import serve
 from examples.demo.training import train
@@ -31,6 +32,8 @@ from intertie.errors import IntertieError, error
 from intertie.model.spec import TaskSpec
 
 HERE = Path(__file__).parent
+GPUS = "none,H100:2,H100:2,H100:2"
+"""The devices of each region, in the order of regions.toml."""
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)
@@ -54,6 +57,7 @@ def demo(
 
 async def run_story(cluster: Cluster, report: Report) -> None:
     """Train a model, serve it, and verify the invoice for both."""
+    await set_homes(cluster.layout, report)
     async with Client.from_context("dev", config=cluster.layout.context_file) as client:
         model = await train(client, _load("train.yaml"), cluster.layout, report)
         service = _load("service.yaml")
@@ -96,7 +100,9 @@ def run_demo(state: Path, *, keep: bool) -> None:
     handlers = {number: signal.signal(number, _interrupt) for number in STOP_SIGNALS}
     report = Report()
     cluster = Cluster(state, report.progress)
-    report.line("Intertie demo: one model, from training to a verified invoice", "bold")
+    report.line(
+        "Intertie demo: train a model on a borrowed GPU, serve it, and verify the invoice", "bold"
+    )
     with report.status:
         try:
             _start(cluster, report)
@@ -134,9 +140,7 @@ def _start(cluster: Cluster, report: Report) -> None:
     plan = read_plan(HERE / "regions.toml")
     cluster.describe(plan=plan)
     # Without a sandbox, a node builds `run.python` only for tasks that run as the agent's user.
-    cluster.layout.save(
-        replace(cluster.description, fake_gpus="H100:2", same_user=not is_sandboxed)
-    )
+    cluster.layout.save(replace(cluster.description, fake_gpus=GPUS, same_user=not is_sandboxed))
     cluster.up(plan=plan)
     wait_ready(cluster)
     running = cluster.processes.alive()

@@ -1,5 +1,6 @@
-"""Train a model under a residency rule, through a device fault and a reclaim."""
+"""Train a model on a borrowed GPU, through a device fault and the return of its owner."""
 
+import asyncio
 import json
 import re
 from collections.abc import Callable
@@ -8,22 +9,17 @@ from pathlib import Path
 
 from devcluster.faults import inject
 from devcluster.layout import Layout
+from examples.demo.labs import HOME, LENDER, LENDER_PROJECT, start_own_work
 from examples.demo.report import Report
 from intertie import Client, PoolClient
-from intertie.base.timeouts import scaled
-from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.health import HealthState
-from intertie.model.lending import Quantity, Reclaim, ReclaimState
-from intertie.model.spec import Residency, TaskSpec
-from intertie.model.states import Outcome, TaskState
-from intertie.model.task import Plan, Run, Task
+from intertie.model.spec import TaskSpec
+from intertie.model.states import Party, TaskState
+from intertie.model.task import Plan, Run, Task, Verdict
 
 HERE = Path(__file__).parent
 FOREIGN = "eu-frankfurt"
-NOTICE_S = scaled(30)
-IS_IMMEDIATE = scaled(1) > 1
-"""A slow machine has a longer notice, within which the training could end without a move."""
 
 
 @dataclass(frozen=True)
@@ -85,19 +81,21 @@ class Training:
 async def train(client: Client, spec: TaskSpec, layout: Layout, report: Report) -> Path:
     """Run the training, and return the directory with its downloaded outputs."""
     report.step(
-        "2. Train a digit classifier at the lowest price. The data must stay in China",
+        "2. Your lab is full, so your training borrows a GPU. Its data must stay in China",
         "intertie submit examples/demo/train.yaml",
     )
-    region = await _compare_regions(client, spec, report)
+    own_work = await start_own_work(client, report, gpus=2)
+    report.check(own_work.runs[-1].at_home, f"Your colleague's job has both GPUs of {HOME}.")
+    await _compare_regions(client, spec, report)
     training = Training(client, str((await client.create_task(spec, base=HERE)).name), report)
     started = await training.until("the first checkpoint", lambda p: p.has_saved and p.epoch >= 8)
     report.check(
-        started.run.region == region,
-        f"{region} built the task's own Python environment, and is training.",
+        started.run.region == LENDER and started.run.reclaimable,
+        f"Your digit classifier trains as a guest in {LENDER}, in its own Python environment.",
     )
-    async with PoolClient.from_context(region, config=layout.context_file) as pool:
+    async with PoolClient.from_context(LENDER, config=layout.context_file) as pool:
         resumed = await _break_device(training, started, pool, layout)
-        moved = await _reclaim(training, resumed, pool)
+    moved = await _return_gpu(training, resumed, own_work, layout)
     done = await training.until("its end", lambda p: p.task.state is TaskState.SUCCEEDED)
     outputs = layout.root / "outputs"
     await client.download_outputs(training.name, outputs)
@@ -114,30 +112,32 @@ async def train(client: Client, spec: TaskSpec, layout: Layout, report: Report) 
     return outputs
 
 
-async def _compare_regions(client: Client, spec: TaskSpec, report: Report) -> str:
-    """Show every region's quote, and return the region that the federation chooses."""
+async def _compare_regions(client: Client, spec: TaskSpec, report: Report) -> None:
+    """Show where the task would run, and why not in the other regions."""
 
-    async def quotes() -> Plan | None:
-        plan = await client.plan_task(changed(spec, residency=Residency()), base=HERE)
-        return plan if all(each.units_now for each in plan.verdicts) else None
+    async def offers() -> Plan | None:
+        plan = await client.plan_task(spec, base=HERE)
+        return plan if any(each.feasible and each.units_now for each in plan.verdicts) else None
 
-    unrestricted = await report.until("a quote from every region", quotes)
-    prices = {each.region: each.per_hour for each in unrestricted.verdicts if each.per_hour}
-    plan = await client.plan_task(spec, base=HERE)
-    rows = []
-    for verdict in sorted(plan.verdicts, key=lambda each: prices[each.region].total_nanos):
-        failed = [f"{c.name}: needs {c.need}, has {c.have}" for c in verdict.checks if not c.passed]
-        decision = "chosen" if verdict.region == plan.chosen else "costs more"
-        price = f"{prices[verdict.region].to_decimal():.2f} {prices[verdict.region].currency}"
-        rows.append((verdict.region, price, failed[0] if failed else decision))
-    report.table(("REGION", "PER HOUR", "DECISION"), *rows)
-    allowed = [each.region for each in plan.verdicts if each.feasible]
-    cheapest = min(allowed, key=lambda region: prices[region].total_nanos, default=None)
+    plan = await report.until("an offer of a free GPU", offers)
+    rows = [(each.region, _decision(each, plan)) for each in plan.verdicts]
+    report.table(("REGION", "DECISION"), *rows)
+    allowed = {each.region for each in plan.verdicts if each.feasible}
     report.check(
-        plan.chosen == cheapest and FOREIGN not in allowed,
-        f"{plan.chosen} is the cheapest region that the residency rule allows.",
+        plan.chosen == LENDER and allowed == {HOME, LENDER},
+        f"Only {LENDER} has a free GPU that the residency rule allows.",
     )
-    return plan.chosen
+
+
+def _decision(verdict: Verdict, plan: Plan) -> str:
+    for check in verdict.checks:
+        if not check.passed and check.name == "capability":
+            return "has no suitable GPU"
+        if not check.passed:
+            return f"{check.name}: needs {check.need}, has {check.have}"
+    if verdict.region == plan.chosen and (price := verdict.per_hour):
+        return f"chosen, at {price.to_decimal():.2f} {price.currency} per hour"
+    return "free" if verdict.units_now else "full"
 
 
 async def _break_device(
@@ -165,40 +165,40 @@ async def _break_device(
     return await training.until("the next checkpoint", lambda p: p.has_saved and p.epoch >= 16)
 
 
-async def _reclaim(training: Training, before: Progress, pool: PoolClient) -> Progress:
-    report, region = training.report, before.run.region
-    capability = (await pool.get_node(before.run.node)).capability
-    assert capability is not None, "a connected node has reported its hardware"
+async def _return_gpu(
+    training: Training, before: Progress, own_work: Task, layout: Layout
+) -> Progress:
+    report = training.report
     report.step(
-        f"4. The owner of {region} takes the machine back at epoch {before.epoch}",
-        f"intertie pool reclaim --cpu {capability.cpu // 1000} --deadline {NOTICE_S}s "
-        "--reason 'own work'",
+        f"4. Someone in the lab that owns {LENDER} needs its last healthy GPU",
+        f"intertie --context {LENDER_PROJECT} submit examples/demo/own-work.yaml",
     )
-    created = await pool.create_reclaim(
-        Quantity(cpu=capability.cpu),
-        "own work",
-        deadline_ms=NOTICE_S * 1000,
-        immediate=IS_IMMEDIATE,
-    )
-    after, paused_s = await _follow_move(training, before)
+    async with Client.from_context(LENDER_PROJECT, config=layout.context_file) as colleague:
 
-    async def finished() -> Reclaim | None:
-        reclaim = await pool.get_reclaim(created.name)
-        return None if reclaim.state is ReclaimState.RECLAIMING else reclaim
+        async def take_back() -> Task:
+            start_s = report.seconds()
+            task = await start_own_work(colleague, report, gpus=1)
+            report.check(
+                task.runs[-1].at_home and task.runs[-1].node == before.run.node,
+                f"Their job had that GPU after {report.seconds() - start_s:.0f}s. "
+                "Nobody asked you or an administrator.",
+            )
+            await training.client.cancel_task(str(own_work.name))
+            report.note(f"Your colleague stops their job, so {HOME} is free again.")
+            return task
 
-    reclaim = await report.until("the task to save a checkpoint and exit", finished)
-    took_s = (reclaim.reclaimed_ms - reclaim.created_ms) / 1000
+        theirs, (after, paused_s) = await asyncio.gather(
+            take_back(), _follow_move(training, before)
+        )
+        await colleague.cancel_task(str(theirs.name))
     report.check(
-        reclaim.state is ReclaimState.RECLAIMED and took_s <= NOTICE_S,
-        f"The owner had it back after {took_s:.1f}s. The training paused for {paused_s:.1f}s.",
-    )
-    report.check(
-        after.task.runs[-2].outcome is Outcome.RECLAIMED
+        after.task.runs[0].cause is Party.OWNER
         and after.first_epoch >= before.epoch
-        and after.run.jurisdiction.startswith("CN/"),
-        f"The task moved to {after.run.region}, still in China, and resumed from epoch "
+        and after.run.at_home,
+        f"Your training saved, paused for {paused_s:.0f}s, and resumed in your lab from epoch "
         f"{after.first_epoch}.",
     )
+    report.note(f"The pause includes building the task's Python environment in {HOME}.")
     return after
 
 
@@ -220,7 +220,8 @@ async def _is_refused_abroad(name: str, layout: Layout) -> bool:
     async with Client.from_context(FOREIGN, config=layout.context_file) as client:
         for read in (
             lambda: client.download_outputs(name, layout.root / "abroad"),
-            lambda: anext(client.logs(name)),
+            lambda: anext(client.logs(name, run=1)),
+            lambda: anext(client.logs(name, run=2)),
         ):
             try:
                 await read()

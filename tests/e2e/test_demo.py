@@ -61,6 +61,8 @@ def test_demo_passes_and_its_console_opens(machine: str, home: Path) -> None:
     *story, start, console, stop = printed.splitlines()
     assert len(story) + 3 <= MAX_LINES, printed
     assert max(map(len, story)) <= 100, printed
+    assert "trains as a guest" in printed
+    assert "resumed in your lab" in printed
     assert machine != "no-sandbox" or "without a sandbox" in printed
     assert not Cluster(home / "demo").processes.alive()
 
