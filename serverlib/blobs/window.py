@@ -19,6 +19,8 @@ _DELAY_PER_CHUNK_S = 0.01
 _RATE_PERIOD_S = 4.0
 _DELAY_SAMPLES = 256
 _FRESH_URL_S = 10.0
+_FAST_BYTES_PER_S = 3 * CHUNK_BYTES
+"""On a slower link, a batch would not fill in time, and would only delay the next hop."""
 
 
 def window_chunks(bytes_per_s: float, delay_s: float) -> int:
@@ -40,17 +42,21 @@ class TransferWindow:
 
     @property
     def is_busy(self) -> bool:
-        """Whether enough is in flight that the next transfer need not start at once."""
+        """Whether a request may wait for others: the link is fast, and has enough in flight."""
+        if self._bytes_per_s() < _FAST_BYTES_PER_S:
+            return False
         return self._in_flight_bytes >= max(MIN_CHUNKS, self.chunks // 2) * CHUNK_BYTES
 
     @property
     def chunks(self) -> int:
         """The current size."""
+        return window_chunks(self._bytes_per_s(), min(self._delays_s, default=0))
+
+    def _bytes_per_s(self) -> float:
         since_s = asyncio.get_running_loop().time() - _RATE_PERIOD_S
         while self._finished and self._finished[0][0] < since_s:
             self._finished.popleft()
-        rate = sum(size for _, size in self._finished) / _RATE_PERIOD_S
-        return window_chunks(rate, min(self._delays_s, default=0))
+        return sum(size for _, size in self._finished) / _RATE_PERIOD_S
 
     @contextmanager
     def round_trip(self) -> Iterator[None]:

@@ -34,6 +34,10 @@ async def test_batches(
         return {each: each for each in batch if each != "?" or len(batch) == 1}
 
     async with window.slot(CHUNK_BYTES), window.slot(CHUNK_BYTES):
+        assert await batches.request("run", "y", call) == calls.pop(), "a slow link never waits"
+    async with window.slot(10 * CHUNK_BYTES):
+        pass
+    async with window.slot(CHUNK_BYTES), window.slot(CHUNK_BYTES):
         other = asyncio.create_task(batches.request("another run", "z", call))
         requests = [batches.request("run", each, call) for each in digests]
         answers = await asyncio.gather(*requests, return_exceptions=True)
