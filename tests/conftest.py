@@ -1,6 +1,7 @@
 """Settings that make a test run give the same result on every machine."""
 
 import asyncio
+import atexit
 import gc
 import os
 import re
@@ -78,6 +79,7 @@ def disable_grpc_fork_handlers() -> None:
 
 disable_grpc_fork_handlers()
 gc.disable()  # Collecting tests creates many objects and little garbage.
+atexit.register(gc.freeze)  # pytest has looked for leaks by then, so the exit need not collect.
 
 
 @pytest.fixture(scope="session")

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.sources import product_modules
+from tests.support.sources import parsed, product_modules, statements
 from tools.environment import PACKAGES
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -33,7 +33,7 @@ def run_python(*arguments: str) -> str:
 def imported_modules(path: Path) -> set[str]:
     """Return every name that a file imports, also in functions and under TYPE_CHECKING."""
     names = set()
-    for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+    for node in statements(parsed(path)):
         if isinstance(node, ast.Import):
             names |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom):

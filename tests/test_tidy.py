@@ -8,6 +8,8 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
+from tests.support.sources import parsed, statements
+
 ROOT = Path(__file__).resolve().parent.parent
 PRODUCTION = ("client", "serverlib", "federation", "regional", "edge_agent", "twin", "devcluster")
 CODE = (*PRODUCTION, "tests", "tools", "bench", "examples", "certs")
@@ -49,18 +51,8 @@ def python_files(*directories: str) -> Iterator[tuple[str, str]]:
             yield name, (ROOT / name).read_text(encoding="utf-8")
 
 
-@cache
-def parsed(name: str) -> ast.Module:
-    return ast.parse((ROOT / name).read_text(encoding="utf-8"), filename=name)
-
-
-@cache
-def nodes(name: str) -> list[ast.AST]:
-    return list(ast.walk(parsed(name)))
-
-
 def functions(name: str) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for node in nodes(name):
+    for node in statements(parsed(ROOT / name)):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             yield node
 
@@ -86,7 +78,7 @@ def test_no_module_has_a_vague_name() -> None:
 def test_public_class_names_are_unique() -> None:
     files = defaultdict(list)
     for name, _ in python_files(*PRODUCTION):
-        for node in parsed(name).body:
+        for node in parsed(ROOT / name).body:
             if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
                 files[node.name].append(name)
     repeated = {cls: names for cls, names in files.items() if len(names) > 1}
@@ -136,7 +128,7 @@ def test_production_code_is_not_compressed() -> None:
     violations = [
         f"{name}:{node.lineno}"
         for name, _ in python_files(*PRODUCTION)
-        for node in nodes(name)
+        for node in ast.walk(parsed(ROOT / name))
         if isinstance(node, ast.IfExp | ast.Assign) and is_compressed(node)
     ]
     assert_none(violations, "write an if statement, and give each assignment its own line")
@@ -212,9 +204,10 @@ def test_no_file_looks_for_data_beside_the_checkout() -> None:
 def test_tests_wait_for_conditions_and_never_sleep() -> None:
     violations = [
         f"{name}:{call.lineno}"
-        for name, _ in python_files("tests")
+        for name, text in python_files("tests")
+        if "sleep" in text
         if not name.startswith("tests/support/")  # implements waiting and simulates delays
-        for call in nodes(name)
+        for call in ast.walk(parsed(ROOT / name))
         if isinstance(call, ast.Call)
         and ast.unparse(call.func) in {"time.sleep", "asyncio.sleep", "sleep"}
         and not (call.args and ast.unparse(call.args[0]) in {"0", "0.0"})

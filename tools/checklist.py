@@ -211,14 +211,15 @@ _PARTS: Parts = {
     ),
     "e2e-regions": (
         "federations with several regions, or with sources of data and software",
-        _files("e2e", "checkpoint_waits copies data data_path software two_regions"),
+        _files("e2e", "checkpoint_waits copies data data_path software two_regions warm_inputs"),
     ),
+    "e2e-services": ("a federation that runs services", ("tests/e2e/services/",)),
     "contract": ("each implementation of an interface", ("tests/contract/",)),
     "other": ("separate hosts, comparisons with other tools, and architecture", ("tests/",)),
     "simulation": ("federations in virtual time", ("tests/simulation/",)),
 }
 _SPLITS = {
-    "e2e": ("e2e/test_checkpoints", "e2e/test_files", "e2e/test_money", "e2e/test_smoke"),
+    "e2e": ("e2e/test_debugging", "e2e/test_interrupted_results", "e2e/test_shared_directories"),
     "agent": (
         "integration/edge_agent/test_exact_disk",
         "integration/edge_agent/test_real_region",

@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
+from functools import cache
 from typing import NoReturn
 
 import msgspec
@@ -51,9 +52,12 @@ class PluginReport(Value, frozen=True, kw_only=True):
 
 Send = Callable[[PluginReport], None]
 
+_plugins = cache(find_plugins)
+"""A search reads the metadata of every installed package, so a worker does it once."""
+
 
 def _load(name: str) -> DevicePlugin:
-    plugin: DevicePlugin = find_plugins()[name].load()(device_root())
+    plugin: DevicePlugin = _plugins()[name].load()(device_root())
     return plugin
 
 

@@ -7,6 +7,15 @@ from pathlib import Path
 
 from tests.support.waiting import eventually_sync
 
+_ZEROS = bytes(1 << 16)
+
+
+def _read(path: Path) -> bytes:
+    """Shorten each block of zeros to one byte. etcd allocates 128 MB of them for its log."""
+    with path.open("rb") as file:
+        blocks = iter(lambda: file.read(len(_ZEROS)), b"")
+        return b"".join(b"\0" if block == _ZEROS else block for block in blocks)
+
 
 def files_with(root: Path, canary: str) -> list[Path]:
     """Return the files under `root` that contain the canary, in clear or as base64 in JSON."""
@@ -16,7 +25,7 @@ def files_with(root: Path, canary: str) -> list[Path]:
     for directory, _, names in os.walk(root):
         for path in (Path(directory, name) for name in names):
             with contextlib.suppress(OSError):
-                content = path.read_bytes() if path.is_file() and not path.is_symlink() else b""
+                content = _read(path) if path.is_file() and not path.is_symlink() else b""
                 if any(each in content for each in (data, *encoded)):
                     found.append(path)
     return found

@@ -12,6 +12,7 @@ from typing import TypeVar, overload
 T = TypeVar("T")
 
 POLL_INTERVAL_S = 0.01
+MAX_POLL_INTERVAL_S = 0.1
 WAIT_TIMEOUT_S = 60.0
 """Default timeout. It only protects against hangs and is not a performance requirement.
 
@@ -24,6 +25,17 @@ class WaitTimeoutError(AssertionError):
 
     def __init__(self, what: str, within_s: float, last: object) -> None:
         super().__init__(f"{what} did not happen within {within_s} s; last seen: {last!r}")
+
+
+def _pause_s(every_s: float | None, started: float) -> float:
+    """Poll less often in a long wait, because a condition often makes a call to a server.
+
+    An interval that the test has chosen stays as it is, so that it can observe a brief state.
+    """
+    if every_s is not None:
+        return every_s
+    waited_s = time.perf_counter() - started
+    return max(POLL_INTERVAL_S, min(waited_s / 5, MAX_POLL_INTERVAL_S))
 
 
 @overload
@@ -41,7 +53,7 @@ async def eventually(
 async def eventually(
     condition: Callable[[], object],
     within_s: float = WAIT_TIMEOUT_S,
-    every_s: float = POLL_INTERVAL_S,
+    every_s: float | None = None,
     *,
     what: str = "the condition",
 ) -> object:
@@ -53,7 +65,8 @@ async def eventually(
     Raises:
         WaitTimeoutError: `within_s` seconds have passed.
     """
-    deadline = time.perf_counter() + within_s
+    started = time.perf_counter()
+    deadline = started + within_s
     while True:
         try:
             result = condition()
@@ -66,18 +79,19 @@ async def eventually(
             last = value
         if time.perf_counter() >= deadline:
             raise WaitTimeoutError(what, within_s, last)
-        await asyncio.sleep(every_s)
+        await asyncio.sleep(_pause_s(every_s, started))
 
 
 def eventually_sync(
     condition: Callable[[], T],
     within_s: float = WAIT_TIMEOUT_S,
-    every_s: float = POLL_INTERVAL_S,
+    every_s: float | None = None,
     *,
     what: str = "the condition",
 ) -> T:
     """Blocking version of `eventually`."""
-    deadline = time.perf_counter() + within_s
+    started = time.perf_counter()
+    deadline = started + within_s
     while True:
         try:
             value = condition()
@@ -89,7 +103,7 @@ def eventually_sync(
             last = value
         if time.perf_counter() >= deadline:
             raise WaitTimeoutError(what, within_s, last)
-        time.sleep(every_s)
+        time.sleep(_pause_s(every_s, started))
 
 
 async def consistently(

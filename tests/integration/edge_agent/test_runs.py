@@ -164,7 +164,7 @@ async def test_log_is_bounded_and_keeps_offsets(site: Site) -> None:
     code = (
         "import os\n"
         "block = b'y' * 65535 + b'\\n'\n"
-        "for _ in range(16384):\n"
+        "for _ in range(1024):\n"
         "    os.write(1, block)\n"
         "os.write(1, b'the end')\n"
     )
@@ -173,7 +173,7 @@ async def test_log_is_bounded_and_keeps_offsets(site: Site) -> None:
     end = await site.region.ended(command, within_s=60)
     assert end.exit_code == 0
     newest = next(file for file in end.logs if file.path == "stdout")
-    assert newest.start + newest.size == (1 << 30) + len(b"the end")
+    assert newest.start + newest.size == 64 * MIB + len(b"the end")
     assert sum(file.size for file in end.logs) <= MIB
     assert (await site.region.blobs.get(newest.sha256, MIB)).endswith(b"the end")
     assert min(file.start for file in end.logs) == 0

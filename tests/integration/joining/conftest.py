@@ -17,6 +17,7 @@ from intertie.identity.authority import create_intermediate
 from intertie.identity.ca_files import write_authority
 from serverlib.config import load
 from tests.support.etcd_server import etcd_binary, running_etcd
+from tests.support.federation_harness import CLOCK
 from tests.support.joining_harness import Background, JoinHarness, write_contexts
 from tests.support.pki import FederationPki, federation_pki
 
@@ -78,7 +79,7 @@ def harness(
             pytest.skip("etcd is not installed")
         servers = etcd.enter_context(running_etcd(tmp_path / "etcd"))
         flags += [f'etcd.endpoints=["{servers.endpoints[0]}"]', "etcd.ttl_seconds=2"]
-    replica = Application(load(Config, flags=flags, environment={}))
+    replica = Application(load(Config, flags=flags, environment={}), clock=CLOCK)
     background = Background()
     harness = JoinHarness(tmp_path, pki, background, replica)
     try:

@@ -16,6 +16,7 @@ import sysconfig
 import venv
 from collections.abc import Iterable
 from importlib import metadata
+from importlib.util import cache_from_source
 from pathlib import Path
 
 from packaging.requirements import Requirement
@@ -75,6 +76,7 @@ def _install(directory: Path, wheels: list[Path], extras: dict[str, tuple[str, .
     options = ("--no-deps", "--offline", "--no-cache", "--python", directory / "bin" / "python")
     _run(sys.executable, "-m", "uv", "pip", "install", *options, *wheels)
     (packages,) = directory.glob("lib/python*/site-packages")
+    _copy_bytecode(packages)
     compileall.compile_dir(packages, quiet=1)  # as pip does; a sandbox cannot write bytecode
     own = {each.name: each for each in metadata.distributions(path=[str(packages)])}
     needed = _dependencies((own[name], wanted) for name, wanted in extras.items())
@@ -86,6 +88,20 @@ def _install(directory: Path, wheels: list[Path], extras: dict[str, tuple[str, .
     _link(sorted(entries), packages)
     if "intertie-server" in own:
         _link([str(Path(sysconfig.get_path("scripts"), "uv"))], directory / "bin")
+
+
+def _copy_bytecode(packages: Path) -> None:
+    """Reuse the checkout's bytecode for equal files. Python validates it by the source's mtime."""
+    for package in PACKAGES.values():
+        for file in (packages / package.name).rglob("*.py"):
+            source = package.parent / file.relative_to(packages)
+            bytecode = Path(cache_from_source(str(source)))
+            if bytecode.exists() and source.read_bytes() == file.read_bytes():
+                status = source.stat()
+                os.utime(file, ns=(status.st_atime_ns, status.st_mtime_ns))
+                cache = file.with_name("__pycache__")
+                cache.mkdir(exist_ok=True)
+                shutil.copyfile(bytecode, cache / bytecode.name)
 
 
 def _dependencies(

@@ -7,8 +7,6 @@ import pytest
 from devcluster.ports import free_ports
 from tests.support.examples import CopyExample
 
-pytest.importorskip("sklearn", reason="the extra `examples` is not installed")
-
 
 @pytest.mark.heavy
 def test_two_ranks_train_identical_model(

@@ -44,7 +44,6 @@ def test_numpy_example_uses_one_thread(name: str) -> None:
 
 @pytest.mark.heavy
 def test_inference_shards_cover_every_image_once(copy_example: CopyExample) -> None:
-    pytest.importorskip("sklearn", reason="the extra `examples` is not installed")
     images: list[int] = []
     for index in range(4):
         task = copy_example("digits-inference", f"shard{index}")
@@ -61,7 +60,6 @@ def test_inference_shards_cover_every_image_once(copy_example: CopyExample) -> N
 
 
 def test_inference_rejects_out_of_range_shard(copy_example: CopyExample) -> None:
-    pytest.importorskip("sklearn", reason="the extra `examples` is not installed")
     result = copy_example("digits-inference", "beyond").run(index=4)
     assert result.returncode == 2
     assert "array index 4 is not below --shards 4" in result.stderr

@@ -12,7 +12,6 @@ import pytest
 from tests.support.examples import CopyExample
 
 np = pytest.importorskip("numpy", reason="the extra `examples` is not installed")
-pytest.importorskip("sklearn", reason="the extra `examples` is not installed")
 
 SHORT = ("train.py", "--epochs", "6", "--copies", "4", "--checkpoint-every", "0")
 

@@ -12,7 +12,7 @@ from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.states import RunState
 from intertie.model.token import Epoch
 from intertie.model.units import GIB, HOUR_MS, MIB
-from regional.domain.events import ImportMeasured
+from regional.domain.events import FederationDisconnected, ImportMeasured
 from regional.domain.moves.delayed_stops import save_time_ms
 from tests.support.regional import Region, present, sent, task_name
 
@@ -36,6 +36,7 @@ def test_rates_are_bounded_and_expire(connected: Region, spec: TaskSpec) -> None
     connected.from_node("n1", changed(update, restore_bytes_per_s=1 << 60))
     connected.handle(ImportMeasured(project="vision", source="us", bytes_per_s=GIB))
     assert rates(connected) == CheckpointRates(upload=MIB, restore=16 * GIB, fetch={"us": GIB})
+    connected.handle(FederationDisconnected(session_id=connected.session_id))  # No summaries.
     connected.advance_ms(24 * HOUR_MS + 1)
     assert rates(connected) == CheckpointRates(fetch={"us": 0})
 

@@ -6,6 +6,7 @@ docs/tasks/failures.md has the format.
 import re
 import tomllib
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Annotated
 
@@ -59,10 +60,16 @@ def load_rules(operator_file: str = "") -> RuleSet:
     Raises:
         IntertieError: INVALID_FIELD if the file cannot be read or is invalid.
     """
-    own, built_in = _read(Path(operator_file)) if operator_file else RuleSet(), _read(BUILT_IN)
+    own = _read(Path(operator_file)) if operator_file else RuleSet()
+    built_in = _built_in_rules()
     return RuleSet(
         own.rules + built_in.rules, own.ignore + built_in.ignore, own.progress + built_in.progress
     )
+
+
+@cache
+def _built_in_rules() -> RuleSet:
+    return _read(BUILT_IN)
 
 
 def _read(path: Path) -> RuleSet:
