@@ -169,7 +169,7 @@ def test_no_line_is_hidden_from_coverage() -> None:
 
 
 def test_no_file_names_a_machine_specific_path() -> None:
-    machine_path = re.compile(r"(?<![\w.~}])/(work|root|home/[a-z]+)/")
+    machine_path = re.compile(r"/(?<![\w.~}]/)(work|root|home/[a-z]+)/")
     violations = [
         f"{name}:{number}"
         for name in tracked()
@@ -181,7 +181,7 @@ def test_no_file_names_a_machine_specific_path() -> None:
 
 
 def test_every_page_that_a_file_names_exists() -> None:
-    page = re.compile(r"(?<![\w/.-])docs/[\w/.-]+\.md\b")
+    page = re.compile(r"docs/(?<![\w/.-]docs/)[\w/.-]+\.md\b")  # A literal start is faster.
     violations = [
         f"{name}: {path}"
         for name in tracked()

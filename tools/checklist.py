@@ -164,11 +164,15 @@ def _with_coverage(check: Check) -> Check:
 
 
 _MYPY = _module("mypy", "--no-error-summary")
-# The second part checks every file, and finds the results of the first in mypy's cache.
+# The last part checks every file. Each part finds the results of the earlier ones in mypy's cache.
+_LIBRARY_TYPES = Check("mypy-1", "strict type check of serverlib", (*_MYPY, "serverlib"))
 _SERVICE_TYPES = Check(
-    "mypy-1", "strict type check of the services", (*_MYPY, "federation", "regional", "edge_agent")
+    "mypy-2",
+    "strict type check of the services",
+    (*_MYPY, "federation", "regional", "edge_agent"),
+    after="mypy-1",
 )
-_ALL_TYPES = Check("mypy-2", "strict type check of all other code", _MYPY, after="mypy-1")
+_ALL_TYPES = Check("mypy-3", "strict type check of all other code", _MYPY, after="mypy-2")
 _QUICK_LINT = (
     Check(
         "ruff", "style and likely errors", _tool("ruff", "check", "--output-format=concise", ".")
@@ -181,7 +185,7 @@ _QUICK_LINT = (
     Check("protocol-break", "no breaking change", _module("tools.protocol", "breaking")),
     Check("generated", "generated documents are current", _module("tools.generated", "--check")),
 )
-_LINT = (_SERVICE_TYPES, *_QUICK_LINT, _ALL_TYPES)
+_LINT = (_LIBRARY_TYPES, *_QUICK_LINT, _SERVICE_TYPES, _ALL_TYPES)
 
 _SITE = Check(
     "site",
@@ -375,7 +379,13 @@ _FLOORS = Check("floors", "minimum branch coverage", _module("tools.coverage_flo
 SUITES: Mapping[str, tuple[Check, ...]] = {
     "lint": _LINT,
     "test-fast": (*(check for check in _TESTS if check.group == "unit"), *_LINT, _SEEDS, _SMOKE),
-    "test": (_SERVICE_TYPES, *_TESTS, _ALL_TYPES, _SEEDS, *_QUICK_LINT),
+    # The parts of mypy are far apart, so that no worker waits for the previous one.
+    "test": (
+        *(_LIBRARY_TYPES, *_TESTS[:10]),
+        *(_SERVICE_TYPES, *_TESTS[10:20]),
+        *(_ALL_TYPES, *_TESTS[20:]),
+        *(_SEEDS, *_QUICK_LINT),
+    ),
     "test-all": (*map(_slow, _HEAVY), _SITE),
     "test-hosts": tuple(replace(_slow(each), alone=True) for each in _divide(_HOST_PARTS, "hosts")),
     "coverage": (*map(_with_coverage, _TESTS), _FLOORS),
