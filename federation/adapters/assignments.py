@@ -11,6 +11,7 @@ from typing import NamedTuple
 from federation.domain.effects import SendAssignment
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.grant import SignedGrant, sign_grants
+from intertie.model.compatibility import spec_for_regions
 from intertie.model.federation_session import Assign
 from intertie.model.spec import TaskSpec
 from intertie.wire.canonical import encode_spec
@@ -36,7 +37,7 @@ class SpecCache:
         self._entries: OrderedDict[int, _EncodedSpec] = OrderedDict()
 
     def bytes_of(self, spec: TaskSpec) -> bytes:
-        """Return the canonical bytes of a spec."""
+        """Return the canonical bytes of a spec, as regions get it."""
         return self._entry(spec).data
 
     def digest(self, spec: TaskSpec) -> str:
@@ -53,7 +54,7 @@ class SpecCache:
         if cached is not None:  # The entry references its spec, so the id cannot be reused.
             assert cached.spec is spec, "object id was reused"
             return cached
-        data = encode_spec(spec)
+        data = encode_spec(spec_for_regions(spec))
         entry = self._entries[id(spec)] = _EncodedSpec(spec, data, sha256(data).hexdigest())
         if len(self._entries) > MAX_CACHED_SPECS:
             self._entries.popitem(last=False)

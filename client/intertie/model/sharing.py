@@ -16,7 +16,8 @@ MAX_SHARED = 8
 UNEVEN_SAVES = "the ranks have differently named saves outside their shared directories"
 MERGE_WARNING = (
     "a resume gives each rank the others' files, as in version 0.5, which can mix two saves; "
-    "submit the gang without checkpoint.restore and checkpoint.shards to share a directory instead"
+    "to share a directory instead, submit the gang with a client of 0.6, and without "
+    "checkpoint.restore and checkpoint.shards"
 )
 
 

@@ -54,6 +54,7 @@ from intertie.model.pool_overview import (
 from intertie.model.retry import RetryLimits
 from intertie.model.run_record import RecordedRun
 from intertie.model.secrets import Secret
+from intertie.model.sharing import with_exact_directories
 from intertie.model.snapshot_choice import as_of_run, has_only_last_disk
 from intertie.model.spec import TaskSpec
 from intertie.model.storage import StorageReport
@@ -425,7 +426,11 @@ class Client(WorkspaceCalls, ServiceCalls):
         restrict = await self._residency.read(self._parent, spec_list)
         prepared = await PayloadSender(self.connection, self._parent).send_all(spec_list, restrict)
         refused = {i: exc for i, exc in enumerate(prepared) if isinstance(exc, IntertieError)}
-        encoded = [encode_spec(spec) for spec in prepared if isinstance(spec, TaskSpec)]
+        encoded = [
+            encode_spec(with_exact_directories(spec))
+            for spec in prepared
+            if isinstance(spec, TaskSpec)
+        ]
         ids = [id_ for i, id_ in enumerate(ids) if i not in refused]
         sent = iter(await BatchSubmitter(self.connection, self._parent).create(encoded, ids))
         return [

@@ -241,6 +241,8 @@ class Connection:
         For a bidirectional method, `request` is an async iterator of messages.
         """
         stub, metadata = await self._open(stub_class)
+        if metadata and self._target is None:  # The protocol range depends on the request.
+            metadata = clock_metadata(self.clock, request)
         call = getattr(stub, method)(request, metadata=metadata)
         if isinstance(request, AsyncIterator):
             preserve_status(call)

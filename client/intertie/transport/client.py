@@ -11,6 +11,7 @@ import grpc.aio
 
 from intertie.base.interfaces import Clock
 from intertie.base.timeouts import scaled
+from intertie.transport.compatibility import needs_protocol_4
 from intertie.transport.metadata import CLOCK_KEY
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN
 
@@ -25,13 +26,14 @@ else:
 DEFAULT_DEADLINE_S = scaled(20.0)
 
 
-def clock_metadata(clock: Clock) -> tuple[tuple[str, str], ...]:
+def clock_metadata(clock: Clock, request: object = None) -> tuple[tuple[str, str], ...]:
     """Return the metadata that carries the client's time and protocol, for opening a stream."""
-    return ((CLOCK_KEY, _clock_value(clock)),)
+    return ((CLOCK_KEY, _clock_value(clock, request)),)
 
 
-def _clock_value(clock: Clock) -> str:
-    return f"{clock.now().utc_ms};protocol={PROTOCOL_MIN}-{PROTOCOL_MAX}"
+def _clock_value(clock: Clock, request: object) -> str:
+    lowest = 4 if needs_protocol_4(request) else PROTOCOL_MIN
+    return f"{clock.now().utc_ms};protocol={lowest}-{PROTOCOL_MAX}"
 
 
 class ClientDefaults(_Interceptor):
@@ -52,7 +54,7 @@ class ClientDefaults(_Interceptor):
         """Add the defaults and make the call."""
         details = client_call_details
         metadata = details.metadata or grpc.aio.Metadata()
-        metadata[CLOCK_KEY] = _clock_value(self._clock)
+        metadata[CLOCK_KEY] = _clock_value(self._clock, request)
         completed = grpc.aio.ClientCallDetails(
             details.method,
             self._deadline_s if details.timeout is None else details.timeout,

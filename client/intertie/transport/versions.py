@@ -10,7 +10,7 @@ from functools import cache
 from intertie.errors import IntertieError, Reason, error
 
 PROTOCOL_MIN = 3
-PROTOCOL_MAX = 3
+PROTOCOL_MAX = 4
 
 
 @cache

@@ -166,6 +166,8 @@ def _data(s: FilterInput) -> tuple[str, str, bool] | Check:
 
 
 def _capability(s: FilterInput) -> tuple[str, str, bool]:
+    if s.scheduling_class.is_too_new_for(s.member.hello):
+        return f"version 0.6 for `{s.scheduling_class.newer_feature}`", "version 0.5", False
     (request,) = s.scheduling_class.requests
     summary = s.member.summary
     classes = s.member.classes

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 
 from federation.domain.routing.fitting import fits, format_count, has_link, largest_domain
+from intertie.base.values import changed
 from intertie.model.inputs import VOLUME, VOLUME_UNAVAILABLE
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
 from intertie.model.requires import (
@@ -55,6 +56,7 @@ _BASIC_COMPARISONS = 10
 _DOCTOR = "its operator can run `intertie server agent doctor`."
 _VOLUME_ADVICE = "check the name, or ask its operator to offer that volume to your project."
 _FIGURE_FIELDS = {"device_tflops": "min_tflops", "device_bandwidth": "min_memory_bandwidth"}
+MERGE_ADVICE = "set `checkpoint.restore: all` and no `gang.shared` to run the gang as in 0.5"
 _TAG_ADVICE = {
     "long_run": (
         "The closest node has been connected for less than 72 hours, or has failed recently: "
@@ -67,8 +69,9 @@ _TAG_ADVICE = {
         f"{_DOCTOR}"
     ),
     BUILD_LAYERS: (
-        "The closest node cannot keep the layer of `run.build`, which needs images and version "
-        f"0.6: use `run.setup`, or {_DOCTOR}"
+        "The closest node cannot keep the layer of `run.build`, which needs images and a "
+        "supervisor of 0.6, which an upgraded node gets when it is empty: "
+        f"use `run.setup`, or {_DOCTOR}"
     ),
     CONDA_BUILDS: f"The closest node has no micromamba for conda: use an image, or {_DOCTOR}",
     PYTHON_BUILDS: f"The closest node cannot build `run.python`: {_DOCTOR}",
@@ -94,12 +97,12 @@ _TAG_ADVICE = {
     INTERNET: "The closest node gives tasks no internet: remove `run.network`.",
     SHARED_DIRECTORIES: (
         "The closest node cannot share a directory between ranks, which needs a sandbox, FUSE and "
-        "version 0.6: set `gang.shared: []`, and save to a volume if the ranks read each other's "
-        f"files, or {_DOCTOR}"
+        "a supervisor of 0.6, which an upgraded node gets when it is empty: set `gang.shared: []`, "
+        f"and save to a volume if the ranks read each other's files, or {_DOCTOR}"
     ),
     OWN_DIRECTORIES: (
         "The closest node has version 0.5, which merges the files of a gang's ranks: ask its "
-        "operator to upgrade, or replace `gang.shared` with `checkpoint.restore: own`."
+        f"operator to upgrade, or {MERGE_ADVICE}."
     ),
     GANG_NETWORK: (
         "The closest node runs no gangs, often because Docker's or another firewall does not "
@@ -137,10 +140,22 @@ def capability_remedy(
         # If a rank fits, only the gang must change. That advice is the same for all classes.
         for c in suitable[:1] or islice(others, max_classes):
             gang_advice = _gang_advice(request, c, suitable, nodes, region)
-            options.append((index, [*_node_advice(request, c), *gang_advice]))
+            advice = _sharing_advice(request, classes) if suitable else _node_advice(request, c)
+            options.append((index, [*advice, *gang_advice]))
     index, sentences = min(options, key=lambda option: len(option[1]))
     variant = f"For `run.variants[{index}]`: " if len(set(requests)) > 1 else ""
     return variant + " ".join(sentences)
+
+
+def _sharing_advice(request: ResourceRequest, classes: Sequence[NodeClass]) -> list[str]:
+    """Explain a node that only a gang's directories exclude, as while a region upgrades."""
+    others = tuple(r for r in request.requires if r not in (OWN_DIRECTORIES, SHARED_DIRECTORIES))
+    if others != request.requires:
+        merged = changed(request, requires=others)
+        for c in classes:
+            if fits(merged, c) and not fits(request, c):
+                return _node_advice(request, c)
+    return []
 
 
 def _node_advice(request: ResourceRequest, node: NodeClass) -> list[str]:
@@ -176,7 +191,11 @@ def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
             remedy = _VOLUME_ADVICE if condition.startswith(VOLUME) else "add a variant without it."
             yield f"The closest node lacks `{condition}`: {remedy}"
     for condition in request.requires:
-        if not satisfies_requirements((condition,), c.tags):
+        if condition == SHARED_DIRECTORIES and not satisfies_requirements(
+            (OWN_DIRECTORIES,), c.tags
+        ):
+            yield _TAG_ADVICE[OWN_DIRECTORIES]  # `gang.shared: []` would not help there.
+        elif not satisfies_requirements((condition,), c.tags):
             yield _TAG_ADVICE.get(condition) or _requirement_advice(condition, c)
     if not accepts_guests(c.tags):
         yield f"The closest node takes no guests. It is paused, or cannot isolate them: {_DOCTOR}"

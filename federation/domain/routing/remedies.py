@@ -18,7 +18,7 @@ from federation.domain.routing.lending import (
 )
 from federation.domain.routing.links import link_remedy
 from federation.domain.routing.loss import risk_wait_ms
-from federation.domain.routing.mismatch import capability_remedy
+from federation.domain.routing.mismatch import MERGE_ADVICE, capability_remedy
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.variants import waits_for_best
 from intertie.model.pool import NodeClass, ResourceRequest
@@ -258,6 +258,25 @@ def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
     return f"{refusal}. To accept interruptions, set `tolerance.reclaimable: true`."
 
 
+def _capability_advice(scheduling_class: SchedulingClass, member: FleetMember) -> str:
+    region = member.hello.region
+    if scheduling_class.is_too_new_for(member.hello):
+        return (
+            f"{region} has version 0.5, which lacks `{scheduling_class.newer_feature}`: "
+            f"ask its operator to upgrade, or {_workaround_for_0_5(scheduling_class)}."
+        )
+    requests = [scheduling_class.requests[index] for index in scheduling_class.variants]
+    return capability_remedy(requests, _classes(member), region)
+
+
+def _workaround_for_0_5(scheduling_class: SchedulingClass) -> str:
+    if scheduling_class.newer_feature not in ("gang.shared", "gang.directories"):
+        return "submit the work again without that"
+    if scheduling_class.needs_gateway:
+        return "submit the gang with a client of 0.5"
+    return MERGE_ADVICE
+
+
 def _state_advice(check: Check, region: str) -> str:
     if check.reason is CheckReason.ASSUMED_DOWN:
         return f"No other region can run the task while {region} is down."
@@ -299,5 +318,4 @@ def _advice(
             return _state_advice(check, region)
         case "offer":
             return f"The region rejects the task: {check.have}."
-    requests = [scheduling_class.requests[index] for index in scheduling_class.variants]
-    return capability_remedy(requests, _classes(member), region)
+    return _capability_advice(scheduling_class, member)

@@ -1,5 +1,7 @@
 """What a task file's gang shares, and which nodes it needs for that."""
 
+from pathlib import Path
+
 import pytest
 
 from intertie.errors import CallerError
@@ -10,6 +12,7 @@ from intertie.model.validate import validate
 from intertie.model.validate.defaults import with_defaults
 from intertie.model.validate.requests import requirements
 from intertie.rules.residency.payload import without_payload
+from intertie.sdk.calls.packing import pack
 from intertie.wire.tasks import spec_from_pb, spec_to_pb
 
 
@@ -31,7 +34,7 @@ def parse(gang: str, checkpoint: str = "") -> TaskSpec:
 def test_a_new_gang(gang: str, checkpoint: str, line: str, needs: list[str]) -> None:
     spec = spec_from_pb(spec_to_pb(parse(gang, checkpoint)))
     assert line in "".join(describe_sharing(spec))
-    for accepted in (with_defaults(spec), without_payload(spec)):
+    for accepted in (with_defaults(spec), without_payload(pack(spec, Path()).spec)):
         validate(accepted)
         assert list(requirements(accepted)[1:]) == [f"gang_directories>={each}" for each in needs]
 

@@ -29,7 +29,15 @@ _CHECKPOINTED_KINDS = frozenset({Kind.TRAINING, Kind.FINE_TUNING})
 
 def with_defaults(spec: TaskSpec) -> TaskSpec:
     """Return the spec with defaults applied. Idempotent."""
-    spec = with_exact_directories(with_size(spec))
+    return with_defaults_of_0_5(with_exact_directories(spec))
+
+
+def with_defaults_of_0_5(spec: TaskSpec) -> TaskSpec:
+    """Apply all defaults except `gang.directories`, which the SDK sets itself.
+
+    So the gang of a client of 0.5 stays merged, and can run on the nodes of 0.5.
+    """
+    spec = with_size(spec)
     if spec.kind is Kind.SERVICE and spec.service is None:
         spec = changed(spec, service=ServiceSpec())
     if spec.kind is Kind.WORKSPACE:

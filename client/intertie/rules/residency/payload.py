@@ -26,7 +26,8 @@ from intertie.model.spec import (
     TaskSpec,
     Variant,
 )
-from intertie.model.validate import limits, with_defaults
+from intertie.model.validate import limits
+from intertie.model.validate.defaults import with_defaults_of_0_5
 from intertie.rules.residency.constraints import constraints_of
 from intertie.rules.residency.evaluator import compile_policy
 from intertie.rules.residency.paths import ResidencyDecision
@@ -125,7 +126,7 @@ because the digest of a short file lets anyone confirm a guessed content.
 
 def without_payload(spec: TaskSpec) -> TaskSpec:
     """Reduce a packed spec to its routing metadata. The result is valid and is routed the same."""
-    return _strip(with_defaults(spec))
+    return _strip(with_defaults_of_0_5(spec))
 
 
 def with_placeholders(spec: TaskSpec) -> TaskSpec:

@@ -15,6 +15,7 @@ from intertie.model.builds import builds_of, is_within
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.inputs import BLOB, LOCAL, TREE_FILE, items_of, path_of
 from intertie.model.manifest import tree_size
+from intertie.model.sharing import with_exact_directories
 from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
 from intertie.model.texts import path_conflicts, relative_path_error
 from intertie.model.units import format_size
@@ -63,7 +64,7 @@ def pack(spec: TaskSpec, base: Path, files: Mapping[str, Path] | None = None) ->
         model_weights=_pack_items("model_weights", spec.model_weights, base, blobs),
     )
     validate(packed)
-    return Packed(with_size(packed), blobs)
+    return Packed(with_exact_directories(with_size(packed)), blobs)
 
 
 def _pack_files(spec: TaskSpec, base: Path, blobs: dict[FileRef, Source]) -> tuple[FileRef, ...]:

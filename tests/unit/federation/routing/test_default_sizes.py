@@ -202,20 +202,26 @@ def test_plan_says_that_no_node_keeps_layers(harness: CoreHarness, tags: dict[st
 
 
 @pytest.mark.parametrize("version", ["0.5", "0.6 without FUSE"])
+@pytest.mark.parametrize("one_is_upgraded", [False, True])
 def test_plan_leads_a_gang_to_settings_that_its_nodes_support(
-    harness: CoreHarness, version: str
+    harness: CoreHarness, version: str, one_is_upgraded: bool
 ) -> None:
     (c,) = _classes(LARGE, LARGE)
     tags = {} if version == "0.5" else {"gang_directories": "own"}
-    harness.connect(classes=(changed(c, tags=tags),))
+    upgraded = _classes(LARGE) if one_is_upgraded else ()
+    upgraded = tuple(changed(each, tags={"gang_directories": "shared"}) for each in upgraded)
+    harness.connect(classes=(changed(c, tags=tags), *upgraded))
 
     def remedy(spec: TaskSpec) -> str:
         request = PlanTask(correlation_id=9, spec=with_exact_directories(spec))
         return reply(harness.handle(request), Plan).remedy
 
-    assert "`gang.shared: []`, and save to a volume" in remedy(_spec(1, gang={"nodes": 2}))
+    default = remedy(_spec(1, gang={"nodes": 2}))
     spec = _spec(1, gang={"nodes": 2, "shared": []})
     if version == "0.5":
-        assert "`checkpoint.restore: own`" in remedy(spec)
-        spec = _spec(1, gang={"nodes": 2}, checkpoint={"restore": "own"})
+        assert "`checkpoint.restore: all`" in default
+        assert remedy(spec) == default
+        spec = _spec(1, gang={"nodes": 2}, checkpoint={"restore": "all"})
+    else:
+        assert "`gang.shared: []`, and save to a volume" in default
     assert _plan(harness, with_exact_directories(spec)).chosen

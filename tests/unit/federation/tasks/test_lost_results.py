@@ -56,6 +56,7 @@ def test_the_reader_goes_on_with_the_new_outputs(scene: Scene, restarts: bool) -
     (sent,) = harness.place_after_backoff("us")
     assert (sent.task.id, sent.task.producers[0].regions) == (reader.id, ("us",))
     assert sent.to_assignment(b"").inputs_revision
+    assert harness.core.router.classes.of_task(sent.task).newer_feature
 
 
 def test_the_reader_fails_with_the_repetition(scene: Scene) -> None:

@@ -1,0 +1,35 @@
+"""Compatibility of requests with the servers of 0.5, which ignore unknown fields.
+
+A request with a new field that changes its meaning asks for protocol 4, so that 0.5 refuses it.
+"""
+
+from google.protobuf.message import Message
+
+_CHANGED_REQUESTS = frozenset(
+    {"CreateNativeTaskRequest", "PlanTaskRequest", "ReadReportRequest", "RetryTaskRequest"}
+)
+_NEW_FIELDS = {
+    "Gang": ("shared", "directories", "end_with_rank0"),
+    "ReadReportRequest": ("since", "until"),
+    "RetryTaskRequest": ("accept_outputs", "repeat_lost"),
+    "RunSpec": ("build",),
+    "Tolerance": ("reclaimable",),
+    "Variant": ("build",),
+    "WorkspaceChanges": ("reclaimable",),
+}
+
+
+def needs_protocol_4(request: object) -> bool:
+    """Return whether a server of 0.5 would misunderstand a request."""
+    return type(request).__name__ in _CHANGED_REQUESTS and _has_new_field(request)
+
+
+def _has_new_field(value: object) -> bool:
+    if not isinstance(value, Message):
+        return False
+    for field, content in value.ListFields():
+        if field.name in _NEW_FIELDS.get(type(value).__name__, ()):
+            return True
+        if any(map(_has_new_field, content if field.is_repeated else [content])):
+            return True
+    return False
