@@ -323,6 +323,7 @@ _HOST_PARTS: Parts = {
     ),
     "lab": ("one lab, and two that share", _files("sites", "lab two_labs")),
     "lab-operations": ("backups, restores and upgrades of a lab", _files("sites", "run_a_lab")),
+    "lab-upgrade": ("two labs upgrade from the last release", _files("sites", "upgrade")),
     "slurm": ("pilots on Slurm", _files("e2e", "slurm slurm_bundle")),
     "clusters": ("Kubernetes, and the contract of providers", ("tests/",)),
     "guest-units": ("limits in systemd units", _files("guest", "units")),

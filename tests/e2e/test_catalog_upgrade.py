@@ -1,15 +1,19 @@
 """The data that 0.5 has stored enters the catalog, and its region leaves without a loss."""
 
+import json
 import signal
 import sqlite3
 import subprocess
 import sys
 from contextlib import closing
+from typing import Any
 
 from intertie.model.spec import Placement, Residency
+from intertie.model.states import TaskState
+from intertie.model.task import Task
 from intertie.sdk.client import Client
 from tests.e2e.test_copies import destroy
-from tests.e2e.test_mixed_versions import WAIT, Workload, federation, pytestmark
+from tests.e2e.test_mixed_versions import federation, pytestmark
 from tests.e2e.test_workspaces import Lab
 from tests.support.cluster import User
 from tests.support.upgrade import OLD_COMMIT, TIMEOUT_S, MixedFederation
@@ -17,6 +21,8 @@ from tests.support.waiting import eventually
 
 __all__ = ["federation", "pytestmark"]
 
+SMALL = {"cpu": 0.1, "memory": "128MiB", "disk": "64MiB"}
+WAIT = 'while [ ! -e "$FILES/finish" ]; do sleep 1; done'
 WRITE = 'echo a log; echo weights > "$INTERTIE_OUTPUT_DIR/model"'
 SAVE = """cd "$INTERTIE_CHECKPOINT_DIR"
 if [ -e state ]; then echo $(cat state) ${#STORED}; else echo saved > state; exit 1; fi"""
@@ -33,6 +39,37 @@ CatalogReader.start = lambda self, read: (
 )
 runpy.run_module("federation", run_name="__main__")
 """
+
+
+class Workload:
+    """The tasks of the test by name."""
+
+    def __init__(self, federation: MixedFederation, user: User) -> None:
+        self.user = user
+        self.cli = federation.cli
+        self.files = federation.files
+        self.tasks: dict[str, Task] = {}
+
+    def file(self, name: str, script: str, region: str = "east", **fields: Any) -> str:
+        """Write a task file, and return its name."""
+        run = {
+            "command": ["/bin/sh", "-ec", script],
+            "env": {"FILES": str(self.files)},
+            **fields.pop("run", {}),
+        }
+        spec = {"name": name, "run": run, "resources": SMALL, "placement": {"only": [region]}}
+        (self.files / f"{name}.yaml").write_text(json.dumps(spec | fields))
+        return f"{name}.yaml"
+
+    async def submit(self, file: str, *, old: bool = False) -> Task:
+        name = self.cli("submit", file, "-o", "name", old=old).strip()
+        task = await self.user.client.get_task(name)
+        self.tasks[task.display_name] = task
+        return task
+
+    async def succeeds(self, *names: str) -> None:
+        for task in await self.user.wait_all([self.tasks[name] for name in names], TIMEOUT_S):
+            assert task.state is TaskState.SUCCEEDED, task
 
 
 def prefer(region: str) -> dict[str, object]:

@@ -18,8 +18,8 @@ from tools.environment import ROOT
 
 REFUSED_COMMIT = "eab07173de55745aa07223ffea13d9142972355d"
 """Release 0.4.0, whose state and peers are refused (ADR 47)."""
-OLD_COMMIT = "49d1822c7c5fd4811a3131f5fdadb4080db9e1a4"
-"""The code of the last release, 0.5.0, from which an upgrade is tested."""
+OLD_COMMIT = "6dd758804c6f138317aa6f9a7a94ee275551d477"
+"""Release 0.5.0, from which an upgrade is tested."""
 
 TIMEOUT_S = 120
 PLAN = """

@@ -153,7 +153,8 @@ class Admission:
         return error(
             Reason.NO_MATCHING_REGION,
             f"No region could ever run this: {detail}.",
-            remedy="Request less, or omit --fail-if-unmatched to wait for a matching region.",
+            remedy="Change the task as `intertie plan` advises, or omit --fail-if-unmatched to "
+            "wait for a matching region.",
         )
 
 
