@@ -1,4 +1,4 @@
-"""Data that version 0.5.0 wrote must stay readable. Never regenerate tests/data/stores-0.5."""
+"""Data that a release wrote must stay readable. Never regenerate tests/data/stores-*."""
 
 import json
 from pathlib import Path
@@ -37,8 +37,11 @@ def test_the_released_tables_are_unchanged(database: str) -> None:
     assert describe_schema(database) == released, "add a migration instead"
 
 
-def test_released_rows_keep_all_their_fields() -> None:
-    for label, row in json.loads((RELEASE / "rows.json").read_text())["rows"].items():
+@pytest.mark.parametrize("release", ["stores-0.5", "stores-0.6"])
+def test_released_rows_keep_all_their_fields(release: str) -> None:
+    for label, row in json.loads((RELEASE.with_name(release) / "rows.json").read_text())[
+        "rows"
+    ].items():
         written = round_trip(stored_types()[RENAMED.get(label, label)], row)
         assert set(field_paths(row, label)) <= set(field_paths(written, label))
 
