@@ -223,7 +223,7 @@ _PARTS: Parts = {
     "simulation": ("federations in virtual time", ("tests/simulation/",)),
 }
 _SPLITS = {
-    "e2e": ("e2e/test_debugging", "e2e/test_interrupted_results", "e2e/test_shared_directories"),
+    "e2e": ("e2e/test_debugging", "e2e/test_interrupted_results", "e2e/test_save_now"),
     "agent": (
         "integration/edge_agent/test_exact_disk",
         "integration/edge_agent/test_real_region",
