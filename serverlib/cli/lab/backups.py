@@ -197,7 +197,7 @@ def _save(lab: LabSettings, plan: BackupPlan, *, may_be_first: bool) -> tuple[st
         raise error(
             Reason.NOT_FOUND,
             f"{directory.url} no longer has the backups of this lab.",
-            remedy=f"Mount its disk, or start anew: intertie server backup save {directory.url}",
+            remedy=f"Mount its disk, or start again: intertie server backup save {directory.url}",
         )
     make_private_directory(Path(directory.url))
     mirror = FileMirror(Path(directory.url), owner.series, plan.recipients)

@@ -171,7 +171,8 @@ class TaskLogReader:
                 return  # It has never had a node.
             if is_newest:
                 raise
-            self._notify(f"the log of run {run.n} in {run.stored_at} is missing: {exc.message}")
+            problem = "is missing" if may_pass else "cannot be read"
+            self._notify(f"the log of run {run.n} in {run.stored_at} {problem}: {exc.message}")
 
     # --- one rank --------------------------------------------------------------------------------
 
