@@ -30,6 +30,7 @@ from intertie.errors import InfrastructureError, IntertieError, Reason, error, i
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from intertie.tree.sources import Bytes
+from serverlib.blobs.batches import RequestBatches
 from serverlib.blobs.http_client import MAX_WRITE_BYTES, BlobRequestError
 from serverlib.store.durable import write_all
 
@@ -113,6 +114,8 @@ class RegionBlobs:
         self._rng = rng
         self._direct = direct
         self._shared_workers = ProjectWorkers()
+        self._read_batches = RequestBatches[pb.ReadBlobResponse]()
+        self._upload_batches = RequestBatches[pb.UploadBlobResponse]()
 
     @property
     def _workers(self) -> ProjectWorkers:
@@ -280,8 +283,9 @@ class RegionBlobs:
                 request.accepted.CopyFrom(self._direct.accepted)
                 redirect = None
                 if in_batch and window.is_busy and not has_slot:
-                    batches = self._workers.downloads.batches
-                    redirect = await batches.request(_batch_kind("read"), sha256, self._read_urls)
+                    redirect = await self._read_batches.request(
+                        window, _batch_kind("read"), sha256, self._read_urls
+                    )
                 if redirect is None:
                     with window.round_trip():
                         async with aclosing(self._responses(request)) as responses:
@@ -481,7 +485,7 @@ class RegionBlobs:
         if not may_wait or source.size != CHUNK_BYTES:
             return (await call([source.sha256]))[source.sha256]
         kind = _batch_kind("commit" if commit else "sign")
-        answer = await limits.batches.request(kind, source.sha256, call)
+        answer = await self._upload_batches.request(limits.window, kind, source.sha256, call)
         assert answer is not None, "a call answers for its first blob"
         return answer
 

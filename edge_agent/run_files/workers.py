@@ -4,10 +4,8 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextvars import ContextVar
-from typing import Generic, ParamSpec, TypeVar
+from typing import ParamSpec, TypeVar
 
-from intertie.api.federation.v1.blob_service_pb2 import ReadBlobResponse, UploadBlobResponse
-from serverlib.blobs.batches import RequestBatches
 from serverlib.blobs.window import TransferWindow
 from serverlib.telemetry.cpu import ChargingExecutor
 
@@ -19,13 +17,12 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class TransferLimits(Generic[T]):
+class TransferLimits:
     """The limits of one direction. `window` applies while the bytes of a blob are on the link."""
 
     def __init__(self) -> None:
         self.slots = asyncio.Semaphore(MAX_TRANSFERS)
         self.window = TransferWindow()
-        self.batches = RequestBatches[T](self.window)
 
 
 class ProjectWorkers:
@@ -33,8 +30,8 @@ class ProjectWorkers:
 
     def __init__(self) -> None:
         self.threads = ChargingExecutor(MAX_THREADS)
-        self.uploads = TransferLimits[UploadBlobResponse]()
-        self.downloads = TransferLimits[ReadBlobResponse]()
+        self.uploads = TransferLimits()
+        self.downloads = TransferLimits()
 
 
 current_workers: ContextVar[ProjectWorkers | None] = ContextVar("intertie_workers", default=None)

@@ -62,12 +62,12 @@ class DirectSource:
         self._sign = sign
         self.breaker = breaker
         self.window = TransferWindow()
-        self._batches = RequestBatches[BlobLocation](self.window)
+        self._batches = RequestBatches[BlobLocation]()
 
     async def locate(self, sha256: str, *, may_wait: bool) -> BlobLocation | None:
         """Return where a blob is, if it can be read directly. `may_wait` allows a batch."""
         if may_wait:
-            return await self._batches.request(None, sha256, self._sign_timed)
+            return await self._batches.request(self.window, None, sha256, self._sign_timed)
         return (await self._sign_timed([sha256])).get(sha256)
 
     async def _sign_timed(self, digests: Sequence[str]) -> dict[str, BlobLocation]:

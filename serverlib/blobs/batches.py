@@ -30,14 +30,14 @@ class _Batch(Generic[T]):
 
 
 class RequestBatches(Generic[T]):
-    """The batches that are still open on the link of `window`."""
+    """The batches that are still open."""
 
-    def __init__(self, window: TransferWindow) -> None:
-        self._window = window
+    def __init__(self) -> None:
         self._open: dict[Hashable, _Batch[T]] = {}
 
     async def request(
         self,
+        window: TransferWindow,
         kind: Hashable,
         sha256: str,
         call: Callable[[Sequence[str]], Awaitable[dict[str, T]]],
@@ -45,7 +45,8 @@ class RequestBatches(Generic[T]):
         """Return the answer for a chunk, or None if the server has none. Raises as `call`.
 
         Args:
-            kind: Requests of the same kind may share a call.
+            window: That of the chunk's link.
+            kind: Requests of the same kind use the same link, and may share a call.
             sha256: The digest of the chunk.
             call: Sends one request for some digests, and returns the answers by digest.
         """
@@ -53,7 +54,7 @@ class RequestBatches(Generic[T]):
         if batch is None:
             batch = _Batch([sha256])
             try:
-                await self._fill(kind, batch)
+                await self._fill(window, kind, batch)
                 batch.answers = await call(batch.digests)
             finally:
                 batch.has_ended.set()
@@ -62,20 +63,20 @@ class RequestBatches(Generic[T]):
             batch.digests.append(sha256)
             if len(batch.digests) == BATCH_CHUNKS:
                 del self._open[kind]
-                self._window.changed.set()
+                window.changed.set()
             await batch.has_ended.wait()
             if sha256 in batch.answers:
                 return batch.answers[sha256]
         return (await call([sha256])).get(sha256)
 
-    async def _fill(self, kind: Hashable, batch: _Batch[T]) -> None:
+    async def _fill(self, window: TransferWindow, kind: Hashable, batch: _Batch[T]) -> None:
         self._open[kind] = batch
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(MAX_WAIT_S):
-                    while self._window.is_busy and len(batch.digests) < BATCH_CHUNKS:
-                        self._window.changed.clear()
-                        await self._window.changed.wait()
+                    while window.is_busy and len(batch.digests) < BATCH_CHUNKS:
+                        window.changed.clear()
+                        await window.changed.wait()
         finally:
             if self._open.get(kind) is batch:
                 del self._open[kind]

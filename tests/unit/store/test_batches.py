@@ -24,7 +24,7 @@ async def test_batches(
 ) -> None:
     monkeypatch.setattr("serverlib.blobs.batches.MAX_WAIT_S", None)
     window = TransferWindow()
-    batches = RequestBatches[str](window)
+    batches = RequestBatches[str]()
     calls = []
 
     async def call(batch: Sequence[str]) -> dict[str, str]:
@@ -34,12 +34,14 @@ async def test_batches(
         return {each: each for each in batch if each != "?" or len(batch) == 1}
 
     async with window.slot(CHUNK_BYTES), window.slot(CHUNK_BYTES):
-        assert await batches.request("run", "y", call) == calls.pop(), "a slow link never waits"
+        assert await batches.request(window, "run", "y", call) == calls.pop(), (
+            "a slow link never waits"
+        )
     async with window.slot(10 * CHUNK_BYTES):
         pass
     async with window.slot(CHUNK_BYTES), window.slot(CHUNK_BYTES):
-        other = asyncio.create_task(batches.request("another run", "z", call))
-        requests = [batches.request("run", each, call) for each in digests]
+        other = asyncio.create_task(batches.request(window, "another run", "z", call))
+        requests = [batches.request(window, "run", each, call) for each in digests]
         answers = await asyncio.gather(*requests, return_exceptions=True)
         assert "".join(map(str, answers)) == digests
         assert calls == expected_calls
