@@ -2,10 +2,12 @@
 
 It installs the software that it needs, and builds the bundle unless INTERTIE_TEST_BUNDLES names a
 directory with one. Three labs of the test bed, one behind a proxy and one behind NAT, install from
-it and lend 16 simulated GPUs. Four users of two projects run trainings, a gang, the stock Trainer,
-DuckDB, batch inference, a sweep from a workspace and a service. For 10 minutes, owners take devices
-back, uploads are slow, a disk fills, a volume hangs, the federation is killed and one site is lost
-for good. A fourth lab refuses all runs, and later leaves with the only copy of restricted data.
+it and lend 16 simulated GPUs. Two are the homes of two projects. Their four users run trainings,
+a gang with a shared directory, the stock Trainer, DuckDB, batch inference, a sweep from a workspace
+and a service. First, they borrow machines and take them back, and the federation is off for longer
+than the regions' lease. Then, for 10 minutes, owners take devices back, uploads are slow, a disk
+fills, a volume hangs, the federation is killed again and one site is lost for good, with the only
+copy of a result. A fourth lab refuses all runs, and leaves with the only copy of restricted data.
 
 Disks, links, snapshot intervals and the regions' lease are scaled down. Tasks have a normal CPU
 and I/O weight, because all hosts share the same CPUs. The exit code is 1 unless
@@ -15,7 +17,7 @@ wrong_results: results that differ from an uninterrupted local run, have failed,
 user's laptop 20 minutes after the faults; ranks that run twice at once; wrong answers of the
 service; a service or workspace that does not work at the end; and restricted data that is lost or
 at a forbidden site. Users download nothing before the site is lost, so its results must come from
-their copies.
+their copies, or from a printed command.
 
 admin_interventions: what is left for an administrator or operator, who only cause the faults. These
 are servers that have exited, checks of `intertie status` that newly fail and do not name the lost
@@ -28,13 +30,15 @@ site may bill 65 s less, and for runs that it still had, nothing since the last 
 
 failed_steps: submissions, faults and checks that the trial could not carry out. It also counts a
 trial that was too easy: written_disks or stored_disks below 5, or saves_during_upload below 2.
-The first two are sums over all regions, divided by the disk of one.
+The first two are sums over all regions, divided by the disk of one. A step also fails unless an
+array borrows, a home stops a guest gang that then resumes, the outage stops all guest trainings and
+none at home, and the result without a copy is really lost.
 
 leaked_bytes: what is left two minutes after the users have deleted all tasks. These are the files
 in the blob roots, except for cached inputs, and the nodes' run directories, chunks and saves.
 
-user_actions: `task fence` and `task retry`, which users run when the CLI suggests them, or to
-delete a task at the lost site.
+user_commands: the commands that users copy from an error or from `task show`, such as `task fence`
+and `task rerun`. They run them unchanged, and only for a held task or for the lost site.
 
 goodput: the device time that the correct results need without faults, over the time for which the
 jobs' processes held devices. It leaves out waiting, which training_slowdown includes.
@@ -49,13 +53,14 @@ import sys
 import tempfile
 import time
 from collections import defaultdict
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import redirect_stdout, suppress
 from pathlib import Path
 from typing import Any
 
 from bench import consortium_departure as departure
 from bench import consortium_faults as faults
+from bench import consortium_homes as homes
 from bench import consortium_setup as setup
 from bench import consortium_users as users
 from bench.consortium_sites import (
@@ -196,7 +201,7 @@ def save_tasks(sites: Consortium, logs: Path) -> dict[str, set[str]]:
     """Save all tasks with their runs. Return the IDs of tasks and members by display name."""
     ids = defaultdict[str, set[str]](set)
     for user in (sites.users["ann"], sites.users["chen"]):
-        for task in user.json("intertie task list --all")["tasks"]:
+        for task in user.json("intertie task list --all").get("tasks", []):
             members = users.members_of(user, task)
             name = task["spec"]["name"]
             ids[name] |= {member["name"].rpartition("/")[2] for member in members}
@@ -250,7 +255,45 @@ def has_failed(sites: Consortium) -> bool:
 def stop_if_failed(sites: Consortium, options: Any) -> None:
     """Exit before the next long phase if the trial can no longer pass."""
     if has_failed(sites) and not options.keep_going:
+        sites.attempt(save_tasks, sites, options.logs)
         sys.exit(f"the trial has failed early; see {options.logs}, or use --keep-going")
+
+
+def run_homes(
+    sites: Consortium,
+    pool: ThreadPoolExecutor,
+    jobs: list[users.TrialJob],
+    caller: users.ServiceCaller,
+    options: Any,
+) -> None:
+    """Start the lasting faults, the service and the trainings, and run the long outage."""
+    named = {job.name: job for job in jobs}
+    trainings = [job for job in jobs if job.is_large]
+    sites.attempt(users.submit, named["uncopied"])
+    wait(
+        [
+            pool.submit(sites.attempt, faults.hang_volume, sites),
+            pool.submit(sites.attempt, faults.refuse_everything, sites),
+            pool.submit(sites.attempt, homes.take_machines_back, sites, named["gang"]),
+        ]
+    )
+    stop_if_failed(sites, options)
+    sites.attempt(caller.deploy)
+    sites.attempt(homes.borrow_machines, sites, trainings, named["overflow"])
+    stop_if_failed(sites, options)
+    sites.attempt(homes.outlast_federation, sites, trainings)
+
+
+def wait_for_results(
+    sites: Consortium, attending: list[Future[None]], jobs: list[users.TrialJob], options: Any
+) -> None:
+    """Wait until the users have all results, or their time is over."""
+    deadline_s = time.perf_counter() + options.finish_minutes * 60
+    while wait(attending, 1).not_done and time.perf_counter() < deadline_s:
+        stop_if_failed(sites, options)
+    (uncopied,) = (job for job in jobs if job.name == "uncopied")
+    if not any(uncopied.task in each for each in sites.findings["user_commands"]):
+        sites.count("failed_steps", f"{uncopied} was not lost and repeated")
 
 
 def run_faults(
@@ -260,10 +303,10 @@ def run_faults(
     caller: users.ServiceCaller,
     options: Any,
 ) -> list[Figure]:
-    """Submit the jobs, run the faults and wait for the results. Return `check_proportions`."""
+    """Submit the other jobs, run the faults and get the results. Return `check_proportions`."""
     storage = StorageWatch(sites)
     pool.submit(sites.attempt, storage.watch_storage)
-    wait([pool.submit(sites.attempt, users.submit, job) for job in jobs])
+    wait([pool.submit(sites.attempt, users.submit, job) for job in jobs if not job.task])
     stop_if_failed(sites, options)
     attending = [pool.submit(sites.attempt, users.attend, sites, job) for job in jobs]
     pool.submit(sites.attempt, show_progress, sites, storage, jobs)
@@ -273,7 +316,7 @@ def run_faults(
     faults.inject_faults(sites, options.seed)
     log.warning("the faults have ended")
     leaving = pool.submit(sites.attempt, departure.leave_federation, sites)
-    wait(attending, options.finish_minutes * 60)
+    wait_for_results(sites, attending, jobs, options)
     leaving.result()
     return check_proportions(sites, storage)
 
@@ -286,19 +329,13 @@ def run_trial(
     failed_before = set(failing_checks(sites))
     log.warning("checks that fail before the faults: %s", sorted(failed_before))
     pool.submit(attempt, sites.watch_processes)
-    wait(
-        [
-            pool.submit(attempt, each, sites)
-            for each in (faults.hang_volume, faults.refuse_everything)
-        ]
-    )
     caller = users.ServiceCaller(sites)
-    attempt(caller.deploy)
-    started_s = time.perf_counter()
+    run_homes(sites, pool, jobs, caller, options)
     figures = run_faults(sites, pool, jobs, caller, options)
 
-    ends_s = [job.ended_s or time.perf_counter() for job in jobs if job.is_large]
-    slowdown = (statistics.mean(ends_s) - started_s) / (jobs[0].steps * users.STEP_S)
+    now_s = time.perf_counter()
+    durations_s = [(job.ended_s or now_s) - job.submitted_s for job in jobs if job.is_large]
+    slowdown = statistics.mean(durations_s) / (jobs[0].steps * users.STEP_S)
     useful_s = check_results(sites, jobs)
     with sites.step("the restricted work", "wrong_results"):
         departure.check_restricted_work(sites)
@@ -327,7 +364,7 @@ def run_trial(
     requests = f"{len(caller.answered)} requests during the faults"
     return [
         *figures,
-        Figure("user_actions", len(sites.findings["user_actions"]), "count"),
+        Figure("user_commands", len(sites.findings["user_commands"]), "count"),
         Figure("goodput", useful_s / held_s if held_s else 0, "ratio", f"of {held_s:.0f} device s"),
         Figure(
             "training_slowdown", slowdown, "ratio", "time to the result, over the time of steps"
@@ -370,6 +407,7 @@ def main() -> None:
         archive = built_bundle("x86_64")
     with open_bed() as bed, ThreadPoolExecutor(24) as pool:
         sites = Consortium(bed, options.minutes * 60, options.seed)
+        log.warning("until the end, the hosts' logs are in %s", bed.directory)
         try:
             setup.start_first_lab(sites, archive)
             sites.attempt(departure.run_restricted_work, sites)

@@ -103,7 +103,7 @@ def _occupy(sites: Consortium, host: Host, start: str, end: str) -> None:
 
 
 def reclaim_site(sites: Consortium, node: Host) -> None:
-    """Take back all devices of a site for a while."""
+    """Take back all devices of a site from its guests for a while."""
     devices = 2 * int(DEVICES[node.site.name].partition(":")[2])
     deadline_s = max(MIN_DEADLINE_S, round(sites.duration_s / 20))
     times = f"--deadline {deadline_s}s --for {deadline_s + sites.duration_s / 10:.0f}s"
@@ -123,10 +123,15 @@ def fill_disk(sites: Consortium, node: Host) -> None:
     _occupy(sites, node, fill, f"rm {NODE}/big")
 
 
-def restart_federation(sites: Consortium, _: Host) -> None:
-    """Kill the federation, and start it after the time of a reboot."""
+def kill_federation(sites: Consortium) -> None:
+    """Kill the federation, so that it cannot extend the leases, and keep it off."""
     pid = sites.release_server(sites.federation, FEDERATION_UNIT)
     sites.federation.run(f"kill -KILL {pid}; systemctl stop {FEDERATION_UNIT}")
+
+
+def restart_federation(sites: Consortium, _: Host) -> None:
+    """Kill the federation, and start it after the time of a reboot."""
+    kill_federation(sites)
     sites.ended.wait(sites.duration_s / 20)
     sites.start_server(sites.federation, FEDERATION_UNIT)
 

@@ -16,6 +16,8 @@ from pathlib import Path
 SAVE_EVERY = 10
 WEIGHTS_BYTES = int(os.environ.get("WEIGHTS_BYTES") or 1 << 20)
 """The size of a save. It does not change the result."""
+USE_FILES = b"f" * 64
+"""Sent instead of a state: the other rank finds the state in the shared checkpoint directory."""
 
 
 def digest(data: bytes) -> bytes:
@@ -40,7 +42,23 @@ def assist() -> None:
     while (peer := socket.socket()).connect_ex(address):
         time.sleep(1)
     while (state := receive(peer)) != bytes(64):
-        peer.sendall(digest(state))
+        if state == USE_FILES:
+            directory = Path(os.environ["INTERTIE_CHECKPOINT_DIR"])
+            with (directory / "last.pt").open("rb") as file:
+                saved = file.read(100).split(b" ")[1]
+            (directory / "answer").write_bytes(digest(saved))
+            peer.sendall(USE_FILES)
+        else:
+            peer.sendall(digest(state))
+
+
+def ask(peer: socket.socket, state: bytes, *, is_saved: bool) -> bytes:
+    """Let the second rank compute a step. After a save, a stale shared file changes the result."""
+    peer.sendall(USE_FILES if is_saved else state)
+    answer = receive(peer)
+    if is_saved:
+        return Path(os.environ["INTERTIE_CHECKPOINT_DIR"], "answer").read_bytes()
+    return answer
 
 
 def receive(peer: socket.socket) -> bytes:
@@ -70,9 +88,8 @@ def train(state: bytes, steps: int, step_s: float, result: Path) -> None:
         peer, _ = socket.create_server(("", int(os.environ["MASTER_PORT"]))).accept()
     try:
         for step in paced(range(done, steps), step_s):
-            if peer:
-                peer.sendall(state)
-            state = receive(peer) if peer else digest(state)
+            is_saved = step > 0 and step % SAVE_EVERY == 0
+            state = ask(peer, state, is_saved=is_saved) if peer else digest(state)
             done = step + 1
             if done % SAVE_EVERY == 0:
                 save()

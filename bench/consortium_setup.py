@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +16,8 @@ from bench.consortium_sites import (
     DISK_BYTES,
     FEDERATION_UNIT,
     FIRST_LAB,
+    HOMES,
+    LEASE_S,
     NODE,
     PROJECTS,
     REGION,
@@ -23,18 +26,18 @@ from bench.consortium_sites import (
     Consortium,
     log,
     operator,
+    unit_property,
 )
 from tests.support.s3_server import WEED
 from tests.support.sites.deployment import PRICES
 from tests.support.sites.host import HOME, Host
 from tests.support.sites.network import why_unavailable
-from tests.support.sites.runbook import code_blocks
+from tests.support.sites.runbook import code_blocks, wait_until_prints
 from tests.support.squid import LOGIN
 from tools import environment
 
 ML_PYTHON = environment.ML_VENV.resolve() / "bin" / "python"
-LEASE = "4m"
-"""The regions' lease (default: 10m). A lost site's jobs restart elsewhere when it expires."""
+REGION_USER = "intertie-region"
 INSTALL_TIMEOUT_S = 900
 PACKAGES = {
     "binutils": "/usr/bin/readelf",
@@ -45,6 +48,7 @@ PACKAGES = {
 SMALL_DISK = f"""[Service]
 Environment=INTERTIE_REGIONAL_STORE=sqlite:///{DISK}/store.sqlite
 Environment=INTERTIE_REGIONAL_BLOBS={DISK}/blobs
+ReadWritePaths={DISK}
 """
 
 
@@ -67,12 +71,14 @@ def start_first_lab(sites: Consortium, archive: Path) -> None:
     """Start the federation with its own lab, and add the users."""
     head = sites.federation
     _install_lab(sites, FIRST_LAB, f"{_unpack(head, archive)} --name {FIRST_LAB}")
-    settings = {"allow_simulated_devices": True, "timing.lease": LEASE}
+    settings = {"allow_simulated_devices": True, "timing.lease": f"{LEASE_S}s"}
     head.configure(f"{STATE}/federation/config.toml", {**settings, **_forward_port_443(head)})
     sites.stop_server(head, FEDERATION_UNIT)
     sites.start_server(head, FEDERATION_UNIT)
     sites.internet.service.wait_for_ports(443)
     _start_nodes(sites, FIRST_LAB)
+    for project in HOMES:
+        sites.admin(f"project create {project}")
     for name, laptop in sites.users.items():
         member = f"--project {PROJECTS[name]} --name {name} --location {AREA}/home"
         token = sites.admin(f"admin token create --role client {member} -o name").strip()
@@ -81,11 +87,10 @@ def start_first_lab(sites: Consortium, archive: Path) -> None:
 
 
 def add_labs(sites: Consortium, archive: Path) -> None:
-    """Invite and install the other labs."""
+    """Invite and install the other labs, and give each project its home."""
     lines = {}
     for name in DEVICES:
-        line = sites.federation.json(f"intertie server init --invite-lab {name}")["lab"]
-        lines[name] = line.removeprefix("sudo ")  # It would drop the variables of the mirrors.
+        lines[name] = sites.federation.json(f"intertie server init --invite-lab {name}")["lab"]
     # The proxy does not let the line download from the first lab, so campus brings the archive.
     _unpack(sites.heads["campus"], archive)
     tokens = lines["campus"].partition(" | ")[0]
@@ -94,6 +99,11 @@ def add_labs(sites: Consortium, archive: Path) -> None:
         list(pool.map(partial(_install_lab, sites), lines, lines.values()))
         # An agent's self-test should not compete with the installations.
         list(pool.map(partial(_start_nodes, sites), lines))
+    for project, home in HOMES.items():
+        sites.heads[home].run(f"{operator(home)} pool lend --add-home {project} --reason 'ours'")
+        sites.admin(f"project update {project} --home {home}")
+    for name in ("ann", "chen"):
+        wait_until_prints(sites.users[name], "intertie project show", "AGREED")
     sites.bed.set_wan(rtt_ms=50, mbit_per_s=100)
 
 
@@ -125,7 +135,11 @@ def _install_lab(sites: Consortium, name: str, line: str) -> None:
     """Start a head that lends to both projects at `PRICES`, and install its workers."""
     head = sites.heads[name]
     log.warning("installing %s", head.name)
-    head.run(f"mkdir {DISK}; mount -t tmpfs -o size={DISK_BYTES},mode=700 none {DISK}")
+    head.run(f"""
+        useradd --system --user-group --no-log-init {REGION_USER}
+        mkdir {DISK}
+        mount -t tmpfs -o size={DISK_BYTES},mode=700 none {DISK}
+        chown {REGION_USER}: {DISK}""")
     head.write(f"/etc/systemd/system/intertie-regional-{name}.service.d/disk.conf", SMALL_DISK)
     sites.internet.copy_to(head, "ca.pem")
     export = (
@@ -147,11 +161,14 @@ def _install_lab(sites: Consortium, name: str, line: str) -> None:
     if name != "campus":
         head.run(f"intertie join --dir {REGION} --gateway {services}")
     sites.restart_region(name)
+    user = unit_property(head, f"intertie-regional-{name}", "User")
+    assert user == REGION_USER, f"{name} is not confined"
+    # The agent starts later, when its configuration has the simulated devices.
+    worker = re.sub(r" --systemd| --follow-upgrades \S+", "", worker)
     for node in sites.nodes_of(name):
         log.warning("installing %s", node.name)
         node.run(f"mkdir -p {NODE}; mount -t tmpfs -o size=2g,mode=755 none {NODE}")
-        # The agent starts later, when its configuration has the simulated devices.
-        node.run(f"{worker.replace(' --systemd', '')} --gangs {services}", INSTALL_TIMEOUT_S)
+        node.run(f"{worker} --gangs {services}", INSTALL_TIMEOUT_S)
 
 
 def _start_nodes(sites: Consortium, region: str) -> None:

@@ -24,6 +24,11 @@ from tests.support.waiting import eventually_sync
 DEVICES = {"campus": "A100:2", "lab": "L40S:4", "metro": "H100:2"}
 """On each of a site's two nodes. `campus` is behind a proxy, and `lab` behind NAT."""
 PROJECTS = {"ann": "vision", "bob": "vision", "chen": "speech", "dana": "speech"}
+HOMES = {"vision": "campus", "speech": "metro"}
+"""Each project needs more devices than its home has. Both are guests in `lab`."""
+LEASE_S = 180
+"""The regions' lease (default: 600). A lost site's guests restart elsewhere when it expires."""
+OUTAGE_S = LEASE_S + 30
 FIRST_LAB = "core"
 """A fourth region with one node, on the federation's host. It refuses all jobs, and then leaves."""
 AREA = "DE/DE-HE"
@@ -46,7 +51,8 @@ def operator(region: str) -> str:
     return f"intertie --context {operator_context(region)}"
 
 
-def _unit_property(host: Host, unit: str, name: str) -> str:
+def unit_property(host: Host, unit: str, name: str) -> str:
+    """Return a property of a systemd unit."""
     return host.run(f"systemctl show --property={name} --value {unit}").strip()
 
 
@@ -159,16 +165,16 @@ class Consortium:
         """Start a unit unless it runs, and wait until it serves. From then on, it must not exit."""
         host.run(f"systemctl start {unit}")
         eventually_sync(
-            lambda: _unit_property(host, unit, "StatusText") == SERVING_STATUS,
+            lambda: unit_property(host, unit, "StatusText") == SERVING_STATUS,
             START_TIMEOUT_S,
             every_s=1,
             what=f"the start of {unit}",
         )
-        self.servers[host, unit] = _unit_property(host, unit, "MainPID")
+        self.servers[host, unit] = unit_property(host, unit, "MainPID")
 
     def release_server(self, host: Host, unit: str) -> str:
         """Stop watching a server, and return its PID. Report it if systemd has restarted it."""
-        pid = _unit_property(host, unit, "MainPID")
+        pid = unit_property(host, unit, "MainPID")
         if pid != self.servers.pop((host, unit), pid):
             self.count("admin_interventions", f"{unit} on {host.name} has exited")
         return pid

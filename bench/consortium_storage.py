@@ -8,7 +8,7 @@ from pathlib import Path
 
 from bench.consortium_departure import CANARY
 from bench.consortium_job import SAVE_EVERY
-from bench.consortium_sites import DISK, NODE, STATE, Consortium, operator
+from bench.consortium_sites import DISK, NODE, STATE, Consortium, SeenProgram, operator
 from tests.support.canaries import files_with
 from tests.support.sites.host import Host
 
@@ -43,6 +43,12 @@ def _step_of(header: bytes) -> int:
     return int(header.split()[0])
 
 
+def saved_step(program: SeenProgram) -> int:
+    """Return the step of a running training's last save, or 0."""
+    header, _ = _read_save(program.checkpoints / "last.pt")
+    return _step_of(header) if header else 0
+
+
 class StorageWatch:
     """Samples the jobs' saves and the regions' blobs, so each figure is a lower bound.
 
@@ -64,6 +70,8 @@ class StorageWatch:
     def watch_storage(self) -> None:
         """Scan the jobs' saves and the regions' blobs every two seconds, until the trial ends."""
         before: dict[str, int] = {}
+        self._scan_blobs(before)
+        self.stored_bytes = 0  # What was stored before the faults does not count.
         while not self._sites.ended.wait(2):
             steps = self._scan_saves()
             # A new blob was missing in the last scan, which began after `before` was read.
@@ -74,8 +82,10 @@ class StorageWatch:
         """Return the last saved step of each PID."""
         steps = {}
         for program in self._sites.running:
+            if program.rank != "0":  # It would read the same file, over the network.
+                continue
             header, size = _read_save(program.checkpoints / "last.pt")
-            if header and program.rank == "0":
+            if header:
                 if header not in self._writers:
                     self.written_bytes += size
                 self._writers[header] = program.pid

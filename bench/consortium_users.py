@@ -15,8 +15,9 @@ from typing import Any
 import yaml
 
 from bench import consortium_job
+from bench.consortium_remedies import follow_advice, give_up_lost_site
 from bench.consortium_setup import ML_PYTHON
-from bench.consortium_sites import FIRST_LAB, Consortium, log, operator
+from bench.consortium_sites import FIRST_LAB, HOMES, OUTAGE_S, Consortium, log, operator
 from tests.differential.same_result import scenarios
 from tests.differential.same_result.local import run_locally
 from tests.differential.same_result.results import parse_steps, read_files
@@ -46,6 +47,7 @@ SERVICE = {
     "run": {"command": ["python3", "job.py", "serve"], "workdir": "."},
     "resources": {**SMALL, "accelerators": 1},
     "service": {"replicas": {"min": 2}},
+    "tolerance": {"reclaimable": True},
 }
 
 
@@ -59,6 +61,8 @@ class TrialJob:
     steps: int
     fields: dict[str, Any]
     results: dict[int, str | None] = field(default_factory=dict)
+    task: str = ""
+    submitted_s: float = 0
     ended_s: float = 0
     is_large: bool = False
     status: str = ""
@@ -175,21 +179,26 @@ def run_at_home() -> dict[str, str]:
 
 
 def plan_jobs(sites: Consortium, at_home: dict[str, str]) -> list[TrialJob]:
-    """Return jobs that last about as long as the faults, with a training at each site."""
+    """Return jobs that last until about the end of the faults, with a training at each site."""
     ann, bob, chen, dana = sites.users.values()
     steps = round(0.9 * sites.duration_s / STEP_S)
 
     def training(user: Host, name: str, **fields: object) -> TrialJob:
         each_save = {"checkpoint": {"interval": "5s"}}
-        return TrialJob(user, name, "train", steps, {**each_save, **fields}, is_large=True)
+        with_outage = steps + OUTAGE_S // STEP_S
+        return TrialJob(user, name, "train", with_outage, {**each_save, **fields}, is_large=True)
 
     refused = {"checkpoint": {"interval": "30s"}, "placement": {"prefer": [FIRST_LAB]}}
     from_volume = {"data": [{"name": "model", "uri": "volume:models"}]}
+    # As if the site were lost between the end of a task and the copy of its outputs.
+    uncopied = {"checkpoint": {"copies": 1}, "placement": {"prefer": [sites.to_lose]}}
     return [
-        training(ann, "train", placement={"prefer": ["campus"]}),
+        training(ann, "train"),
         training(chen, "train", placement={"prefer": ["lab"]}),
-        training(dana, "train", placement={"prefer": ["metro"]}),
-        training(ann, "gang", gang={"nodes": 2}),
+        training(dana, "train"),
+        training(ann, "gang", gang={"nodes": 2}, placement={"prefer": [HOMES["speech"]]}),
+        TrialJob(bob, "overflow", "train", 90, {"array": 4}),
+        TrialJob(bob, "uncopied", "train", 1, uncopied),
         TrialJob(chen, "batch", "infer", steps // 3, {**refused, "array": 6, "max_parallel": 2}),
         TrialJob(bob, "sweep", "train", steps // 4, {"array": 8, "max_parallel": 2}),
         TrialJob(dana, "reader", "infer", 10, from_volume),
@@ -207,12 +216,14 @@ def _write_project(user: Host, *specs: dict[str, Any]) -> str:
 
 def submit(job: TrialJob) -> None:
     """Submit a job from a laptop, or the sweep from a workspace behind the proxy."""
+    job.submitted_s = time.perf_counter()
     if job.name != "sweep":
-        job.user.run(f"intertie submit {job.write_files()}")
+        name = job.user.run(f"intertie submit {job.write_files()} -o name")
+        job.task = name.strip().rpartition("/")[2]
         return
     path = _write_project(job.user, job.spec(), EVALUATE)
     job.user.run(f"""
-        intertie workspace create desk --allow-submit --disk 256MiB --set placement.prefer=[campus]
+        intertie workspace create desk --allow-submit --disk 256MiB --set tolerance.reclaimable=true
         intertie task cp sweep desk:sweep
         intertie task exec desk -- intertie submit {path}
         intertie task checkpoint desk --save""")
@@ -226,32 +237,16 @@ def check_workspace(sites: Consortium) -> bool:
     return "evaluate" in bob.run("intertie task exec desk -- intertie task list")
 
 
-def follow_advice(sites: Consortium, user: Host, task: dict[str, Any]) -> None:
-    """Retry a held task, and give up what is at the lost site if `task show` suggests that."""
-    name = task["name"]
-    state = task["state"].removeprefix("TASK_STATE_")
-    lost_for = (time.perf_counter() - sites.lost_at_s) / sites.duration_s if sites.lost else 0
-    command = ""
-    if state == "HELD":
-        command = f"intertie task retry {name}"
-    elif state in ("UNKNOWN", "PENDING") and lost_for > 0.1 and "wait" in task:
-        advice = task["wait"].get("next", "")
-        if task.get("region") == sites.lost and "task fence" in advice:
-            command = f"intertie task fence {name} --yes"
-        elif "--from-start" in advice and sites.names_lost_site(task["wait"]):
-            command = f"intertie task retry {name} --from-start"
-    if command:
-        user.run(command)
-        cause = task.get("held") or task.get("wait")
-        sites.count("user_actions", f"{user.name}: {command} after {cause}")
-
-
-def _download(job: TrialJob, task: dict[str, Any]) -> str | None:
+def _download(sites: Consortium, job: TrialJob, task: dict[str, Any]) -> str | None:
     if task["state"] != "TASK_STATE_SUCCEEDED":
         stderr = job.user.attempt(f"intertie task logs {task['name']} --tail 20").stderr
-        log.warning("%s: %s\n%s", job, task.get("message"), stderr)
+        log.warning("%s has failed: %s\n%s", job, task.get("message"), stderr)
         return None
-    job.user.run(f"intertie task outputs {task['name']} --download {task['name']} --force")
+    name = task["name"]
+    done = job.user.attempt(f"intertie task outputs {name} --download {name} --force")
+    if done.returncode != 0:
+        give_up_lost_site(sites, job.user, done.stderr)
+        raise AssertionError(f"the download has failed: {done.stderr}")
     return job.read_result(job.user.path(task["name"]))
 
 
@@ -279,13 +274,13 @@ def _poll(sites: Consortium, job: TrialJob) -> None:
         last = user.json("intertie task show evaluate")
         follow_advice(sites, user, last)
         if "end_time" in last:
-            rows = (_download(job, last) or "").splitlines(keepends=True)
+            rows = (_download(sites, job, last) or "").splitlines(keepends=True)
             job.results = dict.fromkeys(range(job.size)) | dict(enumerate(rows))
         return
     # Newest first, so that a lost output does not hold up the later ones.
     for task in sorted(tasks, key=lambda each: each.get("end_time", ""), reverse=True):
         if "end_time" in task and task.get("index", 0) not in job.results:
-            job.results[task.get("index", 0)] = _download(job, task)
+            job.results[task.get("index", 0)] = _download(sites, job, task)
 
 
 def attend(sites: Consortium, job: TrialJob) -> None:
@@ -317,9 +312,7 @@ def delete_everything(sites: Consortium) -> None:
             for member in members_of(user, task):
                 # A replica at the lost site cannot confirm that it has stopped.
                 if "end_time" not in member and member.get("region") == sites.lost:
-                    command = f"intertie task fence {member['name']} --yes"
-                    user.run(command)
-                    sites.count("user_actions", f"{user.name}: {command} to delete it")
+                    follow_advice(sites, user, user.json(f"intertie task show {member['name']}"))
         if own:
             user.run(f"intertie task delete {' '.join(task['name'] for task in own)}")
         return not own
