@@ -24,7 +24,7 @@ def ensure_administrator(lab: LabSettings) -> None:
     config = lab.config("federation")
     directory = config.with_name("admin")
     _ensure_identity(directory, config, f"admin/{ADMIN}", lab.jurisdiction)
-    endpoint = read_config(config)["enrollment.endpoints"][0]
+    endpoint = _own_endpoint(lab, "federation")
     _ensure_context(Context(name=lab.admin_context, endpoint=endpoint, identity=str(directory)))
 
 
@@ -37,7 +37,7 @@ def ensure_owner(lab: LabSettings) -> None:
         subject = f"project/{lab.project}/owner"
         _ensure_identity(lab.owner, lab.config("federation"), subject, lab.jurisdiction)
     settings = read_config(config)
-    endpoint = settings["enrollment.endpoints"][0]
+    endpoint = _own_endpoint(lab, "region")
     owner = Context(
         name=lab.name,
         endpoint=settings["federation.endpoints"][0],
@@ -61,6 +61,15 @@ def issue_identity(
     now = SystemClock().now()
     issued = issue(ca, subject, key.public_key(), now, location=location, hosts=hosts)
     write_identity(directory, key, issued)
+
+
+def _own_endpoint(lab: LabSettings, part: str) -> str:
+    """Return where the head reaches its server. A forwarded port may work only from outside."""
+    settings = read_config(lab.config(part))
+    address, _, port = settings.get("listen", "").rpartition(":")
+    if address in ("0.0.0.0", "[::]"):  # noqa: S104 - nothing is bound here
+        return f"{lab.host}:{port}"
+    return str(settings["enrollment.endpoints"][0])
 
 
 def _ensure_identity(directory: Path, config: Path, path: str, location: str) -> None:

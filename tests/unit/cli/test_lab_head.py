@@ -19,9 +19,9 @@ from intertie.identity.load import IdentityDirectory
 from intertie.identity.local_issuer import issue_locally
 from intertie.model.units import DAY_MS, HOUR_MS
 from intertie.model.upgrades import UpgradeOutcome, UpgradePin
-from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, VARIABLE
+from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, VARIABLE, load_contexts
 from intertie.sdk.membership.addresses import AddressChange
-from intertie.sdk.membership.config_file import read_config
+from intertie.sdk.membership.config_file import edit_config, read_config
 from intertie.sdk.membership.values import TOKEN, JoinToken
 from serverlib.cli.lab import identities, steps
 from serverlib.cli.lab.release import LabRelease, ReleasedArchive, sign_release, verify_release
@@ -118,6 +118,18 @@ def test_an_outage_is_no_part_of_a_certificates_lifetime(hours_left: int, passed
         not_after_ms=now.utc_ms + hours_left * HOUR_MS,
     )
     assert expiry("regions/lab", identity, now).passed is passed
+
+
+@pytest.mark.parametrize(
+    ("listen", "endpoint"), [("0.0.0.0:7443", "a.net:7443"), ("192.0.2.1:443", "fed.net:443")]
+)
+def test_the_head_does_not_use_its_own_forwarded_port(
+    lab: steps.LabSettings, listen: str, endpoint: str
+) -> None:
+    settings = {"listen": listen, "enrollment.endpoints": ["fed.net:443"]}
+    edit_config(lab.config("federation"), settings)
+    identities.ensure_administrator(lab)
+    assert load_contexts().get(lab.admin_context).endpoint == endpoint
 
 
 def test_the_console_follows_a_new_address(lab: steps.LabSettings) -> None:
