@@ -32,7 +32,7 @@ failed_steps: submissions, faults and checks that the trial could not carry out.
 trial that was too easy: written_disks or stored_disks below 5, or saves_during_upload below 2.
 The first two are sums over all regions, divided by the disk of one. A step also fails unless an
 array borrows, a home stops a guest gang that then resumes, the outage stops all guest trainings and
-none at home, and the result without a copy is really lost.
+none at home, all trainings outlast the lost site, and the result without a copy is really lost.
 
 leaked_bytes: what is left two minutes after the users have deleted all tasks. These are the files
 in the blob roots, except for cached inputs, and the nodes' run directories, chunks and saves.
@@ -287,10 +287,14 @@ def run_homes(
 def wait_for_results(
     sites: Consortium, attending: list[Future[None]], jobs: list[users.TrialJob], options: Any
 ) -> None:
-    """Wait until the users have all results, or their time is over."""
+    """Wait until the users have all results, or their time is over. Check what the loss has hit."""
     deadline_s = time.perf_counter() + options.finish_minutes * 60
     while wait(attending, 1).not_done and time.perf_counter() < deadline_s:
         stop_if_failed(sites, options)
+    active = {task for (task, _), at_s in list(sites.last_seen_s.items()) if at_s > sites.lost_at_s}
+    for job in jobs:
+        if job.is_large and job.task not in active:
+            sites.count("failed_steps", f"{job} did not run after the site was lost")
     (uncopied,) = (job for job in jobs if job.name == "uncopied")
     if not any(uncopied.task in each for each in sites.findings["user_commands"]):
         sites.count("failed_steps", f"{uncopied} was not lost and repeated")

@@ -152,7 +152,10 @@ def inject_faults(sites: Consortium, seed: int) -> None:
         if sites.ended.wait(at * sites.duration_s):
             return
         with sites.step(fault.__name__):
-            node = max(filter(sites.survives, nodes), key=lambda each: each in sites.busy)
+            # A reclaim stops only guests.
+            targets = (each for each in sites.running if each.is_guest or fault is not reclaim_site)
+            busy = {program.node for program in targets}
+            node = max(filter(sites.survives, nodes), key=lambda each: each in busy)
             log.warning("fault: %s (%s)", fault.__name__, node.name)
             fault(sites, node)
 

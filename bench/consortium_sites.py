@@ -67,6 +67,7 @@ class SeenProgram:
     node: Host
     checkpoints: Path
     started_boot_s: float
+    is_guest: bool
 
 
 class Consortium:
@@ -94,7 +95,6 @@ class Consortium:
         self.last_seen_s: dict[tuple[str, str], float] = {}
         self.servers: dict[tuple[Host, str], str] = {}
         self.running: list[SeenProgram] = []
-        self.busy: set[Host] = set()
         self.ended = threading.Event()
         self.internet = start_internet(bed)
         self.federation = bed.add_site(FIRST_LAB).add_host("fed", bare=True)
@@ -205,7 +205,6 @@ class Consortium:
             found = {program.pid: program for program in self._programs()}
             # A library's child process has the same command line until it calls exec.
             self.running = [each for each in found.values() if each.parent not in found]
-            self.busy = {program.node for program in self.running}
             for program in self.running:
                 if (program.task, program.pid) not in self.last_seen_s:
                     threading.Thread(target=self._record_exit, args=[program], daemon=True).start()
@@ -244,6 +243,8 @@ class Consortium:
                 for node in self.nodes:
                     if task and f"{self.bed.directory.name}-{node.name}" in cgroups:
                         rank = env["INTERTIE_NODE_RANK"]
+                        project = env["INTERTIE_TASK"].split("/")[1]
+                        is_guest = HOMES[project] != node.site.name
                         yield SeenProgram(
-                            process.name, parent, task, rank, node, checkpoints, started_s
+                            process.name, parent, task, rank, node, checkpoints, started_s, is_guest
                         )

@@ -33,6 +33,8 @@ PAUSE_LIBRARY = Path("pace/pause.so")
 """In the work directory. It makes each step of a stock program take time."""
 STEP_S = 1
 POLL_S = 10
+BEFORE_FAULTS_S = OUTAGE_S + 180
+"""About how long the trainings run before the faults start."""
 PROGRAM = Path(consortium_job.__file__)
 SMALL = {"cpu": 0.5, "memory": "256MiB", "disk": "128MiB"}
 EVALUATE = {
@@ -185,8 +187,8 @@ def plan_jobs(sites: Consortium, at_home: dict[str, str]) -> list[TrialJob]:
 
     def training(user: Host, name: str, **fields: object) -> TrialJob:
         each_save = {"checkpoint": {"interval": "5s"}}
-        with_outage = steps + OUTAGE_S // STEP_S
-        return TrialJob(user, name, "train", with_outage, {**each_save, **fields}, is_large=True)
+        all_steps = steps + BEFORE_FAULTS_S // STEP_S
+        return TrialJob(user, name, "train", all_steps, {**each_save, **fields}, is_large=True)
 
     refused = {"checkpoint": {"interval": "30s"}, "placement": {"prefer": [FIRST_LAB]}}
     from_volume = {"data": [{"name": "model", "uri": "volume:models"}]}
@@ -197,7 +199,7 @@ def plan_jobs(sites: Consortium, at_home: dict[str, str]) -> list[TrialJob]:
         training(chen, "train", placement={"prefer": ["lab"]}),
         training(dana, "train"),
         training(ann, "gang", gang={"nodes": 2}, placement={"prefer": [HOMES["speech"]]}),
-        TrialJob(bob, "overflow", "train", 90, {"array": 4}),
+        TrialJob(bob, "overflow", "train", 180, {"array": 4}),
         TrialJob(bob, "uncopied", "train", 1, uncopied),
         TrialJob(chen, "batch", "infer", steps // 3, {**refused, "array": 6, "max_parallel": 2}),
         TrialJob(bob, "sweep", "train", steps // 4, {"array": 8, "max_parallel": 2}),
