@@ -39,7 +39,8 @@ def lost_outputs_error(
     advice = f"run the task again: `{command}`"
     if can_rerun:
         rerun = f"intertie task rerun {task.group or task.id} --failed"
-        advice = f"repeat the task from its start with `{rerun}`, or run `{command}`"
+        # The command that can keep the saved work comes first, because a rerun gives that up.
+        advice += f". Without the task file, `{rerun}` discards its checkpoint and starts again"
     remedy = f"Wait for {region}. If it is lost, {advice}."
     last = task.run
     if last is not None and last.outputs and region not in (last.region, *last.holders):
