@@ -11,7 +11,13 @@ from tests.support.sites.host import COMMAND_TIMEOUT_S, Host
 
 WAIT_FOR_SITE_S = 60
 """Users give a site up after this time."""
-_COMMAND = re.compile(r"(?:^|`)(intertie (?:task (?:fence|retry|rerun)|workspace start) [^`]+)")
+_REMEDIES = (
+    "intertie task fence",
+    "intertie task retry",
+    "intertie task rerun",
+    "intertie workspace start",
+)
+_COMMAND = re.compile(f"(?:^|`)((?:{'|'.join(_REMEDIES)}) [^`]+)")
 
 
 def follow_advice(sites: Consortium, user: Host, task: dict[str, Any]) -> None:

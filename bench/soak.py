@@ -30,6 +30,7 @@ from bench.soak_trainings import MOVING_SAVE_MIB, Trainings
 from devcluster import configs
 from devcluster.cluster import Cluster
 from devcluster.plan import ClusterPlan
+from devcluster.readiness import wait_ready
 from edge_agent.supervisor.machine import procfs
 from intertie.base.values import changed
 from intertie.errors import IntertieError
@@ -37,7 +38,7 @@ from intertie.identity.spiffe import Role
 from intertie.model.spec import CheckpointSpec, OutputSpec, RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.sdk.client import Client
-from tests.support.cluster import SMALL, RealCluster, wait_ready
+from tests.support.cluster import SMALL, RealCluster
 from tests.support.functions import run_script
 
 SAMPLES = 120
