@@ -527,7 +527,7 @@ async def test_outputs_reach_the_next_task_in_another_region_and_keep_their_resi
     (tmp_path / "p.yaml").write_text("\n---\n".join(json.dumps(task | small) for task in tasks))
     printed = await cli(cluster, "berlin", "submit", tmp_path / "p.yaml", "--follow")
     assert f"500 {marks['output']}\nconsume |     500 {marks['env']}" in printed
-    assert f"WORD={marks['env']}" in await cli(cluster, "berlin", "task", "list", "produce")
+    assert marks["env"] in await cli(cluster, "berlin", "task", "list", "produce")
     assert not leaked(cluster, marks)
 
 

@@ -48,7 +48,7 @@ def test_a_matrix_is_one_thing_to_follow_list_retry_and_download(
     assert retried.returncode == 0, retried.stderr
     assert "4 members: 4 succeeded" in retried.stdout
     assert cluster.cli("task", "logs", "grid[3]").stdout == "1e-3 2\n"
-    assert cluster.cli("task", "logs", "grid").stdout.count("grid[") == 4
+    assert cluster.cli("task", "logs", "grid").stdout.count("grid[") == 6, "grid[1] ran 3 times"
     cluster.cli("task", "outputs", "grid", "--download", tmp_path / "out")
     results = [(tmp_path / f"out/{i}/result").read_text() for i in range(4)]
     assert results == ["0.10 1\n", "0.10 2\n", "1e-3 1\n", "1e-3 2\n"]
