@@ -6,7 +6,7 @@ from pathlib import Path
 from edge_agent.fingerprint.limits import available_memory_bytes, cpu_quota_millicores
 
 WORKERS_PER_CORE = 1.5
-"""Many tests wait for timers, so it takes three checks to keep two cores busy."""
+"""The number of checks for each core. It exceeds 1 because many tests wait for timers."""
 MAX_WORKERS = 12
 """All tests of a machine share 160 ranges of user IDs and, by default, 128 inotify instances."""
 

@@ -554,7 +554,7 @@ class RegionBlobs:
 
 
 def _batch_kind(step: str) -> tuple[str, str, int, str]:
-    """A batch is sent with the scope of its first request, so all must be for the same lease."""
+    """Return the key that groups requests. It includes the scope, because a batch has only one."""
     scope = current_scope.get() or pb.BlobScope()
     return step, scope.task, scope.run, scope.claim
 

@@ -227,6 +227,7 @@ class CopyController:
 
     def reconcile(self) -> None:
         """Reconcile the noted tasks, and load more. Those that waited for a region go first."""
+        self.departures.start_reports()
         while True:
             for task_id in self._attempts.take_ready():
                 self._reconcile(task_id)

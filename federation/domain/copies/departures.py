@@ -135,8 +135,9 @@ class Departures:
                 for task in self._live_tasks_in(region):
                     self._catalog.mark(task.id)
             departure.walk.advance()
-        for region in list(self._gone):
-            self._advance_report(region)
+        for region, report in list(self._gone.items()):
+            if report is not None:
+                self._advance_report(region, report)
         for walk in self._outages.values():
             walk.advance()
 
@@ -242,13 +243,20 @@ class Departures:
 
     # --- regions that are gone ---
 
-    def _advance_report(self, region: str) -> None:
-        walk = self._gone[region]
-        if walk is None:
-            for task in self._live_tasks_in(region):
-                self._retire(region, task)
-            walk = CatalogWalk(self._catalog, _read_of(region), partial(self._retire, region))
-            self._gone[region] = walk
+    def start_reports(self) -> None:
+        """Report what live tasks have lost, and prepare the walk for the final ones.
+
+        Call this before tasks are reconciled: a task that switches to an older copy no longer
+        refers to the snapshot that was lost.
+        """
+        for region, walk in list(self._gone.items()):
+            if walk is None:
+                retire = partial(self._retire, region)
+                for task in self._live_tasks_in(region):
+                    retire(task)
+                self._gone[region] = CatalogWalk(self._catalog, _read_of(region), retire)
+
+    def _advance_report(self, region: str, walk: CatalogWalk) -> None:
         walk.advance()
         if walk.is_done:
             del self._gone[region]

@@ -334,6 +334,20 @@ def test_forced_departure_tells_the_user(way: str) -> None:
     ]
 
 
+def test_loss_is_reported_before_a_waiting_task_switches_to_an_older_copy() -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.hand_over()
+    scene.save(2)
+    scene.leave()
+    scene.leave("d2", discard_data=True)
+    scene.end(Outcome.EVICTED)
+    scene.harness.advance(1)
+    (message,) = scene.events("DATA_LEFT_BEHIND")
+    assert message.startswith("eu is gone and did not hand over snapshot 2")
+    assert scene.events("CHECKPOINT_COPY_USED")
+
+
 def test_copy_that_is_ahead_of_a_rolled_back_task_serves_only_the_older_snapshot() -> None:
     scene = Scene("us")
     for step in (1, 2):
