@@ -1,10 +1,7 @@
 """Export when the certificate of a process and its CAs expire."""
 
-from contextlib import suppress
-
 from cryptography import x509
 
-from intertie.errors import IntertieError
 from intertie.identity.load import IdentityDirectory, TlsCredentials
 from serverlib.telemetry.metrics import CA_EXPIRY, CERTIFICATE_EXPIRY, CERTIFICATE_START
 from serverlib.telemetry.registry import Metrics
@@ -12,17 +9,11 @@ from serverlib.telemetry.registry import Metrics
 
 def export_expiry(metrics: Metrics, identity: IdentityDirectory) -> None:
     """Register gauges that are computed on each scrape. Idempotent."""
-
-    def current() -> TlsCredentials:
-        # A server reloads only at a handshake, which may come long after the renewal.
-        with suppress(IntertieError):
-            identity.refresh()
-        return identity.current
-
-    metrics.gauge(CERTIFICATE_START).set_function(lambda: current().identity.not_before_ms / 1000)
-    metrics.gauge(CERTIFICATE_EXPIRY).set_function(lambda: current().identity.not_after_ms / 1000)
-    metrics.gauge(CA_EXPIRY, "root").set_function(lambda: max(_expiries_s(current().trust_pem)))
-    metrics.gauge(CA_EXPIRY, "issuer").set_function(lambda: _issuer_expiry_s(current()))
+    latest = identity.latest
+    metrics.gauge(CERTIFICATE_START).set_function(lambda: latest().identity.not_before_ms / 1000)
+    metrics.gauge(CERTIFICATE_EXPIRY).set_function(lambda: latest().identity.not_after_ms / 1000)
+    metrics.gauge(CA_EXPIRY, "root").set_function(lambda: max(_expiries_s(latest().trust_pem)))
+    metrics.gauge(CA_EXPIRY, "issuer").set_function(lambda: _issuer_expiry_s(latest()))
 
 
 def _issuer_expiry_s(credentials: TlsCredentials) -> float:

@@ -11,6 +11,7 @@ A renewal writes the new key as `next-key.pem`, then the certificate, and then r
 certificate's key is therefore on disk at every moment. Expiry and bans are checked in `check`.
 """
 
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -67,6 +68,16 @@ class IdentityDirectory:
     def current(self) -> TlsCredentials:
         """The most recently loaded credentials."""
         return self._current
+
+    def latest(self) -> TlsCredentials:
+        """Reload, and return the credentials. If the files are invalid, return the previous ones.
+
+        Use this for a server's identity. The server reloads it only at a handshake, which may come
+        after the old certificate has expired.
+        """
+        with suppress(IntertieError):
+            self.refresh()
+        return self.current
 
     def refresh(self) -> bool:
         """Reload if the certificate or a trust bundle changed, and return whether one did.

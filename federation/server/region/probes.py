@@ -39,7 +39,7 @@ def tls_probe(identity: IdentityDirectory) -> Probe:
 
     async def run(region: str, address: str, trust_pem: str) -> ConnectionCause | None:
         name = f"scheduler.{region_trust_domain(region, identity.federation)}"
-        credentials = channel_credentials(identity.current, name, trust_pem.encode())
+        credentials = channel_credentials(identity.latest(), name, trust_pem.encode())
         return await probe(address, name, credentials)
 
     return run

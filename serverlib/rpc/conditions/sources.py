@@ -66,7 +66,7 @@ def certificate(id_: str, identity: IdentityDirectory) -> Source:
     """Return a source that checks whether the certificate is being renewed in time."""
 
     async def check(now: Now) -> Iterable[Condition]:
-        return [expiry(id_, identity.current.identity, now)]
+        return [expiry(id_, identity.latest().identity, now)]
 
     return check
 

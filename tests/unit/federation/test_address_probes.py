@@ -1,10 +1,15 @@
 """The probes of advertised addresses."""
 
+from pathlib import Path
+
+import grpc.aio
 import pytest
 
 from federation.server.region import probes as module
-from federation.server.region.probes import AddressProbes
+from federation.server.region.probes import AddressProbes, tls_probe
 from federation.server.region.sessions import RegionSessions
+from intertie.base.clock import SystemClock
+from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import Role
 from intertie.model.federation_session import RegionHello
 from intertie.model.gateway import Gateway
@@ -14,6 +19,7 @@ from intertie.transport.connection_errors import (
     connection_cause,
 )
 from intertie.transport.versions import PROTOCOL_MAX
+from tests.support.pki import federation_pki
 from tests.support.waiting import eventually
 
 
@@ -57,3 +63,22 @@ async def test_conditions_follow_the_ports_and_the_session(monkeypatch: pytest.M
         await eventually(lambda: not results())
     finally:
         await probes.stop()
+
+
+async def test_probe_presents_the_renewed_certificate(tmp_path: Path) -> None:
+    an_hour_ago = SystemClock(-3_600_000)
+    pki = federation_pki(tmp_path, clock=an_hour_ago)
+    region = pki.identity("eu:scheduler").current
+    path = pki.directory("federation/r1", life_ms=60_000)
+    probe = tls_probe(IdentityDirectory(path, pki.trust_domain))
+    pairs = [(region.key_pem, region.cert_pem)]
+    credentials = grpc.ssl_server_credentials(pairs, region.trust_pem, require_client_auth=True)
+    server = grpc.aio.server()
+    address = f"127.0.0.1:{server.add_secure_port('127.0.0.1:0', credentials)}"
+    await server.start()
+    try:
+        assert await probe("eu", address, region.region_trust_pem.decode()) is not None
+        pki.directory("federation/r1", clock=SystemClock(), path=path)
+        assert await probe("eu", address, region.region_trust_pem.decode()) is None
+    finally:
+        await server.stop(None)
