@@ -16,7 +16,8 @@ from tools.environment import install_axe
 
 _VIEWPORTS = {"narrow": (390, 844), "wide": (1360, 900)}
 _CHARTS_ARE_DRAWN = "() => [...document.querySelectorAll('data-chart')].every((c) => c.isDrawn)"
-_SERIOUS_FINDINGS = """async () => (await axe.run()).violations
+# Without `resultTypes`, axe also describes every element that passes, which is slow.
+_SERIOUS_FINDINGS = """async () => (await axe.run({resultTypes: ["violations"]})).violations
     .filter((finding) => ["serious", "critical"].includes(finding.impact))
     .flatMap((finding) => finding.nodes.map((node) => `${node.html}: ${node.failureSummary}`))"""
 

@@ -1,5 +1,6 @@
 """The owner and a colleague see who holds the devices of their home, also when parts fail."""
 
+import asyncio
 import json
 import re
 from collections.abc import Iterator
@@ -118,7 +119,6 @@ async def test_one_view_of_a_home(cluster: RealCluster, user: User, browser: Bro
     cluster.crash("federation")
     cluster.spawn("region")
     eventually_sync(lambda: re.search(rf"{lost} +unreachable", cluster.cli("status").stdout))
-    cluster.spawn("federation")
-    cluster.spawn(lost)
+    await asyncio.to_thread(cluster.heal)
     await user.wait(await user.submit("true"))
     assert any(idle_shares())
