@@ -195,7 +195,7 @@ class FederationCore:
         # Restores.
         self.generations = Generations(effects, fleet, mark_key)
         self._resync = ResyncTracker(effects, timing, fleet, registry, tasks, self.generations)
-        self._region_resync = RegionResync(effects, timing, fleet)
+        self._region_resync = RegionResync(effects, timing, fleet, registry)
 
         self.arrays = Arrays(
             effects, tasks, lambda task: self._enqueuer.release(task), self.quotas.queue_space

@@ -542,3 +542,36 @@ async def test_the_damaged_chunk_of_an_unchanged_file_is_sent_again(gateway: str
             damage_until_repaired(cluster, "west", base),
             asyncio.to_thread(cluster.start_region, "east"),
         )
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(400)
+async def test_region_that_is_restored_without_files_gets_its_results_back(tmp_path: Path) -> None:
+    async with federation(WEST, EAST) as (cluster, user):
+
+        async def finish(text: str) -> Task:
+            script = f"echo {text}; echo {text} weights > $INTERTIE_OUTPUT_DIR/model"
+            task = await user.submit(script, placement=IN_WEST)
+            return await user.wait_until(task, has_output_copy, "a copy of the outputs")
+
+        backup, restored = tmp_path / "west.tar", tmp_path / "restored"
+        tasks = {"before": await finish("before")}
+        config = cluster.layout.config("west")
+        await cli(cluster, "server", "backup", "save", backup, "--config", config)
+        tasks["after"] = await finish("after")
+        cluster.crash("west")
+        shutil.rmtree(cluster.layout.process("west"))
+        await cli(cluster, "server", "backup", "restore", backup, "--dir", restored)
+        shutil.move(restored / "state", cluster.layout.process("west"))
+        await asyncio.to_thread(cluster.heal)
+
+        async def is_repaired() -> bool:
+            events = [await cli(cluster, "task", "events", task.id) for task in tasks.values()]
+            return all("west has repaired" in each for each in events)
+
+        await eventually(is_repaired, 90)
+        await asyncio.to_thread(destroy, cluster, "east")
+        for text, task in tasks.items():
+            assert await user.logs(task) == f"{text}\n".encode()
+            (model,) = await user.client.download_outputs(str(task.name), tmp_path / text)
+            assert model.read_text() == f"{text} weights\n"

@@ -19,6 +19,7 @@ from federation.domain.copies.items import with_item
 from federation.domain.copies.losses import record_loss, record_replacement
 from federation.domain.copies.queues import DAY_MS, CopyQueues
 from federation.domain.copies.regions import CopyRegions
+from federation.domain.copies.restores import RestoredRegions
 from federation.domain.copies.transfers import BACKOFF_NS, CopyTransfer, CopyTransfers
 from federation.domain.copies.view import CatalogView
 from federation.domain.effects import EffectBuffer
@@ -63,6 +64,7 @@ class CopyController:
         self.queues: CopyQueues = CopyQueues(effects, catalog, regions)
         self.backfill = CatalogBackfill(effects, registry, catalog, self._add_ended)
         self.departures = Departures(effects, registry, tasks, catalog, regions, transfers)
+        self._restored = RestoredRegions(registry, catalog, regions)
         self.fallback = CopyFallback(effects, timing, fleet, tasks, regions)
         self.inputs = TaskInputs(tasks, catalog, regions, requeue)
         self._attempts = attempts = CopyAttempts(effects, fleet, catalog, regions, transfers)
@@ -126,6 +128,9 @@ class CopyController:
     def on_region_change(self, before: RegionRecord | None, record: RegionRecord) -> None:
         """Review all tasks after the state of a region has changed."""
         self.departures.on_region_change(record)
+        self._restored.on_region_change(before, record)
+        if record.restored_ms:
+            self._may_read = True
         if before is not None and before.state is not record.state:
             self._review_now()
 
@@ -235,6 +240,7 @@ class CopyController:
                 self._may_read = False
                 self.backfill.advance()
                 self.departures.advance()
+                self._restored.advance()
                 self.queues.advance()
             if not self.catalog.dirty:
                 self.inputs.advance()

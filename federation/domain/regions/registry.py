@@ -33,6 +33,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
         coordinates: The `latitude,longitude` that it last declared, if any.
         reported_state_ms: Equals `state_ms` once every task whose data it took along has an event.
         is_cataloged: Whether the catalog lists all its data. It is False in the records of 0.5.
+        restored_ms: When it resynced after a restore, or 0 once the catalog has accounted for that.
     """
 
     id: str
@@ -55,6 +56,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     coordinates: str = ""
     reported_state_ms: int = 0
     is_cataloged: bool = False
+    restored_ms: int = 0
 
 
 RegionWatcher = Callable[[RegionRecord | None, RegionRecord], None]

@@ -7,8 +7,10 @@ lacks, with its last known state. The region neither starts runs nor stops orpha
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
+from federation.domain.regions.registry import RegionRegistry
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
+from intertie.base.values import changed
 from intertie.model.federation_session import LastSeenRun, ResyncDone, RunInventory
 from intertie.model.states import RunState
 from intertie.model.task import Run
@@ -22,10 +24,13 @@ MAX_STALLED_ROUNDS = 60
 class RegionResync:
     """Tracks the progress of restored regions and ends their resync."""
 
-    def __init__(self, effects: EffectBuffer, timing: Timing, fleet: Fleet) -> None:
+    def __init__(
+        self, effects: EffectBuffer, timing: Timing, fleet: Fleet, registry: RegionRegistry
+    ) -> None:
         self._effects = effects
         self._timing = timing
         self._fleet = fleet
+        self._registry = registry
         self._progress: dict[str, tuple[int, int]] = {}
         """By region: the number of absent runs, and how many inventories in a row had it."""
 
@@ -37,6 +42,8 @@ class RegionResync:
             return
         rounds = rounds + 1 if absent == absent_before else 1
         if not absent or rounds > MAX_STALLED_ROUNDS:
+            record = self._registry.records[region]
+            self._registry.write(changed(record, restored_ms=self._effects.now.utc_ms))
             self._effects.send(region, ResyncDone(inventory_id=last_page.id))
             return
         self._progress[region] = (absent, rounds)

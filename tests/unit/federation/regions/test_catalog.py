@@ -17,6 +17,7 @@ from federation.domain.rows import CATALOG, DONE
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.copies import CopyStatus, ReleaseCopy
+from intertie.model.federation_session import InventoryRequest, RunInventory
 from intertie.model.project import TRUST_ALL, ProjectTrust
 from intertie.model.snapshot_choice import with_selected
 from intertie.model.spec import CheckpointSpec, Placement, Residency
@@ -153,6 +154,32 @@ def test_damage_is_repaired_at_once_and_a_dropped_copy_after_a_day(
     scene.hand_over()
     assert set(item_of(scene, kind).intact_regions) == {"eu", "us"}
     assert len(scene.events("DATA_DAMAGED")) == is_damaged
+
+
+def restore(scene: Scene, region: str) -> None:
+    requests = dict(messages(scene.harness.advance(61), InventoryRequest))
+    inventory = RunInventory(id=requests[region].id, entries=(), last=True, restored=True)
+    scene.harness.receive(inventory, region)
+
+
+@pytest.mark.parametrize(("region", "other"), [("eu", "us"), ("us", "eu")])
+def test_results_in_a_restored_region_are_read_and_repaired_from_their_copy(
+    region: str, other: str
+) -> None:
+    scene = finished("us")
+    for _ in range(2):
+        restore(scene, region)
+        assert item_of(scene).intact_regions == (other,)
+        assert scene.shown.runs[0].stored_at == other
+        scene.hand_over()
+        restart(scene, "eu", "us")
+        assert item_of(scene).intact_regions == ("eu", "us")
+
+
+def test_results_without_a_copy_are_still_read_from_a_restored_region() -> None:
+    scene = finished()
+    restore(scene, "eu")
+    assert item_of(scene).intact_regions == ("eu",)
 
 
 @pytest.mark.parametrize("fate", ["is removed", "stays away"])
