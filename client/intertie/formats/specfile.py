@@ -178,7 +178,8 @@ def parse_settings(spec: TaskSpec, changes: Mapping[str, str]) -> UpdateSettings
         names = [name for name, own in SETTING_PATHS.items() if f"{path}.".startswith(f"{own}.")]
         if not names:
             problem = f"an update can change only {', '.join(SETTING_PATHS.values())}"
-            raise invalid(path, problem, remedy="For other changes, use task rerun with --set.")
+            remedy = "For other changes, cancel the task, and use task rerun with --set."
+            raise invalid(path, problem, remedy=remedy)
         unchanged.pop(names[0], None)
     current = UpdateSettings.of(spec).applied_to(TaskSpec(run=RunSpec()))
     root = _with_changes(parse(format_spec(current).encode(), "--set"), changes)

@@ -10,6 +10,7 @@ import yaml
 from intertie.base.values import changed, fallback, fields, is_value
 from intertie.model.money import Money
 from intertie.model.names import PIPELINE_LABEL
+from intertie.model.sharing import with_stored_directories
 from intertie.model.spec import TaskSpec, Unit
 from intertie.model.task import Task
 from intertie.model.units import format_bytes, format_milli, format_millis
@@ -38,6 +39,7 @@ _Dumper.add_representer(str, _Dumper.represent_str)
 
 def for_new_task(task: Task, spec: TaskSpec) -> TaskSpec:
     """Return a task's complete spec without what its submission added. A member selects itself."""
+    spec = with_stored_directories(spec)
     labels = {key: value for key, value in spec.labels.items() if key != PIPELINE_LABEL}
     indexes = str(task.index) if task.group and not task.is_service else spec.indexes
     array = 0 if indexes or spec.matrix else spec.array

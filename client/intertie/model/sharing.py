@@ -17,7 +17,7 @@ UNEVEN_SAVES = "the ranks have differently named saves outside their shared dire
 MERGE_WARNING = (
     "a resume gives each rank the others' files, as in version 0.5, which can mix two saves; "
     "to share a directory instead, submit the gang with a client of 0.6, and without "
-    "checkpoint.restore and checkpoint.shards"
+    "checkpoint.restore, checkpoint.shards and gang.directories"
 )
 
 
@@ -66,16 +66,25 @@ def describe_sharing(spec: TaskSpec) -> Iterator[str]:
 
 def with_exact_directories(spec: TaskSpec) -> TaskSpec:
     """Mark the gangs of a new task, which would otherwise look like those that 0.5 has stored."""
+    return _with_marked_gangs(spec, GangDirectories.EXACT)
+
+
+def with_stored_directories(spec: TaskSpec) -> TaskSpec:
+    """Compatibility with 0.5: mark a stored task's gangs, so that a new task behaves the same."""
+    return _with_marked_gangs(spec, GangDirectories.MERGED)
+
+
+def _with_marked_gangs(spec: TaskSpec, default: GangDirectories) -> TaskSpec:
     if spec.checkpoint is not None and spec.checkpoint.restore is RestoreScope.OWN:
         return spec
-    variants = tuple(changed(each, gang=_marked(each.gang)) for each in spec.run.variants)
-    gang = _marked(spec.gang)
+    variants = tuple(changed(each, gang=_marked(each.gang, default)) for each in spec.run.variants)
+    gang = _marked(spec.gang, default)
     if gang == spec.gang and variants == spec.run.variants:
         return spec
     return changed(spec, gang=gang, run=changed(spec.run, variants=variants))
 
 
-def _marked(gang: Gang | None) -> Gang | None:
+def _marked(gang: Gang | None, default: GangDirectories) -> Gang | None:
     if gang is None or gang.nodes == 1 or gang.directories is not None:
         return gang
-    return changed(gang, directories=GangDirectories.EXACT)
+    return changed(gang, directories=default if gang.shared is None else GangDirectories.EXACT)

@@ -85,8 +85,7 @@ class UpdateRequests:
             _check_array_budget(task, members, settings.budget)
             prices = prices_of(task, self.router.prices)
             if problem := self.ledger.budget_problem(task, settings.budget, prices):
-                remedy = f"Choose another amount, or: {_rerun_command(task)}"
-                raise invalid("budget", problem, remedy=remedy)
+                raise invalid("budget", problem, remedy=_replacement_advice(task))
         for member in members:
             if not member.spec_ref:
                 validate(settings.applied_to(spec_of(member)))
@@ -167,7 +166,7 @@ def _check_kind(task: Task, settings: UpdateSettings) -> None:
         remedy = "Use `intertie workspace start` with --set."
         raise invalid("resources", "of a workspace change with its next start", remedy=remedy)
     if any(variant.resources for variant in spec_of(task).run.variants):
-        raise invalid("resources", "the variants have their own", remedy=_rerun_command(task))
+        raise invalid("resources", "the variants have their own", remedy=_replacement_advice(task))
 
 
 def _check_array_budget(array: Task, members: list[Task], budget: Budget) -> None:
@@ -178,7 +177,7 @@ def _check_array_budget(array: Task, members: list[Task], budget: Budget) -> Non
     is_first = not is_budgeted(array) or (budget.total is not None and old.total is None)
     if is_first and (array.members.created > len(members) or any(m.runs for m in members)):
         problem = "cannot be added to an array after a member was assigned"
-        raise invalid("budget", problem, remedy=_rerun_command(array))
+        raise invalid("budget", problem, remedy=_replacement_advice(array))
 
 
 def _check_no_conflict(
@@ -201,6 +200,10 @@ def _excess_members(members: list[Task], max_parallel: int | None) -> set[str]:
     assigned = [member for member in members if member.live_run is not None]
     queued = [member.id for member in reversed(assigned) if is_queued(member)]
     return set(queued[: max(0, len(assigned) - max_parallel)])
+
+
+def _replacement_advice(task: Task) -> str:
+    return f"To replace it, cancel it, and then run: {_rerun_command(task)}"
 
 
 def _rerun_command(task: Task) -> str:

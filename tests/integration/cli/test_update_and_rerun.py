@@ -35,9 +35,21 @@ def test_an_update_of_an_array_names_the_members_that_it_misses(harness: CliHarn
     harness.report(member_id(array, 0), state=RunState.RUNNING)
     refused = harness.cli("task", "update", array, "--set", "resources.cpu=2")
     assert "some[0]: resources: refused" in refused.stderr
+    assert "cancel it, and then run" in refused.stderr
     assert "its turn" in harness.cli("task", "update", "some[2]", "--set", "run.timeout=1h").stderr
     harness.ok("task", "update", array, "--set", "max_parallel=2")
     harness.wait_for_run(member_id(array, 1))
+
+
+def test_a_gang_of_0_5_is_repeated_without_a_shared_directory(
+    harness: CliHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as old_client:
+        old_client.setattr("intertie.model.sharing._marked", lambda gang, _default: gang)
+        task = harness.submit("old", *NOWHERE, "--nodes", "2")
+    assert "directories: merged" in harness.ok("task", "show", task, "--spec")
+    assert "as in version 0.5" in harness.cli("task", "rerun", task, "--set", "name=new").stderr
+    assert "directories: merged" in harness.ok("task", "show", "new", "--spec")
 
 
 def test_a_colleague_needs_own_secrets(

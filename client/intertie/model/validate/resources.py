@@ -92,7 +92,7 @@ def _check_gang(field: str, gang: Gang, violations: Violations) -> None:
 def _check_shared(field: str, gang: Gang, spec: TaskSpec, violations: Violations) -> None:
     restores_own = spec.checkpoint is not None and spec.checkpoint.restore is RestoreScope.OWN
     if sharing_of(gang) and (restores_own or gang.directories is GangDirectories.MERGED):
-        remedy = "Remove checkpoint.restore and checkpoint.shards."
+        remedy = "Remove checkpoint.restore, checkpoint.shards and gang.directories."
         violations.contradiction(field, "replaces checkpoint.restore", remedy=remedy)
     entries = gang.shared or ()
     paths = list(map(normalized_directory, entries))

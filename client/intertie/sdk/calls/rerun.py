@@ -10,7 +10,7 @@ from intertie.base.interfaces import IdSource
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.formats.specfile import parse_spec
-from intertie.formats.specwriter import format_spec
+from intertie.formats.specwriter import for_new_task, format_spec
 from intertie.model.arrays import array_id_of
 from intertie.model.builds import builds_of
 from intertie.model.dependencies import upstreams_of
@@ -18,10 +18,12 @@ from intertie.model.images import image_of
 from intertie.model.names import PIPELINE_LABEL
 from intertie.model.retry import RetryLimits
 from intertie.model.run_record import RecordedRun
+from intertie.model.sharing import MERGE_WARNING, sharing_of
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task
 from intertie.model.texts import abbreviated
+from intertie.model.variants import max_nodes, variant_specs
 from intertie.sdk.calls.names import TaskSource
 from intertie.sdk.calls.packing import python_files
 from intertie.sdk.calls.payloads import read_spec, with_details
@@ -66,19 +68,18 @@ async def rerun_spec(client: RecordSource, task: Task, changes: Mapping[str, str
         spec = changed(spec, run=changed(spec.run, files=files))
     if "indexes" in changes:
         spec = changed(spec, array=0)
+    if any(max_nodes(each) > 1 and not sharing_of(each.gang) for each in variant_specs(spec)):
+        _log.warning(MERGE_WARNING)
     return parse_spec(format_spec(spec).encode(), "--set", changes) if changes else spec
 
 
 def _as_new(spec: TaskSpec, task: Task) -> TaskSpec:
     """Remove what belongs to the earlier submission."""
-    labels = {name: value for name, value in spec.labels.items() if name != PIPELINE_LABEL}
-    indexes = str(task.index) if task.group else spec.indexes
+    new = for_new_task(task, spec)
     return changed(
-        spec,
-        labels={**labels, RERUN_LABEL: task.id},
-        payload=None,
-        indexes=indexes,
-        array=0 if indexes or spec.matrix else spec.array,
+        new,
+        project=spec.project,
+        labels={**new.labels, RERUN_LABEL: task.id},
         latency=spec.latency and changed(spec.latency, measured=()),
     )
 
@@ -93,8 +94,6 @@ async def _pinned(
         section = with_image_digest(section, variant, run.image_digest)
     if (image := image_of(section, variant)) and "@" not in image:
         _log.warning("%s is not pinned, because no digest of it is recorded", image)
-    if section.build:
-        _log.warning("run.build is not pinned: a node that lacks its layer runs it again")
     if len(section.variants) > 1:
         _log.warning("only the variant of its last run has pinned versions")
     if builds_of(section):

@@ -65,6 +65,20 @@ def _unchanged_error(task: Task, unchanged: list[Task], settings: UpdateSettings
     if first.update.is_pending:
         remedy = f"The request stands. See its result with: intertie task show {first.id}"
         return error(Reason.WAIT_TIMED_OUT, message, remedy=remedy)
-    command = "retry" if first.state is TaskState.FAILED else "rerun"
-    remedy = f"For another run with new values: intertie task {command} {first.id} --set KEY=VALUE"
-    return error(Reason.WRONG_STATE, message, remedy=remedy)
+    return error(Reason.WRONG_STATE, message, remedy=_remedy(first))
+
+
+def _remedy(task: Task) -> str:
+    """Say how to get the refused values, without a second task beside one that still runs."""
+    assert task.update is not None, "the task was updated"
+    retry = f"intertie task retry {task.id} --set"
+    rerun = f"intertie task rerun {task.id} --set KEY=VALUE"
+    if task.state is TaskState.FAILED:
+        return f"For another run with new values: {retry} KEY=VALUE"
+    if task.is_final:
+        return f"For another run with new values: {rerun}"
+    if list(task.update.settings.paths) == ["run.timeout"]:
+        return f"If it times out, continue it with: {retry} run.timeout=DURATION"
+    if task.checkpoint is not None:
+        rerun += f" --set resume_from={task.id}"
+    return f"To replace it, cancel it, and then run: {rerun}"
