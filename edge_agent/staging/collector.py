@@ -318,7 +318,7 @@ class Collector:
     async def _logs(
         self, request: Collect, shipping: Awaitable[bool], warnings: list[str]
     ) -> tuple[StoredFile, ...]:
-        """Wait for the rest of the log. Only a region of version 0.5 needs a list of files."""
+        """Wait for the rest of the log. The list of files is for compatibility with 0.5."""
         try:
             if not await shipping:
                 return await upload_whole_logs(self._blobs, self._directories.for_run(request.key))

@@ -92,7 +92,7 @@ class StartSpec(NamedTuple):
     def to_body(self) -> Body:
         """Convert to request fields."""
         fields = self._asdict()
-        if self.sharing is None:  # A supervisor of version 0.5 refuses the field.
+        if self.sharing is None:  # Compatibility with 0.5, whose supervisor refuses the field.
             del fields["sharing"]
         return {
             **fields,

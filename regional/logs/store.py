@@ -319,7 +319,7 @@ class RunLogs:
         return await self._locked(rank.key, store)
 
     async def _append_uploaded(self, rank: RegionRank, head: RankLogHead) -> RankLogHead:
-        """Add the rest of what an agent of version 0.5 has uploaded at the end."""
+        """Compatibility with 0.5: add the rest of what its agent has uploaded at the end."""
         time_ms = max(head.last_ms, rank.result.ended_ms)
         blocks = uploaded_blocks(self.references, rank, head.received_from(rank), time_ms)
         with suppress(IntertieError):  # The log then stays incomplete, which `seal` marks.

@@ -203,8 +203,8 @@ class ItemCopies:
         is_checked = transfer.claim is not None
         if is_checked:
             self.on_cancelled(task, transfer)
-        # Damage blocks a handover, because the other files are intact. But a region of 0.5 reports
-        # an expired snapshot as damaged.
+        # Damage blocks a handover, because the other files are intact.
+        # Compatibility with 0.5: its regions report an expired snapshot as damaged.
         is_ambiguous = is_checked and not self.regions.supports(transfer.recipient, item.kind)
         gone = BAD_DATA if is_ambiguous else (Reason.NOT_FOUND,)
         is_check = _is_check(transfer)

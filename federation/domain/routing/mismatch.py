@@ -57,6 +57,7 @@ _DOCTOR = "its operator can run `intertie server agent doctor`."
 _VOLUME_ADVICE = "check the name, or ask its operator to offer that volume to your project."
 _FIGURE_FIELDS = {"device_tflops": "min_tflops", "device_bandwidth": "min_memory_bandwidth"}
 MERGE_ADVICE = "set `checkpoint.restore: all` and no `gang.shared` to run the gang as in 0.5"
+"""Compatibility with 0.5, whose nodes cannot share a directory."""
 _TAG_ADVICE = {
     "long_run": (
         "The closest node has been connected for less than 72 hours, or has failed recently: "

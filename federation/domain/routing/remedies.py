@@ -253,9 +253,12 @@ def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
     if scheduling_class.kind is Kind.WORKSPACE:
         return (
             f"{refusal}. To accept interruptions, stop the workspace, and start it with "
-            "`--set tolerance.reclaimable=true`."
+            "`--set tolerance.reclaimable=true`. That needs a client of 0.6 or later."
         )
-    return f"{refusal}. To accept interruptions, set `tolerance.reclaimable: true`."
+    return (
+        f"{refusal}. To accept interruptions, set `tolerance.reclaimable: true`. "
+        "That needs a client of 0.6 or later."
+    )
 
 
 def _capability_advice(scheduling_class: SchedulingClass, member: FleetMember) -> str:
@@ -270,6 +273,7 @@ def _capability_advice(scheduling_class: SchedulingClass, member: FleetMember) -
 
 
 def _workaround_for_0_5(scheduling_class: SchedulingClass) -> str:
+    """Compatibility with 0.5: return how a task can do without what an old region lacks."""
     if scheduling_class.newer_feature not in ("gang.shared", "gang.directories"):
         return "submit the work again without that"
     if scheduling_class.needs_gateway:

@@ -35,7 +35,7 @@ def with_defaults(spec: TaskSpec) -> TaskSpec:
 def with_defaults_of_0_5(spec: TaskSpec) -> TaskSpec:
     """Apply all defaults except `gang.directories`, which the SDK sets itself.
 
-    So the gang of a client of 0.5 stays merged, and can run on the nodes of 0.5.
+    Compatibility with 0.5: the gangs of its clients stay merged, and can run on its nodes.
     """
     spec = with_size(spec)
     if spec.kind is Kind.SERVICE and spec.service is None:

@@ -124,7 +124,7 @@ def _joined_spans(
     response: pb.ReadTaskLogsResponse, stream: str, *, by_time: bool
 ) -> Iterator[tuple[int, int, str]]:
     end = response.offset
-    if not response.index:  # Version 0.5 sends none.
+    if not response.index:  # Compatibility with 0.5, which sends none.
         yield end + len(response.data), 0, stream
         return
     spans = decode_spans(response.index, len(response.data))

@@ -188,7 +188,7 @@ class TaskLogReader:
                 yield chunk
 
     def _separate_streams(self, exc: IntertieError, run: Run, rank: int) -> list[_Source]:
-        """A server of version 0.5 refuses the combined stream. Raise any other error."""
+        """Compatibility with 0.5, which refuses the combined stream. Raise any other error."""
         is_refused = exc.reason is Reason.INVALID_FIELD and self._stream == COMBINED
         if not is_refused or _Source(run.n, rank, COMBINED) in self._offsets:
             raise exc
@@ -238,6 +238,7 @@ class TaskLogReader:
         return read_log(self._connection, self._task, request, self._notify, retry_s)
 
     def _notify_of_old_version(self, run: Run) -> None:
+        """Compatibility with 0.5: say what its logs lack."""
         if self._query.timestamps or self._query.since_ms:
             self._notify(f"run {run.n} has no times, because its node or region is of version 0.5")
         if run.placements > 1:
@@ -270,6 +271,7 @@ class TaskLogReader:
             return await self._tail_of(run, _Source(run.n, rank, self._stream), count)
         except IntertieError as exc:
             sources = self._separate_streams(exc, run, rank)
+            self._notify(f"version 0.5 serves run {run.n}, so stdout and stderr each have a tail")
             return [line for each in sources for line in await self._tail_of(run, each, count)]
 
     async def _tail_of(self, run: Run, source: _Source, count: int) -> list[LogChunk]:
