@@ -7,7 +7,7 @@ client on her laptop. Only the devices are simulated. Each test needs those befo
 import json
 import re
 import shutil
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
@@ -311,12 +311,12 @@ def test_empty_nodes_get_the_new_features(labs: Consortium) -> None:
     labs.laptop.run("intertie workspace stop")
 
 
-def invoiced_seconds(payer: Host) -> Counter[str]:
-    """Verify all invoices of a project, and return for how long they bill each task's ranks."""
+def invoiced_seconds(payer: Host) -> dict[str, Counter[int]]:
+    """Verify all invoices of a project, and return for how long they bill each rank of a task."""
     old = json.loads(payer.path("old.json").read_text())
     assert payer.json(f"intertie bill invoice {old['invoice']['number']}") == old
     payer.run("intertie bill metering pull logs")
-    seconds = Counter[str]()
+    seconds: dict[str, Counter[int]] = defaultdict(Counter)
     for number in payer.run("intertie bill invoice -o name").split():
         file = f"{number}.json"
         payer.run(f"intertie bill invoice {number} -o json > {file}")
@@ -329,21 +329,23 @@ def invoiced_seconds(payer: Host) -> Counter[str]:
                     json.loads, payer.run(f"{verify} --line {position}").splitlines()
                 ):
                     if not record["run"].endswith(".0"):  # That is staging.
-                        seconds[record["task"]] += record["quantity"] / 100  # A tenth of a core.
+                        # Each rank has a tenth of a core.
+                        seconds[record["task"]][record["rank"]] += record["quantity"] / 100
     return seconds
 
 
-def check_billed_once(task: Any, billed_s: float) -> None:
-    """Compare the invoiced time of one rank with the task's runs."""
+def check_billed_once(task: Any, ranks_s: list[float]) -> None:
+    """Compare the invoiced time of each rank with the task's runs, which show the longest."""
+    assert len(ranks_s) == task["spec"].get("gang", {}).get("nodes", 1)
     parse = datetime.fromisoformat
     runs = [run for run in task["runs"] if "start_time" in run]
     process_s = sum(float(run.get(key, "0s")[:-1]) for run in runs for key in ("useful", "lost"))
-    assert billed_s == pytest.approx(process_s, abs=1), task
+    assert max(ranks_s) == pytest.approx(process_s, abs=1), task
     elapsed_s = sum(
         (parse(run["end_time"]) - parse(run["start_time"])).total_seconds() for run in runs
     )
     # A run ends after its last upload, which is free. A lost usage sample would be a minute.
-    assert elapsed_s - 30 < billed_s < elapsed_s + 5, task
+    assert all(elapsed_s - 30 < billed_s < elapsed_s + 5 for billed_s in ranks_s), task
 
 
 def close_and_check_invoices(labs: Consortium) -> bool:
@@ -353,8 +355,7 @@ def close_and_check_invoices(labs: Consortium) -> bool:
         assert len(invoiced) == task_count
         for task_id, seconds in invoiced.items():
             task = payer.json(f"intertie task show {task_id}")
-            ranks = task["spec"].get("gang", {}).get("nodes", 1)
-            check_billed_once(task, seconds / ranks)
+            check_billed_once(task, list(seconds.values()))
             starts = sum(run.get("placements", 0) for run in task["runs"])
             assert starts == {"training": 3, "failed": 2, "ann": 2}.get(task["spec"]["name"], 1)
     return True
