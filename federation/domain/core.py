@@ -907,7 +907,7 @@ class FederationCore:
         if is_current:
             self._updates.on_run_update(region, update)
         self._runs.on_update(region, update)
-        if update.checkpoint is not None and not is_current:
+        if not is_current:
             self.copies.on_stale_update(region, update)
 
     def _dispatch_message(self, event: events.MessageReceived) -> None:  # noqa: C901 - one case per type

@@ -16,7 +16,11 @@ from federation.domain.copies.fallback import CopyFallback
 from federation.domain.copies.inputs import TaskInputs
 from federation.domain.copies.item_copies import ItemCopies
 from federation.domain.copies.items import with_item
-from federation.domain.copies.losses import record_loss, record_replacement
+from federation.domain.copies.losses import (
+    record_loss,
+    record_replaced_checkpoint,
+    record_replaced_disk,
+)
 from federation.domain.copies.queues import DAY_MS, CopyQueues
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.restores import RestoredRegions
@@ -195,13 +199,18 @@ class CopyController:
 
     def on_stale_update(self, region: str, update: RunUpdate) -> None:
         """Check which snapshots a region still has of a run that its task has given up."""
-        newest, name = update.checkpoint, TaskName.parse(update.task)
-        if newest is None or newest.token.epoch != update.token.epoch or name.shard >= SHARDS:
+        name = TaskName.parse(update.task)
+        newest = update.checkpoint
+        if newest is not None and newest.token.epoch != update.token.epoch:
+            newest = None  # The run has only restored it.
+        if (newest is None and update.last_disk is None) or name.shard >= SHARDS:
             return
 
         def check(_: CatalogRead | None = None) -> None:
+            if newest is not None and (task := self.catalog.get(name.id)) is not None:
+                record_replaced_checkpoint(self.catalog, self.regions, task, region, newest)
             if (task := self.catalog.get(name.id)) is not None:
-                record_replacement(self.catalog, self.regions, task, region, newest)
+                record_replaced_disk(self.catalog, task, region, update)
 
         if self.catalog.get(name.id) is None:
             self.catalog.read_task(name, check)

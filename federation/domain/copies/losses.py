@@ -10,9 +10,11 @@ from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import copy_at, locations_of, with_copy, with_primary
 from federation.domain.events import DataLost
 from intertie.base.values import changed
+from intertie.model.federation_session import RunUpdate
 from intertie.model.snapshot_choice import written_by
 from intertie.model.stored_items import PRIMARY_STATES, ItemKind, LocationState, StoredItem
-from intertie.model.task import CheckpointCopy, CheckpointRef, Task
+from intertie.model.task import CheckpointCopy, CheckpointRef, Run, Task
+from intertie.model.token import Epoch
 
 
 def record_loss(
@@ -47,7 +49,7 @@ def record_loss(
     catalog.save(task, after, reason, message)
 
 
-def record_replacement(
+def record_replaced_checkpoint(
     catalog: DataCatalog, regions: CopyRegions, task: Task, region: str, newest: CheckpointRef
 ) -> None:
     """Stop counting a snapshot that its run has replaced after the task gave that run up.
@@ -55,7 +57,7 @@ def record_replacement(
     The task does not accept `newest`, and the run's region keeps only the snapshots in it.
     """
     epoch = newest.token.epoch
-    run = next((r for r in task.runs if (r.region, r.token.epoch) == (region, epoch)), None)
+    run = _run_at(task, region, epoch)
     known = written_by(run) if run is not None else None
     if known is None or known.snapshots[0] in newest.snapshots:
         return
@@ -66,10 +68,36 @@ def record_replacement(
         item = find_item(task, ItemKind.CHECKPOINT)
     if item is None or item.sha256 != known.manifest or region not in item.intact_regions:
         return
-    message = f"run {epoch.n} went on saving in {region} after it was given up"
-    message += f", which replaced snapshot {known.step} there"
+    message = _replaced_message(region, epoch, f"snapshot {known.step}")
     item = changed(item.with_location(region, LocationState.LOST), problem=message)
     catalog.save(task, without_lost_snapshots(with_item(task, item), regions), "COPY_LOST", message)
+
+
+def record_replaced_disk(catalog: DataCatalog, task: Task, region: str, update: RunUpdate) -> None:
+    """Stop counting a last disk that its run has replaced after the task gave that run up."""
+    epoch = update.token.epoch
+    run = _run_at(task, region, epoch)
+    known = run.last_disk if run is not None else None
+    item = find_item(task, ItemKind.LAST_DISK, epoch.n)
+    if known is None or item is None or region not in item.intact_regions:
+        return
+    kept = [ref for ref in (update.checkpoint, update.last_disk) if ref is not None]
+    if any(known.snapshots[0] in ref.snapshots for ref in kept):
+        return
+    if all((ref.token, ref.step) <= (known.token, known.step) for ref in kept):
+        return
+    message = _replaced_message(region, epoch, "its last disk")
+    item = changed(item.with_location(region, LocationState.LOST), problem=message)
+    catalog.save(task, with_item(task, item), "COPY_LOST", message)
+
+
+def _run_at(task: Task, region: str, epoch: Epoch) -> Run | None:
+    return next((r for r in task.runs if (r.region, r.token.epoch) == (region, epoch)), None)
+
+
+def _replaced_message(region: str, epoch: Epoch, what: str) -> str:
+    cause = f"run {epoch.n} went on saving in {region} after it was given up"
+    return f"{cause}, which replaced {what} there"
 
 
 def _reported_item(task: Task, loss: DataLost) -> StoredItem | None:

@@ -7,11 +7,15 @@ import pytest
 from federation.domain.deletions import SECRET
 from federation.domain.events import ChangeSecrets, DataLost, DeleteTasks
 from intertie.base.values import changed
+from intertie.errors import IntertieError
 from intertie.model.federation_session import DeleteData
 from intertie.model.secrets import Secret, StoredSecret
+from intertie.model.snapshot_choice import with_selected
 from intertie.model.spec import CheckpointSpec, PayloadRef, Placement, Residency
-from intertie.model.states import FailureClass, OnDisconnect, Outcome
+from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState
 from intertie.model.stored_items import ItemKind
+from intertie.model.task import CheckpointRef
+from intertie.model.token import Token
 from serverlib.runtime.effects import Fail
 from tests.support.federation import make_spec, messages, one, present
 from tests.unit.federation.regions.test_copies import OUTPUT, Scene
@@ -222,3 +226,23 @@ def test_snapshot_that_a_lost_run_has_replaced_is_read_from_its_copy() -> None:
     assert scene.answer().source.region == "us"
     assert present(scene.shown.checkpoint_origin).region == "us"
     assert len(scene.events("COPY_LOST")) == 1
+
+
+@pytest.mark.parametrize("field", ["checkpoint", "last_disk"])
+def test_last_disk_that_a_lost_run_has_replaced_no_longer_counts(field: str) -> None:
+    scene = Scene("us", on_disconnect=OnDisconnect.MOVE)
+    token = Token(scene.current.epoch, 1)
+    disk = CheckpointRef(step=1, manifest="b" * 64, size=7, token=token, committed_ms=1)
+    scene.harness.update(scene.task, RunState.RUNNING, last_disk=disk)
+    scene.harness.disconnect("eu")
+    scene.harness.cancel(scene.task)
+    scene.harness.advance(30)
+    scene.harness.connect("eu")
+    scene.harness.update(scene.task, RunState.RUNNING, last_disk=disk)
+    assert with_selected(scene.shown, "1:last-disk").checkpoint == disk
+
+    newer: dict[str, Any] = {field: changed(disk, step=2, manifest="c" * 64)}
+    scene.harness.update(scene.task, RunState.RUNNING, **newer)
+    assert len(scene.events("COPY_LOST")) == 1
+    with pytest.raises(IntertieError, match="No region has the last disk of run 1"):
+        with_selected(scene.shown, "1:last-disk")
