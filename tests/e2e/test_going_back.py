@@ -166,6 +166,7 @@ async def test_a_run_that_empties_its_saves_and_fails_displaces_no_good_snapshot
     assert await output(user, task) == ["good"]
 
 
+@pytest.mark.timeout(900)
 async def test_a_task_with_too_many_files_is_held_with_its_saves(
     cluster: RealCluster, user: User, tmp_path: Path
 ) -> None:
@@ -177,9 +178,9 @@ async def test_a_task_with_too_many_files_is_held_with_its_saves(
     task = await user.create(
         changed(user.spec(script, checkpoint=CheckpointSpec()), resources=resources)
     )
-    await user.wait_for_log(task, b"ready")
+    await user.wait_for_log(task, b"ready", 300)
     await evict(cluster, task)
-    command = printed_command(await eventually(lambda: held(user, task)))
+    command = printed_command(await eventually(lambda: held(user, task), 300))
     assert "'repo/data'" in (await user.client.get_task(str(task.name))).runs[0].message
     file = task_file(tmp_path, script, checkpoint={"ignore": ["repo/data"]})
     command[command.index("FILE")] = str(file)

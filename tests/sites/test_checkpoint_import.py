@@ -32,7 +32,8 @@ def test_an_import_resumes_after_each_outage_and_shows_its_progress(bed: Bed) ->
     laptop.write("save.yaml", TASK.format(name="save", region="eu", script=SAVE))
     laptop.write("load.yaml", TASK.format(name="load", region="us", script="sha256sum -c sum"))
     laptop.run("intertie submit save.yaml --wait")
-    bed.set_wan(rtt_ms=100, mbit_per_s=20)
+    # On a faster link the restore would begin at once, and the node would report the progress.
+    bed.set_wan(rtt_ms=100, mbit_per_s=5)
     laptop.run("intertie submit load.yaml --resume-from save")
     percents = [0]
 

@@ -117,6 +117,10 @@ class ImportingRuns:
             state.progress_ns = now.boot_ns
         state.problem = event.problem
         if run.is_import_ending:
+            # The node reports the progress now, but cannot know why its restore stands still.
+            text = f"{_fetching(run)}: {event.problem}"
+            if run.node and event.problem and text != run.message:
+                self.controller.update(run, run.revised(message=text, redacted_message=text))
             return
         # A home is written in place, so its restore must not begin before it is verified.
         is_ending = _ends_within(event, restore_ms + _START_MS)
@@ -155,7 +159,9 @@ class ImportingRuns:
 
     def _admit(self, run: RegionRank, **fields: object) -> None:
         if not run.is_import_ending:
-            fields |= {"wait": None, "progress": None, "message": "", "redacted_message": ""}
+            fields |= {"wait": None, "progress": None}
+        if run.node or not run.is_import_ending:
+            fields |= {"message": "", "redacted_message": ""}
         for rank in self.runs.ranks(run):
             self.runs.save(rank, rank.revised(**fields))
         self.controller.session.report(self.runs.by_key[run.key])

@@ -96,10 +96,14 @@ def test_the_restore_overlaps_the_end_of_a_fast_import(nodes: int, arrives: bool
 
     assert not sent(progress(999), StartRun)
     assert len(sent(progress(1001), StartRun)) == nodes
+    outage = ImportProgressed(key=KEY, problem="west is unreachable")
+    assert sent(region.handle(outage), RunUpdate)[-1].message.endswith(": west is unreachable")
+    assert not sent(region.handle(outage), RunUpdate)
     snapshot = REF.snapshots[0] if arrives else None
     out = region.handle(ImportEnded(key=KEY, snapshot=snapshot, problem="it is gone"))
     assert len(sent(out, StopRun)) == (0 if arrives else nodes)
     assert region.run(TASK).imported == snapshot
+    assert not (arrives and region.run(TASK).message)
 
 
 def test_a_long_restore_overlaps_for_as_long_as_the_nodes_are_measured_to_need() -> None:
