@@ -114,6 +114,33 @@ class _Received(set[str]):
     """The digests that the running pulls of one task's data have received."""
 
 
+@dataclass(eq=False)
+class _BlobTransfer:
+    """A blob that one pull at a time receives. Its bytes also count for the pulls that wait."""
+
+    sha256: str
+    size: int
+    received_bytes: int = 0
+    _lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _pulls: list[TransferProgress] = field(default_factory=list)
+
+    @asynccontextmanager
+    async def turn(self, progress: TransferProgress) -> AsyncIterator[None]:
+        """Wait until no other pull receives the blob."""
+        self._pulls.append(progress)
+        progress.done_bytes += self.received_bytes
+        try:
+            async with self._lock:
+                yield
+        finally:
+            self._pulls.remove(progress)
+
+    def set_received(self, received_bytes: int) -> None:
+        for progress in self._pulls:
+            progress.done_bytes += received_bytes - self.received_bytes
+        self.received_bytes = received_bytes
+
+
 class Puller:
     """Pulls into the region's store. Concurrent pulls share the transfer of their common blobs."""
 
@@ -121,7 +148,8 @@ class Puller:
         self._direct = direct
         self._space = space
         self.references = space.references
-        self._locks = WeakValueDictionary[object, asyncio.Lock]()
+        self._locks = WeakValueDictionary[str, asyncio.Lock]()
+        self._blobs = WeakValueDictionary[object, _BlobTransfer]()
         self._progress = WeakValueDictionary[str, TransferProgress]()
         self._received = WeakValueDictionary[object, _Received]()
 
@@ -188,12 +216,14 @@ class Puller:
 
         async def work(digests: Iterator[str]) -> None:
             for sha256 in digests:
-                async with self._locks.setdefault((id(received), sha256), asyncio.Lock()):
-                    if sha256 in received and await self._share(reference, sha256):
-                        progress.done_bytes += sizes[sha256]
-                    elif not await self._receive_directly(reference, source, sha256, sizes[sha256]):
+                blob = _BlobTransfer(sha256, sizes[sha256])
+                blob = self._blobs.setdefault((id(received), sha256, blob.size), blob)
+                async with blob.turn(progress):
+                    is_shared = sha256 in received and await self._share(reference, sha256)
+                    if not (is_shared or await self._receive_directly(reference, source, blob)):
                         async with _reporting_damage(source, sha256):
-                            await self._receive(reference, source.read, sha256, sizes[sha256])
+                            await self._receive(reference, source.read, blob)
+                    blob.set_received(blob.size)
                     received.add(sha256)
                     progress.received.add(sha256)
                     if arrival := progress.arrivals.get(sha256):
@@ -269,22 +299,22 @@ class Puller:
         await self._space.admit(lease, size, remaining, is_copy=_is_copy(reference))
 
     async def _receive_directly(
-        self, reference: Reference, source: PullSource, sha256: str, size: int
+        self, reference: Reference, source: PullSource, blob: _BlobTransfer
     ) -> bool:
         """Return False after any failure. The stream then finds its cause, or gets the blob."""
+        sha256 = blob.sha256
+        size = blob.size
         direct, remote = self._direct, source.direct
         if not (direct and remote and remote.breaker.is_usable and is_direct_size(size)):
             return False
         location = await remote.locate(sha256, may_wait=True)
         if location is None:
             return False
-        lease, progress = self.references.pull_lease(reference), self.progress(reference)
-        received = 0
+        lease = self.references.pull_lease(reference)
+        blob.set_received(0)
 
         def on_received(count: int) -> None:
-            nonlocal received
-            received += count
-            progress.done_bytes += count
+            blob.set_received(blob.received_bytes + count)
 
         await self._admit(reference, sha256, size)
         try:
@@ -300,20 +330,19 @@ class Puller:
         if await direct.commit(blobs, lease.key, sha256, size, partial(self._space.record, lease)):
             remote.breaker.on_success()
             return True
-        progress.done_bytes -= received
+        blob.set_received(0)
         return False
 
-    async def _receive(self, reference: Reference, read: ReadBlob, sha256: str, size: int) -> None:
-        lease, progress = self.references.pull_lease(reference), self.progress(reference)
+    async def _receive(self, reference: Reference, read: ReadBlob, blob: _BlobTransfer) -> None:
+        lease = self.references.pull_lease(reference)
         blobs = self.references.blobs.of(lease.project)
-        upload = await blobs.begin(sha256, size, owner=lease.key, prove=True)
-        progress.done_bytes += upload.offset
-        if upload.offset < size:
-            async with aclosing(read(sha256, upload.offset)) as stream:
+        upload = await blobs.begin(blob.sha256, blob.size, owner=lease.key, prove=True)
+        blob.set_received(upload.offset)
+        if upload.offset < blob.size:
+            async with aclosing(read(blob.sha256, upload.offset)) as stream:
                 async for data in stream:
-                    await self._admit(reference, sha256, len(data))
-                    await upload.append(upload.offset, data)
-                    progress.done_bytes += len(data)
+                    await self._admit(reference, blob.sha256, len(data))
+                    blob.set_received(await upload.append(upload.offset, data))
         await upload.finish(partial(self._space.record, self.references.pull_lease(reference)))
 
 

@@ -9,6 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
+from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from regional.storage.pull import Puller, PullSource
@@ -17,6 +18,7 @@ from serverlib.blobs.references import Reference, References, StorageClass
 from serverlib.blobs.space import IDLE_MS, StoreSpace
 from tests.support.blob_table import digest, manifest_of, open_table
 from tests.support.clock import FakeClock
+from tests.support.waiting import eventually
 
 MIB = 1 << 20
 _numbers = itertools.count()
@@ -152,6 +154,36 @@ async def test_pulls_that_share_a_snapshot_may_take_hours(
         await asyncio.gather(*(puller.pull(t, PullSource(read=read, tasks=["t"])) for t in trees))
     for tree in trees:
         assert set(await table.blobs_of(tree)) == set(served)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_a_pull_that_waits_for_another_makes_progress_with_it(
+    tmp_path: Path, is_cancelled: bool
+) -> None:
+    table = await open_table(tmp_path, FakeClock())
+    manifest = manifest_of(b"0123456789")
+    gate = asyncio.Event()
+
+    async def read(sha256: str, _: int) -> AsyncGenerator[bytes, None]:
+        if sha256 == digest(manifest):
+            yield manifest
+            return
+        yield b"0123"
+        await gate.wait()
+        yield b"456789"
+
+    puller = Puller(StoreSpace(table))
+    trees = [tree_of(table, name, StorageClass.SNAPSHOT, b"0123456789") for name in "ab"]
+    progresses = [puller.progress(tree) for tree in trees]
+    pulls = []
+    for tree, progress in zip(trees, progresses, strict=True):
+        pulls.append(asyncio.create_task(puller.pull(tree, PullSource(read=read, tasks=["t"]))))
+        await eventually(lambda: progress.done_bytes == len(manifest) + 4)  # noqa: B023 - awaited
+    if is_cancelled:
+        await cancel_and_wait(pulls.pop(0))
+    gate.set()
+    await asyncio.gather(*pulls)
+    assert progresses[1].done_bytes == progresses[1].total_bytes == len(manifest) + 10
 
 
 @pytest.mark.parametrize(("other_mib", "guest_mib"), [(0, 200), (500, 100), (960, 10)])
