@@ -1,7 +1,8 @@
 """Let a task resume from a copy when its checkpoint's region is leaving, lost or faulty.
 
 A copy of the same snapshot costs nothing. An older one loses work, so a task first waits for an
-unreachable region as long as redoing that work would take.
+unreachable region as long as redoing that work would take. Nothing would redo a person's edits, so
+a workspace that has saved its home waits for as long as that region is a member.
 """
 
 from itertools import takewhile
@@ -23,7 +24,7 @@ from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.states import FailureClass, TaskState
+from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import CheckpointCopy, CheckpointRef, Task
 from intertie.model.units import format_millis
 
@@ -32,6 +33,12 @@ MAX_WAIT_MS = 600_000
 the two, so their times can overstate the work."""
 _STALLED = (TaskState.HELD, TaskState.UNKNOWN, TaskState.CANCELLING)
 """In these states a live task gets no new run, so `reconcile` may not switch to a copy."""
+
+
+def has_saved_home(task: Task) -> bool:
+    """Return whether a task is a workspace whose last started run was not lost or fenced."""
+    started = [run for run in task.runs if run.started_ms]
+    return task.is_workspace and bool(started) and started[-1].outcome is not Outcome.LOST
 
 
 class CopyFallback:
@@ -82,9 +89,12 @@ class CopyFallback:
                 if proven is not None and proven.position == (ref.token, ref.step):
                     self._switch(task, task, proven, f"{region} is leaving")
             return 0
-        due_ns = since_ns + self._wait_ns(ref, best)
-        if not self._regions.is_gone(region) and self._effects.now.boot_ns < due_ns:
-            return due_ns
+        if not self._regions.is_gone(region):
+            if not is_current and has_saved_home(task):
+                return 0
+            due_ns = since_ns + self._wait_ns(ref, best)
+            if self._effects.now.boot_ns < due_ns:
+                return due_ns
         self._switch(task, task, best, f"{region or 'its region'} is unavailable")
         return 0
 

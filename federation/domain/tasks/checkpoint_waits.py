@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import takewhile
 
-from federation.domain.copies.fallback import MAX_WAIT_MS
+from federation.domain.copies.fallback import MAX_WAIT_MS, has_saved_home
 from federation.domain.copies.snapshots import untried_regions
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
@@ -163,6 +163,8 @@ class CheckpointWaits:
             next_step = f"continues when {second} returns; {_from_start(task)}"
         elif second:
             next_step = f"continues when {region} returns, or from the copy in {second}"
+            if has_saved_home(task) and not any(c.has(task.checkpoint) for c in task.copies):
+                next_step += f", which is older, once an administrator has removed {region}"
         elif state is RegionState.REMOVED:
             detail = f"all copies of {snapshot} are gone: {region} was removed"
             next_step = f"waits until it is cancelled; {_from_start(task)}"

@@ -8,12 +8,19 @@ from federation.domain.events import ChangeRegion, CreateDrain, DeleteTasks
 from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.federation_session import DeleteData
 from intertie.model.pool import LendingTerms
-from intertie.model.spec import CheckpointSpec, IfUnavailable, Placement, Residency
+from intertie.model.spec import (
+    CheckpointSpec,
+    IfUnavailable,
+    Kind,
+    Placement,
+    Residency,
+    WorkspaceSpec,
+)
 from intertie.model.states import FailureClass, Outcome, RegionState, RunState, TaskState
 from intertie.model.task import CheckpointRef, OutputTree, Plan, Task
 from intertie.model.token import Token
 from serverlib.runtime.effects import Tick
-from tests.support.federation import CoreHarness, make_spec, messages, present
+from tests.support.federation import CoreHarness, make_node_class, make_spec, messages, present
 
 MINUTE_MS = 60_000
 OUTPUT = OutputTree(sha256="a" * 64, size=7)
@@ -24,6 +31,8 @@ class Scene:
 
     def __init__(self, *regions: str, **spec: Any) -> None:
         self.harness = CoreHarness(copy_bytes=1 << 30, serves=True)
+        if "workspace" in spec:
+            self.harness.connect(classes=(make_node_class(tags={"task_isolation": "sandbox"}),))
         self.task = self.harness.run_task(make_spec(**spec))
         self._seen = 0
         self._ref: CheckpointRef | None = None
@@ -220,6 +229,36 @@ def test_task_falls_back_after_waiting_as_long_as_the_work_would_take() -> None:
     first = scene.current.runs[0]
     assert (first.useful_ms, first.lost_ms) == (MINUTE_MS, 2 * MINUTE_MS)
     assert len(scene.events("CHECKPOINT_COPY_USED")) == 1
+
+
+@pytest.mark.parametrize("outcome", [Outcome.EVICTED, Outcome.LOST])
+def test_saved_home_is_replaced_by_an_older_copy_only_when_its_region_is_removed(
+    outcome: Outcome,
+) -> None:
+    scene = Scene("us", kind=Kind.WORKSPACE, workspace=WorkspaceSpec(), checkpoint=CheckpointSpec())
+    scene.save(1)
+    scene.answer()
+    scene.save(2)
+    scene.end(outcome)
+    scene.harness.disconnect("eu")
+    scene.harness.advance(900)
+    if outcome is Outcome.EVICTED:
+        assert present(scene.current.checkpoint).step == 2
+        assert "has removed eu" in scene.events("CHECKPOINT_UNAVAILABLE")[-1]
+        scene.harness.cancel(scene.task)
+        download = scene.harness.core.copies.fallback.readable(scene.current)
+        assert present(download.checkpoint).step == 1
+        scene.harness.retry(scene.task)
+        scene.harness.advance(900)
+        assert scene.current.state is TaskState.PENDING
+        assert present(scene.current.checkpoint).step == 2
+        scene.harness.handle(
+            ChangeRegion(
+                correlation_id=1, region="eu", to=RegionState.REMOVED, reason="r", actor="a"
+            )
+        )
+        scene.harness.advance(1)
+    assert present(scene.current.checkpoint).step == 1
 
 
 def test_short_outage_does_not_discard_the_work_that_an_old_copy_lacks() -> None:
