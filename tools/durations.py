@@ -27,7 +27,9 @@ def merge_part(check: Check, recorded: Mapping[str, float], logs: Path) -> dict[
             return dict(recorded)
         return {check.name: round(json.loads(passed.read_bytes())["seconds"], 1)}
     results = read_results(logs / f"{check.name}.jsonl")
-    results |= read_results(logs / f"{check.name}.repeat.jsonl")
+    # A failed repetition can be older than the results of a resumed part.
+    repeated = read_results(logs / f"{check.name}.repeat.jsonl")
+    results |= {name: test for name, test in repeated.items() if test.outcome == "passed"}
     cases: dict[str, list[RecordedTest]] = defaultdict(list)
     for result in results.values():
         cases[result.name.partition("[")[0]].append(result)

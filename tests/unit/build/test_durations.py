@@ -21,7 +21,8 @@ def test_a_partial_run_updates_and_a_whole_run_replaces(tmp_path: Path) -> None:
     write_results(tmp_path / "part.jsonl", outcomes)
     assert merge_part(PART, recorded, tmp_path) == {**kept, "a.py::good": 4}
 
-    write_results(tmp_path / "part.repeat.jsonl", {"a.py::bad": "passed"})
+    repeated = {"a.py::bad": "passed", "a.py::good[1]": "failed"}
+    write_results(tmp_path / "part.repeat.jsonl", repeated)
     (tmp_path / "part.passed").touch()
     assert merge_part(PART, recorded, tmp_path) == {"a.py::good": 4, "a.py::bad": 2}
 
