@@ -274,7 +274,10 @@ async def test_a_restart_that_has_replaced_the_log_is_shown(
     await eu.end(name)
     await wait_for_state(tasks, name, "SUCCEEDED")
     eu.logs[name, "stdout"] = b"from version 0.5"
-    assert "was restarted" in (await web.get(f"/{name}/log")).text
+    eu.logs[name, "stderr"] = b"a warning"
+    shown = (await web.get(f"/{name}/log")).text
+    assert "was restarted" in shown
+    assert "each stream has its own tail" in shown
 
 
 async def test_only_the_end_of_a_huge_log_is_read(

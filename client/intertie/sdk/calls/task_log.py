@@ -271,8 +271,10 @@ class TaskLogReader:
             return await self._tail_of(run, _Source(run.n, rank, self._stream), count)
         except IntertieError as exc:
             sources = self._separate_streams(exc, run, rank)
-            self._notify(f"version 0.5 serves run {run.n}, so stdout and stderr each have a tail")
-            return [line for each in sources for line in await self._tail_of(run, each, count)]
+            tails = [await self._tail_of(run, each, count) for each in sources]
+            if all(tails):
+                self._notify(f"version 0.5 serves run {run.n}, so each stream has its own tail")
+            return list(chain(*tails))
 
     async def _tail_of(self, run: Run, source: _Source, count: int) -> list[LogChunk]:
         """Read ever more of the end, until it has a line more than `count`, which may be cut."""
