@@ -25,7 +25,7 @@ from edge_agent.sandbox.runtime import NO_NETWORK, Sandbox
 from edge_agent.supervisor.logs import LogReader
 from edge_agent.supervisor.machine.containment import YIELDING
 from edge_agent.supervisor.protocol import ProtocolError
-from edge_agent.supervisor.report import Ended, RunView
+from edge_agent.supervisor.report import RUNNING, Ended, RunView
 from edge_agent.supervisor.spec import StartSpec, StopRequest
 from intertie.base.timeouts import scaled
 from intertie.base.values import Value, changed
@@ -147,6 +147,7 @@ class Trials:
         self._specs = StartSpecBuilder(directories, tasks, self.sandbox)
         self._client: SupervisorClient | None = None
         self._endings: dict[str, asyncio.Future[Ended]] = {}
+        self._running: set[str] = set()
 
     async def connect(self, supervisor: SupervisorProcess) -> None:
         """Start the supervisor and wait for it. Raises OSError."""
@@ -214,7 +215,7 @@ class Trials:
         assert spec.timeout_ms is not None, "each trial has a timeout"
         await self._client.request("start", **spec.to_body())
         if is_stopped:
-            while not (_read_log(spec.stdout) or ending.done() or self._client.closed.done()):
+            while not (self._is_ready(spec) or ending.done() or self._client.closed.done()):
                 await asyncio.wait([ending], timeout=_POLL_S)
             stop = StopRequest(spec.run, spec.token, "selftest", grace_ms=scaled(_KILL_MS))
             await self._client.request("stop", **stop._asdict())
@@ -228,7 +229,13 @@ class Trials:
             raise OSError("a task hangs, or its supervisor has died; check the kernel log")
         return ending.result()
 
+    def _is_ready(self, spec: StartSpec) -> bool:
+        # A task can print before its start is reported. Until then, a stop ends the launcher.
+        return spec.run in self._running and bool(_read_log(spec.stdout))
+
     def _on_update(self, view: RunView) -> None:
+        if view.state == RUNNING:
+            self._running.add(view.run)
         ending = self._endings[view.run.rpartition("/runs/")[0]]
         if view.ended is not None and not ending.done():
             ending.set_result(view.ended)
