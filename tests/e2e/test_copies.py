@@ -37,6 +37,7 @@ from tests.support.cluster import (
     make_cluster,
     separate_regions,
 )
+from tests.support.federation import present
 from tests.support.waiting import eventually, let_pass
 
 REGION = """
@@ -354,6 +355,62 @@ async def test_user_continues_a_task_and_a_workspace_of_a_lost_region(tmp_path: 
         assert "workspace start lab" in await cli(cluster, "task", "fence", "lab", "--yes")
         await cli(cluster, "workspace", "start", "lab")
         await user.wait_for_log(lab, b"restored")
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(600)
+async def test_older_copy_never_stands_in_silently(tmp_path: Path) -> None:
+    async with federation(WEST, EAST, east_space="5MB") as (cluster, user):
+        task = await user.submit("sleep 600", name="train", placement=IN_WEST, checkpoint=OFTEN)
+        spec = user.spec("sleep 600", name="lab", placement=IN_WEST)
+        lab = (await user.client.create_workspace(spec)).task
+
+        async def save(each: Task, script: str) -> None:
+            script = f"cd $INTERTIE_CHECKPOINT_DIR; {script}"
+            await cli(cluster, "task", "exec", each.id, "--", "sh", "-c", script)
+            await cli(cluster, "task", "checkpoint", each.id, "--save")
+
+        for each in (task, lab):
+            await user.wait_until(each, lambda t: t.state is TaskState.RUNNING, "the start")
+            await save(each, "mkdir code; echo old > code/version")
+            await user.wait_until(
+                each, lambda t: held(t) == {"east": present(t.checkpoint).step}, "a copy"
+            )
+            # This save does not fit into east, so the copy stays behind.
+            await save(each, "head -c 9000000 /dev/urandom > large; echo new > code/version")
+        await cli(cluster, "task", "cancel", "train", "--wait")
+        await cli(cluster, "workspace", "stop", "lab")
+        await asyncio.to_thread(cluster.stop_region, "west", kill=True)
+        for each in (task, lab):
+            await user.wait_until(
+                each, lambda t: present(t.checkpoint).size < 9_000_000, "the older copy"
+            )
+
+        async def refused(*arguments: str | Path) -> str:
+            result = await asyncio.to_thread(cluster.cli, *arguments)
+            assert result.returncode != 0, result.stdout
+            return " ".join(result.stderr.split())
+
+        file = tmp_path / "task.yaml"
+        file.write_text(format_spec(user.spec("cat $INTERTIE_CHECKPOINT_DIR/code/version")))
+        resumed = await cli(cluster, "submit", file, "--resume-from", "train", "--follow")
+        assert "Only an older copy of the files of train" in resumed
+        assert "\nold\n" in f"\n{resumed}"
+        assert "Only an older copy" in await refused("submit", file, "--resume-from", "lab")
+        code = DataItem(name="code", uri="task:lab/code")
+        file.write_text(format_spec(user.spec("true", data=(code,))))
+        advice = await refused("submit", file)
+        assert "the newest are in west" in advice
+
+        assert "has removed west" in await refused("workspace", "start", "lab", "--timeout", "20")
+        await cli(cluster, "workspace", "stop", "lab")
+        (download,) = re.findall("`intertie ([^`]+) DIR`", advice)
+        assert "Only an older copy" in await cli(cluster, *download.split(), tmp_path / "home")
+        assert (tmp_path / "home/code/version").read_text() == "old\n"
+
+        await asyncio.to_thread(cluster.start_region, "west")
+        await cli(cluster, "workspace", "start", "lab")
+        assert present((await user.client.get_workspace("lab")).task.checkpoint).size > 9_000_000
 
 
 @pytest.mark.heavy

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from intertie.model.debug import UseKind
 from intertie.model.run_conditions import ConditionKind, ProgressStep, RunCondition, StagingProgress
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, WaitReason
 from intertie.model.task import Task
 from intertie.model.units import format_millis, format_size
 from intertie.model.workspaces import Workspace, unsaved_by
@@ -114,7 +114,8 @@ def format_workspace(workspace: Workspace, _: Translate = str) -> str:
     run = task.live_run
     status = format_status(run.conditions, run.progress, _) if run else ""
     if task.wait is not None:
-        advice = task.wait.next if task.is_stranded else ""
+        may_never_end = task.is_stranded or task.wait.reason is WaitReason.CHECKPOINT
+        advice = task.wait.next if may_never_end else ""
         return "; ".join(filter(None, (status, task.wait.detail, advice)))
     loss = _earlier_loss(task, _) if run else ""
     return "; ".join(filter(None, (status, loss, format_pending(workspace, _))))

@@ -9,7 +9,7 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.spec import Kind
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
-from intertie.model.stored_items import ItemKind
+from intertie.model.stored_items import ItemKind, LocationState
 from intertie.model.task import CheckpointRef, Run, Task
 from intertie.model.units import format_millis
 
@@ -67,6 +67,23 @@ def as_of_run(task: Task, n: int, *, last_disk: bool = False) -> Task:
 def _is_disk_lost(task: Task, n: int) -> bool:
     disk = next((i for i in task.items if (i.kind, i.run) == (ItemKind.LAST_DISK, n)), None)
     return disk is not None and not any(each.has_data for each in disk.locations)
+
+
+def older_copy_notice(task: Task) -> str:
+    """Return a sentence if the API shows an older copy in place of the newest snapshot, or ""."""
+    ref, origin = task.checkpoint, task.checkpoint_origin
+    newest = next((item for item in task.items if item.kind is ItemKind.CHECKPOINT), None)
+    if ref is None or origin is None or newest is None:
+        return ""
+    location = newest.location(origin.region)
+    if location is None or location.state is not LocationState.OUTDATED:
+        return ""
+    if ref.manifest == newest.sha256 and not ref.other_ranks:  # The files have not changed since.
+        return ""
+    return (
+        f"Only an older copy of the files of {task.display_name} is reachable "
+        f"(snapshot {ref.step} in {origin.region}); the newest are in {newest.primary_region}."
+    )
 
 
 def has_only_last_disk(task: Task, n: int) -> bool:

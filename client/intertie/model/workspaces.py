@@ -111,6 +111,12 @@ class Workspace(Value, frozen=True):
         return None if run is None else unsaved_by(run)
 
 
+def older_home_remedy(name: str) -> str:
+    """Return what to do about a stopped workspace of which only an older save is reachable."""
+    download = f"intertie task checkpoint {name} --download DIR"
+    return f"Wait for its region, or download the older files: `{download}`."
+
+
 def unsaved_by(run: Run) -> RunCondition | None:
     """Return what a run of a workspace has lost or is failing to save, or None."""
     if run.state is not RunState.ENDED:

@@ -10,6 +10,7 @@ with the same request_id. `intertie.SyncClient` offers the same methods without 
 """
 
 import asyncio
+import logging
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
@@ -55,7 +56,7 @@ from intertie.model.retry import RetryLimits
 from intertie.model.run_record import RecordedRun
 from intertie.model.secrets import Secret
 from intertie.model.sharing import with_exact_directories
-from intertie.model.snapshot_choice import as_of_run, has_only_last_disk
+from intertie.model.snapshot_choice import as_of_run, has_only_last_disk, older_copy_notice
 from intertie.model.spec import TaskSpec
 from intertie.model.storage import StorageReport
 from intertie.model.task import Plan, Run, Task, TaskEvent
@@ -139,6 +140,8 @@ if TYPE_CHECKING:
 
 PAGE = 200
 DELETE_BATCH = 500
+
+_log = logging.getLogger("intertie.files")
 
 
 class Client(WorkspaceCalls, ServiceCalls):
@@ -1113,6 +1116,8 @@ class Client(WorkspaceCalls, ServiceCalls):
         """
         task = await self.get_task(name)
         last_disk = last_disk or has_only_last_disk(task, run)
+        if not run and not last_disk and (notice := older_copy_notice(task)):
+            _log.warning("%s", notice)
         task = as_of_run(task, run, last_disk=last_disk)
         found = await read_checkpoint(self.connection, task, rank=rank, previous=previous)
         if last_disk and task.checkpoint is not None:

@@ -24,6 +24,7 @@ from intertie.model.snapshot_choice import with_selected
 from intertie.model.spec import TaskSpec
 from intertie.model.stored_items import RUN_SNAPSHOTS, ItemKind
 from intertie.model.task import Task
+from intertie.model.workspaces import older_home_remedy
 from serverlib.blobs.store import check_digests
 from serverlib.rpc.call import caller
 from serverlib.runtime.commit_loop import CommitLoop
@@ -198,7 +199,7 @@ def _without_older_saves(readable: Task, newest: Task) -> Task:
         raise error(
             Reason.WRONG_STATE,
             f"Only an older save of {newest.display_name} is reachable.",
-            remedy="Wait for its region, or start the workspace and check its files.",
+            remedy=older_home_remedy(newest.display_name),
         )
     return changed(readable, checkpoint=changed(ref, previous=None))
 

@@ -16,11 +16,12 @@ from intertie.model.dependencies import split_task_uri
 from intertie.model.inputs import BLOB, TREE_FILE, items_of
 from intertie.model.manifest import MAX_FILES, tree_size
 from intertie.model.secrets import INPUT_CREDENTIAL_PATHS
+from intertie.model.snapshot_choice import older_copy_notice
 from intertie.model.spec import DataItem, FileRef, TaskSpec
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_size
-from intertie.model.workspaces import Workspace, WorkspaceState
+from intertie.model.workspaces import Workspace, WorkspaceState, older_home_remedy
 from intertie.sdk.calls.checkpoints import open_trees
 from intertie.sdk.calls.packing import Packed
 from intertie.sdk.connection import Connection
@@ -53,6 +54,8 @@ def check_saved(workspace: Workspace) -> None:
     if checkpoint is None:
         remedy = f"Put files into it first: intertie workspace open {name}"
         raise error(Reason.NOT_FOUND, f"The workspace {name} has no saved home.", remedy=remedy)
+    if notice := older_copy_notice(workspace.task):
+        raise error(Reason.WRONG_STATE, notice, remedy=older_home_remedy(name))
     if workspace.unsaved or workspace.state is WorkspaceState.UNKNOWN:
         why = format_condition(workspace.unsaved) if workspace.unsaved else "it is unreachable"
         raise error(
