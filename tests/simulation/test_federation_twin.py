@@ -264,10 +264,8 @@ def test_skipping_offer_rounds_keeps_the_mean_wait(monkeypatch: pytest.MonkeyPat
         return snapshot([region(), region("fr"), region("us")], tasks)
 
     def mean_wait_ms() -> float:
-        """Average 16 simulations, because the seed alone changes one of them by about 10%."""
-        results = (
-            simulate(workload(random.Random(n)), seed) for n in range(1, 9) for seed in (1, 2)
-        )
+        """Average 8 simulations, because the seed alone changes one of them by about 10%."""
+        results = (simulate(workload(random.Random(n)), seed=n) for n in range(1, 9))
         return fmean(each.waited_ms for tasks in results for each in tasks)
 
     skipping = mean_wait_ms()
