@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.values import changed
+from intertie.model.snapshot_choice import written_by
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, RunState, TaskState
 from intertie.model.task import CheckpointCopy, CheckpointOrigin, CheckpointRef, Run, Task
@@ -117,7 +118,8 @@ def is_superseded(task: Task, n: int, manifest: str) -> bool:
     snapshots until the task ends.
     """
     ref = task.checkpoint
-    following = next((run for run in task.runs if run.n > n and run.started_ms), None)
+    # A run in between that has saved nothing says nothing about where the next save began.
+    following = next((run for run in task.runs if run.n > n and written_by(run)), None)
     if ref is None or ref.token.epoch.n <= n or following is None or not following.resumed_step:
         return False
     own = next((run.checkpoint for run in task.runs if run.n == n), None)

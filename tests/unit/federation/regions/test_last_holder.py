@@ -246,3 +246,25 @@ def test_last_disk_that_a_lost_run_has_replaced_no_longer_counts(field: str) -> 
     assert len(scene.events("COPY_LOST")) == 1
     with pytest.raises(IntertieError, match="No region has the last disk of run 1"):
         with_selected(scene.shown, "1:last-disk")
+
+
+@pytest.mark.parametrize(("between", "last", "is_kept"), [(0, 1, False), (1, 0, True)])
+def test_only_the_run_that_saves_next_can_supersede_a_checkpoint(
+    between: int, last: int, is_kept: bool
+) -> None:
+    """The parameters are the steps that the later runs have reported to resume from."""
+    scene = Scene()
+
+    def run_again() -> None:
+        scene.harness.place_after_backoff("eu")
+        scene.harness.accept(scene.task)
+
+    scene.save(1)
+    scene.end(Outcome.EVICTED)
+    run_again()
+    scene.end(Outcome.EVICTED, resumed_step=between)
+    run_again()
+    scene.save(2)
+    scene.end(Outcome.SUCCEEDED, resumed_step=last)
+    kinds = [item.kind for item in scene.shown.items]
+    assert (ItemKind.EARLIER_CHECKPOINT in kinds) == is_kept
