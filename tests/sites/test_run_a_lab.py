@@ -100,8 +100,10 @@ def lab(module_bed: Bed) -> AgingLab:
 
 def test_a_lab_of_the_last_release_needs_one_last_visit(lab: AgingLab) -> None:
     task = lab.long_task()
-    shutil.copy(built_bundle("x86_64"), lab.head.path(ARCHIVE))
+    archive = built_bundle("x86_64")
+    shutil.copy(archive, lab.head.path(archive.name))  # The old archive is still there.
     printed = lab.head.run(block("Upgrade a lab from 0.5"), WAIT_S)
+    lab.head.run(f"mv {archive.name} {ARCHIVE}")
     for worker in lab.workers:
         assert block("Keep a worker out") in worker.run(line_after("On each worker", printed))
         assert build_of(worker) == build_of(lab.head)
@@ -239,7 +241,8 @@ async def test_the_console_works_on_the_new_head(lab: AgingLab, tmp_path: Path) 
 
 
 def upgrade_command(head: Host) -> str:
-    return block("Upgrade").replace("DIGEST", head.run(f"sha256sum {ARCHIVE}").split()[0])
+    digest = head.run(f"sha256sum {ARCHIVE}").split()[0]
+    return block("Upgrade").replace("ARCHIVE", ARCHIVE).replace("DIGEST", digest)
 
 
 def test_an_upgrade_stops_at_the_first_failed_worker(lab: AgingLab, tmp_path: Path) -> None:

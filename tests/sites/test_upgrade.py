@@ -25,7 +25,6 @@ from tests.support.waiting import eventually_sync
 
 pytestmark = test_lab.pytestmark
 
-ARCHIVE = "intertie-new-linux-x86_64.tar.gz"
 BILL = "intertie --context lab-admin bill"
 INSTALL_S = 600
 WAIT_S = 180
@@ -144,7 +143,7 @@ def install_old_labs(bed: Bed) -> Consortium:
     worker = add_node_host(campus, "w1", "A100:1")
     east = add_node_host(bed.add_site("institute"), "east", "H100:1")
     laptop = campus.add_host("laptop", bare=True)
-    shutil.copy(released_bundle(), head.path(ARCHIVE))
+    shutil.copy(released_bundle(), head.path(released_bundle().name))
     init = code_blocks(test_lab.PAGE, "Start the head")[0].strip()
     printed = head.run(f"{init} --worker --invite-lab east", INSTALL_S)
     worker.run(f"{line_after('On each worker', printed)} --services", INSTALL_S)
@@ -180,7 +179,8 @@ def labs(module_bed: Bed, consortium: Consortium) -> Consortium:
 
 def upgrade_head(head: Host) -> str:
     """Return the line for the workers."""
-    shutil.copy(built_bundle("x86_64"), head.path(ARCHIVE))
+    archive = built_bundle("x86_64")
+    shutil.copy(archive, head.path(archive.name))
     (commands,) = code_blocks("operate/upgrade.md", "Upgrade a consortium from 0.5")
     return line_after("On each worker", head.run(commands, INSTALL_S))
 
