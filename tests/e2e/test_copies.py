@@ -393,14 +393,21 @@ async def test_older_copy_never_stands_in_silently(tmp_path: Path) -> None:
 
         file = tmp_path / "task.yaml"
         file.write_text(format_spec(user.spec("cat $INTERTIE_CHECKPOINT_DIR/code/version")))
-        resumed = await cli(cluster, "submit", file, "--resume-from", "train", "--follow")
-        assert "Only an older copy of the files of train" in resumed
+        resumed = await cli(cluster, "submit", file, "--resume-from", str(task.name), "--follow")
+        assert resumed.count("Only an older copy of the files of train") == 1
         assert "\nold\n" in f"\n{resumed}"
         assert "Only an older copy" in await refused("submit", file, "--resume-from", "lab")
         code = DataItem(name="code", uri="task:lab/code")
         file.write_text(format_spec(user.spec("true", data=(code,))))
         advice = await refused("submit", file)
         assert "the newest are in west" in advice
+        # A client of 0.5 has no check of its own, but validates the input like this.
+        of_home = changed(code, uri=f"task:{lab.id}/code")
+        with pytest.raises(IntertieError, match="Only an older copy"):
+            await user.client.validate_task(user.spec("true", data=(of_home,)))
+        for view in (("task", "show", "train"), ("workspace", "list")):
+            assert "Only an older copy" in " ".join((await cli(cluster, *view)).split())
+        assert "west is unreachable" in await refused("task", "checkpoint", "train", "--run", "1")
 
         assert "has removed west" in await refused("workspace", "start", "lab", "--timeout", "20")
         await cli(cluster, "workspace", "stop", "lab")

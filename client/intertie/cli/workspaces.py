@@ -424,8 +424,8 @@ class _StatusPrinter:
             wait = workspace.task.wait
             if wait is not None and wait.reason is WaitReason.NO_MATCHING_REGION:
                 print_notice(
-                    "To ask for less, stop it and start it with --memory, --disk or --gpus. "
-                    f"For other remedies: intertie task explain {workspace.task.id}"
+                    f"For the cause and its remedy: intertie task explain {workspace.task.id}. "
+                    "To change a setting such as --memory or --gpus, stop it and start it again."
                 )
         self._last = line
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 
 from intertie.model.debug import UseKind
 from intertie.model.run_conditions import ConditionKind, ProgressStep, RunCondition, StagingProgress
+from intertie.model.snapshot_choice import older_copy_notice
 from intertie.model.states import Outcome, WaitReason
 from intertie.model.task import Task
 from intertie.model.units import format_millis, format_size
@@ -110,7 +111,7 @@ def format_workspace(workspace: Workspace, _: Translate = str) -> str:
     """Say why a workspace has stopped, what its run reports, or what it waits for."""
     task = workspace.task
     if task.held is not None:
-        return task.message
+        return "; ".join(filter(None, (task.message, older_copy_notice(task))))
     run = task.live_run
     status = format_status(run.conditions, run.progress, _) if run else ""
     if task.wait is not None:

@@ -76,9 +76,9 @@ def older_copy_notice(task: Task) -> str:
     if ref is None or origin is None or newest is None:
         return ""
     location = newest.location(origin.region)
-    if location is None or location.state is not LocationState.OUTDATED:
-        return ""
-    if ref.manifest == newest.sha256 and not ref.other_ranks:  # The files have not changed since.
+    is_outdated = location is not None and location.state is LocationState.OUTDATED
+    # The item has only the digest of rank 0, so it cannot show that a gang's files are the same.
+    if ref.manifest == newest.sha256 and not (ref.other_ranks and is_outdated):
         return ""
     return (
         f"Only an older copy of the files of {task.display_name} is reachable "

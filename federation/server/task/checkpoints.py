@@ -20,7 +20,7 @@ from intertie.identity.spiffe import Role
 from intertie.model.federation_session import ReadBytes
 from intertie.model.names import TaskName
 from intertie.model.outputs import continued_runs
-from intertie.model.snapshot_choice import with_selected
+from intertie.model.snapshot_choice import older_copy_notice, with_selected
 from intertie.model.spec import TaskSpec
 from intertie.model.stored_items import RUN_SNAPSHOTS, ItemKind
 from intertie.model.task import Task
@@ -88,7 +88,7 @@ class CheckpointReader:
                     raise
 
     async def _regions_of(self, task: Task, request: pb.ReadTaskCheckpointRequest) -> list[str]:
-        """Return the connected regions that have snapshots of the run, or else the run's own.
+        """Return the regions to ask for a snapshot of the run, the connected ones first.
 
         A request names only a blob, and a run's checkpoint and last disk can be in two regions.
         """
@@ -102,7 +102,13 @@ class CheckpointReader:
         items = (find_item(task, kind, request.run) for kind in RUN_SNAPSHOTS)
         regions += [item.primary_region for item in items if item is not None]
         connected = list(dict.fromkeys(filter(is_connected, regions)))
-        return connected or [run_of(task, request.run).region]
+        if not connected:
+            return [run_of(task, request.run).region]
+        if caller().role is Role.SCHEDULER:  # Its run fails, and the task then waits without one.
+            return connected
+        # While a member with other snapshots is unreachable, NOT_FOUND would claim a loss.
+        is_gone = self._tasks.core.copies.regions.is_gone
+        return connected + [r for r in regions if r not in connected and not is_gone(r)][:1]
 
     async def _report_loss(self, task: Task, stored: pb.StoredRun) -> None:
         kind = stored.lost_item or dropped_kind_of_0_5(task, stored.run)
@@ -174,10 +180,12 @@ class CheckpointReader:
         await self._ownership.check_checkpoint(source)
         if has_selector:
             source = with_selected(source, selector)
-        newest = source
+        is_home = source.is_workspace and not has_selector
+        if is_home:
+            self.check_newest_home(source)
         source = self._tasks.core.copies.fallback.readable(source)
-        if source.is_workspace and not has_selector:
-            source = _without_older_saves(source, newest)
+        if is_home and source.checkpoint is not None:
+            source = changed(source, checkpoint=changed(source.checkpoint, previous=None))
         # As for a task's own snapshots, a step cannot exceed the time at which it was reported.
         if source.checkpoint is not None and source.checkpoint.step > source.updated_ms:
             raise invalid("resume_from", "its region has reported an invalid snapshot number")
@@ -189,19 +197,14 @@ class CheckpointReader:
         await self.retain(source)
         return source
 
+    def check_newest_home(self, workspace: Task) -> None:
+        """Raise WRONG_STATE if a new task would get an older copy of a home.
 
-def _without_older_saves(readable: Task, newest: Task) -> Task:
-    """An older checkpoint only repeats work, but an older home has other code."""
-    ref = readable.checkpoint
-    if ref is None or newest.checkpoint is None:
-        return readable
-    if ref.manifest != newest.checkpoint.manifest:
-        raise error(
-            Reason.WRONG_STATE,
-            f"Only an older save of {newest.display_name} is reachable.",
-            remedy=older_home_remedy(newest.display_name),
-        )
-    return changed(readable, checkpoint=changed(ref, previous=None))
+        An older checkpoint only repeats work, but an older home has other code.
+        """
+        if notice := older_copy_notice(self._tasks.core.copies.view.describe(workspace)):
+            remedy = older_home_remedy(workspace.display_name)
+            raise error(Reason.WRONG_STATE, notice, remedy=remedy)
 
 
 def _is_in_s3(spec: TaskSpec | None) -> bool:

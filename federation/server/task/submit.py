@@ -415,6 +415,7 @@ class Submissions:
             if is_dry_run and upstream[id_].is_workspace and id_ not in spec.depends_on:
                 # The client is about to copy this input out of the home.
                 await self._ownership.check_checkpoint(upstream[id_])
+                self._checkpoints.check_newest_home(upstream[id_])
                 await self._check_consent(upstream[id_], spec)
             else:
                 _check_ready(field, upstream[id_], spec)

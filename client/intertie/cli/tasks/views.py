@@ -20,7 +20,7 @@ from intertie.model.dependencies import upstreams_of
 from intertie.model.disconnect import disconnect_policy, is_autonomous
 from intertie.model.move_cost import format_move_cost
 from intertie.model.outputs import TaskOutput, runs_with_outputs
-from intertie.model.snapshot_choice import snapshot_notices
+from intertie.model.snapshot_choice import older_copy_notice, snapshot_notices
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.stored_items import ItemKind
 from intertie.model.task import Run, Task, TaskEvent
@@ -114,7 +114,8 @@ def _checkpoint(task: Task) -> str:
     checkpoint = task.checkpoint
     if checkpoint is None:
         return ""
-    return f"snapshot {checkpoint.step}, {format_size(checkpoint.size)}"
+    text = f"snapshot {checkpoint.step}, {format_size(checkpoint.size)}"
+    return ". ".join(filter(None, (text, older_copy_notice(task))))
 
 
 def _last_moves(task: Task) -> str:

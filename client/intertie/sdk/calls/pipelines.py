@@ -22,7 +22,6 @@ from intertie.model.links import link_references, target_error, targets_of
 from intertie.model.names import TASK_ID
 from intertie.model.outputs import OutputPatterns
 from intertie.model.requires import LINKS, OWN_LOOPBACK, PRIVATE_GANG
-from intertie.model.snapshot_choice import older_copy_notice
 from intertie.model.spec import DataItem, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.tags import suggestion
@@ -110,10 +109,6 @@ async def _with_source(client: TaskSource, spec: TaskSpec, steps: Sequence[str])
     task = await _find_upstream(client, "resume_from", text, (), any_user=False)
     if task.is_stranded and task.wait is not None and text != str(task.name):
         _log.warning("%s may still be running. It %s.", text, task.wait.next)
-    # The federation refuses the older copy of a home, and never uses one for a selected snapshot.
-    may_use_copy = not selector and not task.is_workspace
-    if may_use_copy and text != str(task.name) and (notice := older_copy_notice(task)):
-        _log.warning("%s The new task resumes from that copy.", notice)
     return changed(spec, resume_from=f"{task.name}{at}{selector}")
 
 
