@@ -76,8 +76,9 @@ def test_a_reclaimed_gang_resumes_at_another_site_and_its_invoice_verifies(bed: 
     assert 10 <= int(re.findall(r"starts after step (\d+)", log)[-1]) < STEPS
     laptop.run("intertie task outputs moved --download results; test -s results/weights.pt")
     submit(laptop, "undisturbed", pause_s=0)
-    (weights,) = re.findall(r"weights \w{64}", wait_for_log(laptop, "undisturbed"))
-    assert weights in log
+    weights = re.findall(r"weights \w{64}", wait_for_log(laptop, "undisturbed"))
+    assert len(weights) == 2  # one for each rank
+    assert re.findall(r"weights \w{64}", log) == weights
 
     eventually_sync(
         lambda: federation.attempt("intertie bill reconcile").returncode == 0, every_s=2
