@@ -261,6 +261,8 @@ class LivenessChecker(Checker):
         spec = self._spec(task)
         if self._regions.get(region) is not RegionState.ACTIVE or region in task.excluded:
             return False
+        if spec.estimate is not None and 0 < spec.tolerance.deadline < spec.estimate.duration:
+            return False  # It waits for its deadline, which a clock that was set back postpones.
         policy = self._policies.get(region, Lending())
         is_home = self._homes.get(task.project) == region and task.project in policy.home_projects
         if spec.workspace is not None and policy.reclaims_for_home and not is_home:
