@@ -1,4 +1,4 @@
-"""Compatibility of the federation with the stores and the regions of 0.5."""
+"""Compatibility of the federation with the stores, the regions and the clients of 0.5."""
 
 from collections.abc import Callable, Iterable
 
@@ -7,7 +7,10 @@ from federation.domain.effects import EffectBuffer, ReadCatalog
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.rows import DONE
 from intertie.base.values import Value, changed
+from intertie.errors import Reason, error
+from intertie.model.compatibility import PROTOCOL_OF_0_5
 from intertie.model.federation_session import RegionHello
+from intertie.model.snapshot_choice import older_copy_notice
 from intertie.model.stored_items import ItemKind, LocationState, StoredItem
 from intertie.model.task import Task
 
@@ -58,6 +61,25 @@ def update_refusal_of_0_5(hello: RegionHello) -> str:
     return (
         "" if hello.changes_runs else f"{hello.region} has version 0.5, which cannot change a run"
     )
+
+
+def is_client_of_0_5(protocols: tuple[int, int] | None) -> bool:
+    """Return whether a caller with this range of protocol versions is from 0.5."""
+    return protocols is not None and protocols[1] <= PROTOCOL_OF_0_5
+
+
+def without_older_copy(described: Task, stored: Task) -> Task:
+    """Return a task as a client of 0.5 sees it, which would take an older copy for the newest."""
+    if not older_copy_notice(described):
+        return described
+    return changed(described, checkpoint=stored.checkpoint, copies=stored.copies)
+
+
+def refuse_older_copy(described: Task) -> None:
+    """Raise VERSION_UNSUPPORTED if a client of 0.5 could get only an older copy of a checkpoint."""
+    if notice := older_copy_notice(described):
+        remedy = "Wait for that region, or use the older copy with a client of 0.6."
+        raise error(Reason.VERSION_UNSUPPORTED, notice, remedy=remedy)
 
 
 class CatalogBackfill:

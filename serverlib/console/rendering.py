@@ -34,6 +34,7 @@ from intertie.formats.text import (
     trim_zeros,
 )
 from intertie.model.money import minor_digits
+from intertie.model.snapshot_choice import older_copy_notice
 
 DIRECTORY = Path(__file__).parent
 LANGUAGES = {"en": "English", "zh-Hans": "简体中文"}
@@ -105,6 +106,7 @@ def _environment(templates: Path, language: str, clock: Clock) -> jinja2.Environ
         "price": _format_price,
         "relative": partial(_format_relative, locale, clock),
         "run_amount": partial(format_amount, _=catalogue.gettext),
+        "older_copy_notice": older_copy_notice,
         "run_condition": partial(format_condition, _=catalogue.gettext),
         "run_step": partial(format_step, _=catalogue.gettext),
         "size": format_size,

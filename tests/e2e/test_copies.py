@@ -20,6 +20,7 @@ from intertie.formats.specwriter import format_spec
 from intertie.model.spec import (
     CheckpointSpec,
     DataItem,
+    Gang,
     Kind,
     Placement,
     Residency,
@@ -38,6 +39,7 @@ from tests.support.cluster import (
     separate_regions,
 )
 from tests.support.federation import present
+from tests.support.upgrade import OLD_COMMIT, MixedFederation
 from tests.support.waiting import eventually, let_pass
 
 REGION = """
@@ -64,7 +66,7 @@ echo first run; echo "$1" > state; sleep 600"""
 
 @contextlib.asynccontextmanager
 async def federation(
-    *regions: str, east_space: str = "", scrub_interval: str = ""
+    *regions: str, east_space: str = "", scrub_interval: str = "", has_console: bool = False
 ) -> AsyncIterator[tuple[RealCluster, User]]:
     cluster = make_cluster()
     cluster.leases = DEV_LEASES
@@ -76,6 +78,8 @@ async def federation(
             cluster.change(name, "blob", scrub_interval=scrub_interval, scrub_rate="64MiB")
     if east_space:
         cluster.change("east", "retention", max_copy_bytes=east_space)
+    if has_console:
+        del cluster.changes["federation"]["console"]
     separate_regions(cluster)
     try:
         await asyncio.to_thread(cluster.up, plan=read_plan(plan))
@@ -360,17 +364,25 @@ async def test_user_continues_a_task_and_a_workspace_of_a_lost_region(tmp_path: 
 @pytest.mark.heavy
 @pytest.mark.timeout(600)
 async def test_older_copy_never_stands_in_silently(tmp_path: Path) -> None:
-    async with federation(WEST, EAST, east_space="5MB") as (cluster, user):
-        task = await user.submit("sleep 600", name="train", placement=IN_WEST, checkpoint=OFTEN)
+    west = WEST.replace("agents = 1", "agents = 2")
+    async with federation(west, EAST, east_space="5MB", has_console=True) as (cluster, user):
+        versions = MixedFederation(cluster, tmp_path)
+        await asyncio.to_thread(versions.install, OLD_COMMIT)
+        settings = {"placement": IN_WEST, "checkpoint": OFTEN}
+        task = await user.submit("sleep 600", name="train", **settings)
+        gang = await user.submit(
+            "sleep 600", name="gang", gang=Gang(nodes=2, shared=()), **settings
+        )
         spec = user.spec("sleep 600", name="lab", placement=IN_WEST)
         lab = (await user.client.create_workspace(spec)).task
 
         async def save(each: Task, script: str) -> None:
             script = f"cd $INTERTIE_CHECKPOINT_DIR; {script}"
-            await cli(cluster, "task", "exec", each.id, "--", "sh", "-c", script)
+            rank = "1" if each is gang else "0"  # Rank 0 of the gang has the same files as before.
+            await cli(cluster, "task", "exec", each.id, "--rank", rank, "--", "sh", "-c", script)
             await cli(cluster, "task", "checkpoint", each.id, "--save")
 
-        for each in (task, lab):
+        for each in (task, gang, lab):
             await user.wait_until(each, lambda t: t.state is TaskState.RUNNING, "the start")
             await save(each, "mkdir code; echo old > code/version")
             await user.wait_until(
@@ -378,10 +390,10 @@ async def test_older_copy_never_stands_in_silently(tmp_path: Path) -> None:
             )
             # This save does not fit into east, so the copy stays behind.
             await save(each, "head -c 9000000 /dev/urandom > large; echo new > code/version")
-        await cli(cluster, "task", "cancel", "train", "--wait")
+        await cli(cluster, "task", "cancel", "train", "gang", "--wait")
         await cli(cluster, "workspace", "stop", "lab")
         await asyncio.to_thread(cluster.stop_region, "west", kill=True)
-        for each in (task, lab):
+        for each in (task, gang, lab):
             await user.wait_until(
                 each, lambda t: present(t.checkpoint).size < 9_000_000, "the older copy"
             )
@@ -393,19 +405,30 @@ async def test_older_copy_never_stands_in_silently(tmp_path: Path) -> None:
 
         file = tmp_path / "task.yaml"
         file.write_text(format_spec(user.spec("cat $INTERTIE_CHECKPOINT_DIR/code/version")))
-        resumed = await cli(cluster, "submit", file, "--resume-from", str(task.name), "--follow")
+        resume = ("submit", str(file), "--resume-from", str(task.name), "--name", "next")
+        resumed = await cli(cluster, *resume, "--follow")
         assert resumed.count("Only an older copy of the files of train") == 1
         assert "\nold\n" in f"\n{resumed}"
+        assert "Only an older copy" in await cli(cluster, "task", "events", "next")
+        assert "Only an older copy" in await cli(cluster, "task", "rerun", "next")
+        assert "Only an older copy" in await asyncio.to_thread(cluster.console_page, str(task.name))
+
+        async def refused_in_0_5(*arguments: str) -> str:
+            result = await asyncio.to_thread(versions.run, arguments, old=True)
+            assert result.returncode != 0, result.stdout
+            return " ".join(result.stderr.split())
+
+        assert "with a client of 0.6" in await refused_in_0_5(*resume)
+        for name in ("train", "gang", "lab"):
+            refusal = await refused_in_0_5("task", "checkpoint", name, "--download", "saved")
+            assert "with a client of 0.6" in refusal
         assert "Only an older copy" in await refused("submit", file, "--resume-from", "lab")
         code = DataItem(name="code", uri="task:lab/code")
         file.write_text(format_spec(user.spec("true", data=(code,))))
         advice = await refused("submit", file)
         assert "the newest are in west" in advice
-        # A client of 0.5 has no check of its own, but validates the input like this.
-        of_home = changed(code, uri=f"task:{lab.id}/code")
-        with pytest.raises(IntertieError, match="Only an older copy"):
-            await user.client.validate_task(user.spec("true", data=(of_home,)))
-        for view in (("task", "show", "train"), ("workspace", "list")):
+        assert "Only an older copy" in await refused_in_0_5("submit", str(file))
+        for view in (("task", "show", "train"), ("task", "show", "gang"), ("workspace", "list")):
             assert "Only an older copy" in " ".join((await cli(cluster, *view)).split())
         assert "west is unreachable" in await refused("task", "checkpoint", "train", "--run", "1")
 

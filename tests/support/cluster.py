@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import json
 import os
 import re
 import shutil
@@ -14,6 +15,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
+
+import httpx
 
 from devcluster import configs, sandbox
 from devcluster.cluster import Cluster, StoreChoice, supervisor_pids
@@ -134,6 +137,13 @@ class RealCluster(Cluster):
             timeout=timeout_s,
             check=False,
         )
+
+    def console_page(self, path: str) -> str:
+        """Log in to the federation's console without a browser, and return a page's HTML."""
+        origin, token = json.loads(self.cli("ui", "-o", "json").stdout)["url"].split("/login#")
+        with httpx.Client(base_url=origin, trust_env=False, verify=False, timeout=60) as web:
+            web.post("/login", data={"token": token}, headers={"origin": origin})
+            return web.get(f"/{path}").text
 
     def pid(self, name: str) -> int:
         return self.processes.all()[name].pid

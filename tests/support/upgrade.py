@@ -76,15 +76,14 @@ class MixedFederation:
 
     def start_old(self, commit: str) -> None:
         """Install and start the old version, or skip the test if git does not have it."""
-        self._install(commit)
-        self.files.mkdir()
-        self.files.chmod(0o777)
+        self.install(commit)
         plan = self._directory / "plan.toml"
         plan.write_text(PLAN)
         command = [self._old_python, "-c", START, str(self.cluster.layout.root), str(plan)]
         subprocess.run(command, cwd=self._source, check=True)
 
-    def _install(self, commit: str) -> None:
+    def install(self, commit: str) -> None:
+        """Install the old version without starting it, which is enough for its client."""
         command = ["git", "archive", commit, *PACKAGES, "tests/support"]
         archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
         if archive.returncode:
@@ -108,6 +107,8 @@ class MixedFederation:
         (site / "old.pth").write_text("\n".join([*map(str, paths), "import record_imports"]))
         compile_all = [self._old_python, "-m", "compileall", "-q", str(self._source)]
         subprocess.run(compile_all, check=True)
+        self.files.mkdir()
+        self.files.chmod(0o777)
 
     def upgrade(self, name: str) -> None:
         """Check that a service has run only old code, and restart it with the new code."""
@@ -138,9 +139,12 @@ class MixedFederation:
 
     def run(self, arguments: Sequence[str], *, old: bool) -> subprocess.CompletedProcess[str]:
         """Run the old or the new `intertie` command, which may fail."""
+        env = {**os.environ, "INTERTIE_CONFIG": str(self.cluster.layout.context_file)}
+        if old:
+            env.pop("PYTHONPATH", None)  # It could name the new code.
         return subprocess.run(
             [self._old_python if old else sys.executable, "-m", "intertie.cli", *arguments],
-            env={**os.environ, "INTERTIE_CONFIG": str(self.cluster.layout.context_file)},
+            env=env,
             cwd=self.files,
             input="",
             capture_output=True,

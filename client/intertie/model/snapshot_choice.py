@@ -86,6 +86,12 @@ def older_copy_notice(task: Task) -> str:
     )
 
 
+def resume_notice(source: Task) -> str:
+    """Like `older_copy_notice`, for a new task that resumes from `source`."""
+    notice = older_copy_notice(source)
+    return f"{notice} The new task resumes from that copy." if notice else ""
+
+
 def has_only_last_disk(task: Task, n: int) -> bool:
     """Return whether run `n`, or for 0 the task, has a last disk and no checkpoint."""
     if not n:

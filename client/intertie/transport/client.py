@@ -28,12 +28,17 @@ DEFAULT_DEADLINE_S = scaled(20.0)
 
 def clock_metadata(clock: Clock, request: object = None) -> tuple[tuple[str, str], ...]:
     """Return the metadata that carries the client's time and protocol, for opening a stream."""
-    return ((CLOCK_KEY, _clock_value(clock, request)),)
+    return ((CLOCK_KEY, _clock_value_for(clock, request)),)
 
 
-def _clock_value(clock: Clock, request: object) -> str:
+def clock_value(clock: Clock, lowest: int, highest: int) -> str:
+    """Return the value of that metadata for a range of protocol versions."""
+    return f"{clock.now().utc_ms};protocol={lowest}-{highest}"
+
+
+def _clock_value_for(clock: Clock, request: object) -> str:
     lowest = 4 if needs_protocol_4(request) else PROTOCOL_MIN
-    return f"{clock.now().utc_ms};protocol={lowest}-{PROTOCOL_MAX}"
+    return clock_value(clock, lowest, PROTOCOL_MAX)
 
 
 class ClientDefaults(_Interceptor):
@@ -54,7 +59,7 @@ class ClientDefaults(_Interceptor):
         """Add the defaults and make the call."""
         details = client_call_details
         metadata = details.metadata or grpc.aio.Metadata()
-        metadata[CLOCK_KEY] = _clock_value(self._clock, request)
+        metadata[CLOCK_KEY] = _clock_value_for(self._clock, request)
         completed = grpc.aio.ClientCallDetails(
             details.method,
             self._deadline_s if details.timeout is None else details.timeout,

@@ -48,6 +48,7 @@ from intertie.model.arrays import new_array_id
 from intertie.model.dependencies import upstreams_of
 from intertie.model.federation_session import CancelRun
 from intertie.model.names import shard_of_id
+from intertie.model.snapshot_choice import resume_notice
 from intertie.model.states import TaskState
 from intertie.model.task import ArrayStatus, Task, WorkspaceChanges
 from intertie.model.workspaces import Workspace
@@ -105,13 +106,16 @@ class TaskRequests:
         except IntertieError as rejection:
             self._effects.fail(event.correlation_id, rejection)
             return None
+        notice = ""
         if event.source is not None:
             task = resume_from(task, event.source, self._router, self._effects.now)
+            if "@" not in spec.resume_from:  # Otherwise the user has chosen an earlier snapshot.
+                notice = resume_notice(event.source)
             if task.is_workspace:
                 task = with_disk_for_home(task)
         if task.members is not None:
             task = self._tasks.share_spec(task)
-        self._tasks.add(task, event.actor)
+        self._tasks.add(task, event.actor, notice)
         self._reserve_request_id(event, task)
         self._effects.reply(event.correlation_id, self._dependencies.check(task, event.upstream))
         return task

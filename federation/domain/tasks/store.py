@@ -55,13 +55,13 @@ class TaskStore:
         for watcher in self._watchers:
             watcher(None, task)
 
-    def add(self, task: Task, actor: str | None = None) -> None:
-        """Store a new task."""
+    def add(self, task: Task, actor: str | None = None, message: str = "") -> None:
+        """Store a new task. `message` is for its first event."""
         self.load(task)
         self._write(task)
         if task.state is not TaskState.PENDING or task.region:
             update_index(changed(task, state=TaskState.PENDING, region=""), task, self._effects)
-        self.record_event(None, task, "SUBMITTED", actor=actor)
+        self.record_event(None, task, "SUBMITTED", message, actor=actor)
 
     def share_spec(self, array: Task) -> Task:
         """Store the spec of a new or changed array, and return the array with a reference to it."""

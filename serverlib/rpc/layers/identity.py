@@ -17,7 +17,13 @@ from intertie.identity.profile import MAX_SKEW_MS
 from intertie.identity.spiffe import Role, parse
 from intertie.transport.metadata import CLOCK_KEY
 from intertie.transport.versions import negotiate
-from serverlib.rpc.call import Call, set_caller, set_clock_ahead_ms, set_forwarder_jurisdiction
+from serverlib.rpc.call import (
+    Call,
+    set_caller,
+    set_caller_protocols,
+    set_clock_ahead_ms,
+    set_forwarder_jurisdiction,
+)
 from serverlib.rpc.local import LocalContext
 
 Pairs = Iterable[tuple[str, str | bytes]]
@@ -91,6 +97,7 @@ class IdentityLayer:
             raise invalid(CLOCK_KEY, "this metadata must have the form UTC_MS;protocol=MIN-MAX.")
         utc_ms, lowest, highest = map(int, found.groups(default="1"))
         negotiate("The caller", lowest, highest)
+        set_caller_protocols(lowest, highest)
         ahead_ms = utc_ms - call.arrived.utc_ms
         if call.peer is not ANONYMOUS:
             self._clock_trust.observe(str(call.peer), ahead_ms, call.arrived)

@@ -1,11 +1,9 @@
 """The learned scaler in a real federation. Only the hours of earlier load are made up."""
 
-import json
 import zlib
 from collections.abc import Callable, Mapping
 from copy import deepcopy
 
-import httpx
 import pytest
 
 from federation.domain.effects import GLOBAL_SHARD
@@ -101,13 +99,6 @@ async def restart_with(
     cluster.up()
 
 
-def console_page(cluster: RealCluster, service: Service) -> str:
-    origin, token = json.loads(cluster.cli("ui", "-o", "json").stdout)["url"].split("/login#")
-    with httpx.Client(base_url=origin, trust_env=False, verify=False, timeout=60) as web:
-        web.post("/login", data={"token": token}, headers={"origin": origin})
-        return web.get(f"/projects/{service.project}/services/{service.name}").text
-
-
 async def test_the_learned_rule_acts_within_its_limits_while_it_wins(
     new_cluster: Callable[[], RealCluster],
 ) -> None:
@@ -126,7 +117,7 @@ async def test_the_learned_rule_acts_within_its_limits_while_it_wins(
         assert text.startswith("learned: billed time +")
         assert text in cluster.cli("service", "show", "cheap").stdout
         await eventually(lambda: waits_for_budget(user, "cheap"), what="the budget's limit")
-        assert text in console_page(cluster, service)
+        assert text in cluster.console_page(f"projects/{service.project}/services/{service.name}")
 
         cluster.crash("federation")
         cluster.up()

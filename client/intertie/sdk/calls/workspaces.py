@@ -16,7 +16,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.run_status import format_condition
 from intertie.model.dependencies import TASK, input_tasks
 from intertie.model.names import TASK_ID
-from intertie.model.snapshot_choice import older_copy_notice
+from intertie.model.snapshot_choice import resume_notice
 from intertie.model.spec import DataItem, Kind, TaskSpec
 from intertie.model.task import Task, WorkspaceChanges, WorkspaceInputs
 from intertie.model.validate.workspaces import check_new_inputs
@@ -133,8 +133,8 @@ class WorkspaceCalls(ServiceClient):
         for id_ in sorted(filter(TASK_ID.fullmatch, sources.union(*map(input_tasks, specs)))):
             task = await find_task(self._tasks, id_)
             if not task.is_workspace:
-                if id_ in sources and (notice := older_copy_notice(task)):
-                    _log.warning("%s The new task resumes from that copy.", notice)
+                if id_ in sources and (notice := resume_notice(task)):
+                    _log.warning("%s", notice)
                 continue
             if not any(id_ in input_tasks(spec) for spec in specs):
                 await self._save(Workspace(task))
