@@ -5,6 +5,7 @@ reach the core together and share a commit, but each has its own result.
 """
 
 import asyncio
+import copy
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from collections.abc import Set as AbstractSet
@@ -33,6 +34,7 @@ from intertie.identity.identity import Identity
 from intertie.model.dependencies import check_can_succeed, references, satisfies, upstreams_of
 from intertie.model.inputs import volume_requirements
 from intertie.model.names import REQUEST_ID, TASK_ID, TaskName, shard_of, task_id
+from intertie.model.run_record import GIT_COMMIT_VARIABLE
 from intertie.model.secrets import secret_names
 from intertie.model.sharing import with_exact_directories
 from intertie.model.spec import TaskSpec
@@ -539,11 +541,19 @@ async def _parse_spec(
 
 
 def _digest(request: pb.CreateTaskRequest | pb.BatchCreateTasksItem, spec: TaskSpec) -> str:
-    """Ignore the payload's digest, whose salt differs when a client repeats a submission."""
-    if spec.payload is None:
-        return request_digest(request)
-    metadata = encode_spec(changed(spec, payload=None))
-    return request_digest(pb.BatchCreateTasksItem(canonical_spec=metadata))
+    """Ignore what can differ when a client repeats a submission with the same files.
+
+    That is the salt in the payload's digest, and the git commit.
+    """
+    if spec.payload is not None:
+        metadata = encode_spec(changed(spec, payload=None))
+        return request_digest(pb.BatchCreateTasksItem(canonical_spec=metadata))
+    if request.canonical_spec and GIT_COMMIT_VARIABLE in spec.run.env:
+        sent = read_spec(request.canonical_spec)  # `spec` has settings of the project, too.
+        env = {name: value for name, value in sent.run.env.items() if name != GIT_COMMIT_VARIABLE}
+        request = copy.deepcopy(request)
+        request.canonical_spec = encode_spec(changed(sent, run=changed(sent.run, env=env)))
+    return request_digest(request)
 
 
 def _payload_digest(spec: TaskSpec | IntertieError) -> str:

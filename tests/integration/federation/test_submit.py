@@ -60,6 +60,20 @@ async def test_request_id_reused_with_another_payload_is_rejected(tasks: TaskSer
     assert refused.metadata["result"] == created.name
 
 
+async def test_request_may_be_repeated_after_a_git_commit(tasks: TaskServiceStub) -> None:
+    def create(**env: str) -> pb.CreateTaskRequest:
+        spec = encode_spec(make_spec(run=RunSpec(command=("true",), env=env)))
+        return pb.CreateTaskRequest(
+            parent=PARENT, canonical_spec=spec, request_id=make_request_id(7)
+        )
+
+    first = await tasks.CreateTask(create())  # As a client of 0.5 sends it.
+    for commit in ("a" * 40, "b" * 40 + "-dirty"):
+        assert (await tasks.CreateTask(create(TASK_GIT_COMMIT=commit))).name == first.name
+    changed_request = create(TASK_GIT_COMMIT="a" * 40, SEED="2")
+    assert await reason_of(tasks.CreateTask(changed_request)) is Reason.REQUEST_ID_REUSED
+
+
 async def test_two_projects_may_use_the_same_request_id(
     harness: FederationHarness, replica: Application
 ) -> None:
