@@ -361,6 +361,38 @@ async def test_user_continues_a_task_and_a_workspace_of_a_lost_region(tmp_path: 
         await user.wait_for_log(lab, b"restored")
 
 
+async def leave_older_copies(cluster: RealCluster, user: User) -> Task:
+    """Stop `train`, `gang` and `lab` in west, and kill that region. Return `train`."""
+    settings = {"placement": IN_WEST, "checkpoint": OFTEN}
+    task = await user.submit("sleep 600", name="train", **settings)
+    gang = await user.submit("sleep 600", name="gang", gang=Gang(nodes=2, shared=()), **settings)
+    spec = user.spec("sleep 600", name="lab", placement=IN_WEST)
+    lab = (await user.client.create_workspace(spec)).task
+
+    async def save(each: Task, script: str) -> None:
+        script = f"cd $INTERTIE_CHECKPOINT_DIR; {script}"
+        rank = "1" if each is gang else "0"  # Rank 0 of the gang has the same files as before.
+        await cli(cluster, "task", "exec", each.id, "--rank", rank, "--", "sh", "-c", script)
+        await cli(cluster, "task", "checkpoint", each.id, "--save")
+
+    for each in (task, gang, lab):
+        await user.wait_until(each, lambda t: t.state is TaskState.RUNNING, "the start")
+        await save(each, "mkdir code; echo old > code/version")
+        await user.wait_until(
+            each, lambda t: held(t) == {"east": present(t.checkpoint).step}, "a copy"
+        )
+        # This save does not fit into east, so the copy stays behind.
+        await save(each, "head -c 9000000 /dev/urandom > large; echo new > code/version")
+    await cli(cluster, "task", "cancel", "train", "gang", "--wait")
+    await cli(cluster, "workspace", "stop", "lab")
+    await asyncio.to_thread(cluster.stop_region, "west", kill=True)
+    for each in (task, gang, lab):
+        await user.wait_until(
+            each, lambda t: present(t.checkpoint).size < 9_000_000, "the older copy"
+        )
+    return task
+
+
 @pytest.mark.heavy
 @pytest.mark.timeout(600)
 async def test_older_copy_never_stands_in_silently(tmp_path: Path) -> None:
@@ -368,35 +400,7 @@ async def test_older_copy_never_stands_in_silently(tmp_path: Path) -> None:
     async with federation(west, EAST, east_space="5MB", has_console=True) as (cluster, user):
         versions = MixedFederation(cluster, tmp_path)
         await asyncio.to_thread(versions.install, OLD_COMMIT)
-        settings = {"placement": IN_WEST, "checkpoint": OFTEN}
-        task = await user.submit("sleep 600", name="train", **settings)
-        gang = await user.submit(
-            "sleep 600", name="gang", gang=Gang(nodes=2, shared=()), **settings
-        )
-        spec = user.spec("sleep 600", name="lab", placement=IN_WEST)
-        lab = (await user.client.create_workspace(spec)).task
-
-        async def save(each: Task, script: str) -> None:
-            script = f"cd $INTERTIE_CHECKPOINT_DIR; {script}"
-            rank = "1" if each is gang else "0"  # Rank 0 of the gang has the same files as before.
-            await cli(cluster, "task", "exec", each.id, "--rank", rank, "--", "sh", "-c", script)
-            await cli(cluster, "task", "checkpoint", each.id, "--save")
-
-        for each in (task, gang, lab):
-            await user.wait_until(each, lambda t: t.state is TaskState.RUNNING, "the start")
-            await save(each, "mkdir code; echo old > code/version")
-            await user.wait_until(
-                each, lambda t: held(t) == {"east": present(t.checkpoint).step}, "a copy"
-            )
-            # This save does not fit into east, so the copy stays behind.
-            await save(each, "head -c 9000000 /dev/urandom > large; echo new > code/version")
-        await cli(cluster, "task", "cancel", "train", "gang", "--wait")
-        await cli(cluster, "workspace", "stop", "lab")
-        await asyncio.to_thread(cluster.stop_region, "west", kill=True)
-        for each in (task, gang, lab):
-            await user.wait_until(
-                each, lambda t: present(t.checkpoint).size < 9_000_000, "the older copy"
-            )
+        task = await leave_older_copies(cluster, user)
 
         async def refused(*arguments: str | Path) -> str:
             result = await asyncio.to_thread(cluster.cli, *arguments)
