@@ -69,7 +69,10 @@ def is_client_of_0_5(protocols: tuple[int, int] | None) -> bool:
 
 
 def without_older_copy(described: Task, stored: Task) -> Task:
-    """Return a task as a client of 0.5 sees it, which would take an older copy for the newest."""
+    """Return `described` with the newest checkpoint of `stored`, even if that is unreachable.
+
+    A client of 0.5 would present an older copy as the newest snapshot, so it is never shown one.
+    """
     if not older_copy_notice(described):
         return described
     return changed(described, checkpoint=stored.checkpoint, copies=stored.copies)

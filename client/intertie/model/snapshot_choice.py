@@ -87,7 +87,7 @@ def older_copy_notice(task: Task) -> str:
 
 
 def resume_notice(source: Task) -> str:
-    """Like `older_copy_notice`, for a new task that resumes from `source`."""
+    """Return a warning if a task that resumes from `source` gets an older copy, or ""."""
     notice = older_copy_notice(source)
     return f"{notice} The new task resumes from that copy." if notice else ""
 

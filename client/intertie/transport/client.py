@@ -32,7 +32,7 @@ def clock_metadata(clock: Clock, request: object = None) -> tuple[tuple[str, str
 
 
 def clock_value(clock: Clock, lowest: int, highest: int) -> str:
-    """Return the value of that metadata for a range of protocol versions."""
+    """Return the value of `CLOCK_KEY`: the current time, and a range of protocol versions."""
     return f"{clock.now().utc_ms};protocol={lowest}-{highest}"
 
 
