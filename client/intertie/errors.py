@@ -16,6 +16,11 @@ DOMAIN = "intertie"
 """The `domain` of google.rpc.ErrorInfo in all Intertie errors."""
 _MAX_TEXT_CHARS = 32_768
 
+REUSED_ID_REMEDY = (
+    "Check the result of the first request: with a new request ID, both take effect. "
+    "An uploaded file with a new modification time counts as changed."
+)
+
 
 class Reason(StrEnum):
     """Machine-readable error reasons (`ErrorInfo.reason`). Clients depend on these names."""

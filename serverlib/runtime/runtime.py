@@ -29,7 +29,7 @@ from typing_extensions import TypeVar
 
 from intertie.base.interfaces import NameClaim, Now, ShardCommit, ShardHead
 from intertie.base.values import Value
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import REUSED_ID_REMEDY, IntertieError, Reason, error
 from serverlib.runtime.batch import Batch
 from serverlib.runtime.batch import LogEntry as LogEntry
 from serverlib.runtime.bulkhead import BatchFailedError, CoreBulkhead, request_failed_error
@@ -365,10 +365,13 @@ def _replay(request: Request, claim: NameClaim) -> Reply | Fail:
 
 def request_id_reused(request_id: str, result: str = "") -> IntertieError:
     """Return the error for a request ID that an earlier, different request has used."""
+    message = f"request_id {request_id} was already used with a different payload."
+    if result:
+        message += f" Its result was {result}."
     return error(
         Reason.REQUEST_ID_REUSED,
-        f"request_id {request_id} was already used with a different payload.",
-        remedy="Use a new UUID for a new request.",
+        message,
+        remedy=REUSED_ID_REMEDY,
         metadata={"request_id": request_id, "result": result},
     )
 

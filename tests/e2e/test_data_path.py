@@ -43,6 +43,7 @@ from tests.e2e.services.test_service import call
 from tests.support.cluster import RealCluster, User, make_cluster, separate_regions
 from tests.support.functions import run_script
 from tests.support.inside import PIPELINE, submitter
+from tests.support.sweeps import commit_all
 from tests.support.waiting import eventually
 
 EU = Residency(within=("DE", "FR"))
@@ -370,6 +371,37 @@ async def test_arrays_batches_and_repeated_requests_keep_the_payload_in_the_eu(
     member = await client.find_task(f"{array.id}[1]")
     assert found_in((await user.logs(member)).decode(), marks) == {"command", "env"}
     assert leaked(cluster, marks) == set()
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("residency", [EU, Residency()], ids=["restricted", "unrestricted"])
+async def test_a_repeated_request_ignores_the_git_commit_but_no_other_change(
+    user: User, ids: SystemIds, tmp_path: Path, residency: Residency
+) -> None:
+    work = tmp_path / "work"
+    work.mkdir()
+    (work / "data").write_text("first")
+    plain = user.spec("true", residency=residency)
+    spec = changed(plain, run=changed(plain.run, workdir="."))
+    request_id = ids.uuid7()
+    commit_all(tmp_path)
+    first = await user.create(spec, base=work, request_id=request_id)
+
+    (tmp_path / "unrelated").touch()
+    commit_all(tmp_path)
+    assert (await user.create(spec, base=work, request_id=request_id)).id == first.id
+    (work / "data").write_text("second")
+    with pytest.raises(IntertieError, match=str(first.name)):
+        await user.create(spec, base=work, request_id=request_id)
+
+    request_ids = [ids.uuid7(), ids.uuid7()]
+    batch = await user.client.create_tasks([plain, plain], request_ids=request_ids)
+    user.names += [each.task for each in batch]
+    edited = user.spec("false", residency=residency)
+    same, other = await user.client.create_tasks([plain, edited], request_ids=request_ids)
+    assert same.task == batch[0].task
+    assert other.error is not None
+    assert other.error.reason is Reason.REQUEST_ID_REUSED
 
 
 @pytest.mark.heavy

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from enum import StrEnum
 
 from intertie.base.values import Value, changed
+from intertie.model.spec import TaskSpec
 
 GIT_COMMIT_VARIABLE = "TASK_GIT_COMMIT"
 """In `run.env`: the commit of the uploaded files, with `DIRTY_SUFFIX` if they differ from it."""
@@ -16,6 +17,12 @@ MIN_STEP_MS = 60_000
 MAX_SOFTWARE_BYTES = 64 << 10
 """About 1,000 packages."""
 _PACKAGE_OVERHEAD_BYTES = 45
+
+
+def without_git_commit(spec: TaskSpec) -> TaskSpec:
+    """Return a spec without its git commit, which can change while its files stay the same."""
+    env = {name: value for name, value in spec.run.env.items() if name != GIT_COMMIT_VARIABLE}
+    return changed(spec, run=changed(spec.run, env=env))
 
 
 class PackageOrigin(StrEnum):

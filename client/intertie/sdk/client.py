@@ -435,10 +435,14 @@ class Client(WorkspaceCalls, ServiceCalls):
             if isinstance(spec, TaskSpec)
         ]
         ids = [id_ for i, id_ in enumerate(ids) if i not in refused]
-        sent = iter(await BatchSubmitter(self.connection, self._parent).create(encoded, ids))
-        return [
+        submitter = BatchSubmitter(self.connection, self._parent)
+        sent = iter(await submitter.create(encoded, ids))
+        results = [
             Created(error=refused[i]) if i in refused else next(sent) for i in range(len(spec_list))
         ]
+        if not request_ids:  # No earlier request can have used a generated ID.
+            return results
+        return await submitter.refuse_changed_payloads(results, prepared, spec_list)
 
     # --- tasks -----------------------------------------------------------------------------------
 

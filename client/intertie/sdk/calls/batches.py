@@ -4,10 +4,14 @@ from collections.abc import Sequence
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.errors import IntertieError, Reason
+from intertie.model.spec import TaskSpec
 from intertie.sdk.calls.concurrency import run_concurrently
+from intertie.sdk.calls.payloads import MAX_CONCURRENT, check_repeated
 from intertie.sdk.connection import Connection
 from intertie.sdk.resources import Created
 from intertie.transport.status import error_of
+from intertie.wire.tasks import task_from_pb
 
 MAX_ITEMS = 500
 MAX_BYTES = 2 << 20
@@ -35,6 +39,36 @@ class BatchSubmitter:
 
         await run_concurrently(send_batches() for _ in range(IN_FLIGHT))
         return [created for index in sorted(results) for created in results[index]]
+
+    async def refuse_changed_payloads(
+        self,
+        results: Sequence[Created],
+        prepared: Sequence[TaskSpec | IntertieError],
+        specs: Sequence[TaskSpec],
+    ) -> list[Created]:
+        """Return `results` with an error for each restricted task that fails `check_repeated`.
+
+        `prepared` is what `PayloadSender.send_all` has returned for `specs`.
+        """
+        checked = list(results)
+        pending = enumerate(zip(results, prepared, specs, strict=True))
+
+        async def check_pending() -> None:
+            for index, (result, sent, spec) in pending:
+                if not result.task or isinstance(sent, IntertieError) or sent.payload is None:
+                    continue
+                request = pb.GetTaskRequest(name=result.task)
+                try:
+                    task = await self._connection.unary(TaskServiceStub, "GetTask", request)
+                    await check_repeated(self._connection, task_from_pb(task), sent, spec)
+                except IntertieError as exc:
+                    # After other errors the task may well run, so it must not count as refused.
+                    if exc.reason not in (Reason.REQUEST_ID_REUSED, Reason.NOT_FOUND):
+                        raise
+                    checked[index] = Created(error=exc)
+
+        await run_concurrently(check_pending() for _ in range(MAX_CONCURRENT))
+        return checked
 
     def _split(
         self, specs: Sequence[bytes], request_ids: Sequence[str]

@@ -17,11 +17,12 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.api.regional.v1.payload_service_pb2 import GetPayloadRequest, StorePayloadRequest
 from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceStub
 from intertie.base.values import changed
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import REUSED_ID_REMEDY, IntertieError, Reason, error
 from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import PAYLOAD_COPIES, Scope
 from intertie.model.listings import check_listing, listing_digest
 from intertie.model.report_limits import bounded_conditions, bounded_progress
+from intertie.model.run_record import without_git_commit
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.task import Run, Task
 from intertie.model.validate import with_defaults
@@ -285,18 +286,25 @@ async def check_repeated(
 ) -> None:
     """Raise REQUEST_ID_REUSED if a repeated request returned a task with another payload.
 
-    The federation cannot compare payloads. A client that may not read them cannot either.
+    The federation cannot compare payloads. A client that cannot read the first one only warns.
     """
     if task.spec is None or task.spec.payload in (None, sent.payload):
         return
     try:
-        stored = await read_spec(connection, task)
-    except IntertieError:
+        stored = without_git_commit(await read_spec(connection, task))
+    except IntertieError as exc:
+        _log.warning(
+            "The request ID already created %s. Cannot check that it has the same command and "
+            "files: %s",
+            task.name,
+            exc.message,
+        )
         return
+    spec = without_git_commit(spec)
     repeated = with_payload(task.spec, changed(with_defaults(spec), payload=stored.payload))
     if repeated is None or changed(repeated, payload=stored.payload) != stored:
         raise error(
             Reason.REQUEST_ID_REUSED,
             f"The request ID already created {task.name}, with another command or other files.",
-            remedy="Use a new request ID.",
+            remedy=REUSED_ID_REMEDY,
         )
