@@ -79,9 +79,9 @@ def without_older_copy(described: Task, stored: Task) -> Task:
 
 
 def refuse_older_copy(described: Task) -> None:
-    """Raise VERSION_UNSUPPORTED if a client of 0.5 could get only an older copy of a checkpoint."""
+    """Raise VERSION_UNSUPPORTED if only an older copy is reachable. Call it for clients of 0.5."""
     if notice := older_copy_notice(described):
-        remedy = "Wait for that region, or use the older copy with a client of 0.6."
+        remedy = "Use the older copy with a client of 0.6, or wait if that region will return."
         raise error(Reason.VERSION_UNSUPPORTED, notice, remedy=remedy)
 
 

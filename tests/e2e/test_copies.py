@@ -448,6 +448,34 @@ async def test_older_copy_never_stands_in_silently(tmp_path: Path) -> None:
 
 
 @pytest.mark.heavy
+@pytest.mark.timeout(300)
+async def test_retry_warns_that_it_resumes_from_an_older_copy() -> None:
+    script = (
+        "cd $INTERTIE_CHECKPOINT_DIR; cat version && exit; echo old > version; "
+        "until [ -e $INTERTIE_SCRATCH/go ]; do sleep 0.2; done; "
+        "head -c 9000000 /dev/urandom > large; echo new > version; "
+        "until [ -e $INTERTIE_SCRATCH/fail ]; do sleep 0.2; done; exit 1"
+    )
+    commands = (("retry",), ("rerun", "--failed"))
+    async with federation(WEST, EAST, east_space="5MB") as (cluster, user):
+        tasks = [await user.submit(script, placement=IN_WEST, checkpoint=OFTEN) for _ in commands]
+        for task in tasks:
+            shell = ("task", "exec", task.id, "--", "sh", "-c")
+            await user.wait_until(task, lambda t: held(t) == {"east": 1}, "a copy")
+            await cli(cluster, *shell, "touch $INTERTIE_SCRATCH/go")
+            await user.wait_until(task, lambda t: present(t.checkpoint).size > 9_000_000, "a save")
+            # The end of the task can also end this command, so its status is not checked.
+            await asyncio.to_thread(cluster.cli, *shell, "touch $INTERTIE_SCRATCH/fail")
+            assert (await user.wait(task)).state is TaskState.FAILED
+        await asyncio.to_thread(cluster.stop_region, "west", kill=True)
+
+        for task, command in zip(tasks, commands, strict=True):
+            await user.wait_until(task, lambda t: present(t.checkpoint).step == 1, "the older copy")
+            assert "Only an older copy" in await cli(cluster, "task", *command, task.id, "--wait")
+            assert await user.logs(task) == b"old\n"
+
+
+@pytest.mark.heavy
 @pytest.mark.timeout(900)
 async def test_readers_of_a_lost_region_use_the_copy_or_wait_without_a_run(tmp_path: Path) -> None:
     async with federation(WEST, EAST) as (cluster, user):

@@ -92,6 +92,12 @@ def resume_notice(source: Task) -> str:
     return f"{notice} The new task resumes from that copy." if notice else ""
 
 
+def retry_notice(task: Task) -> str:
+    """Return a warning if a retry of `task` resumes from an older copy, or ""."""
+    notice = older_copy_notice(task)
+    return f"{notice} The task resumes from that copy." if notice else ""
+
+
 def has_only_last_disk(task: Task, n: int) -> bool:
     """Return whether run `n`, or for 0 the task, has a last disk and no checkpoint."""
     if not n:

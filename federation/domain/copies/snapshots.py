@@ -118,7 +118,7 @@ def is_superseded(task: Task, n: int, manifest: str) -> bool:
     snapshots until the task ends.
     """
     ref = task.checkpoint
-    # A run in between that has saved nothing says nothing about where the next save began.
+    # Skip runs without a checkpoint: they may have been lost before they reported their restore.
     following = next((run for run in task.runs if run.n > n and written_by(run)), None)
     if ref is None or ref.token.epoch.n <= n or following is None or not following.resumed_step:
         return False

@@ -58,6 +58,7 @@ class CheckpointReader:
         await self._ownership.check_checkpoint(task, request.consumer)
         if identity.role is not Role.SCHEDULER and is_client_of_0_5(caller_protocols()):
             is_newest = task.checkpoint is not None and task.checkpoint.manifest == request.sha256
+            # Without a run, the read would go to the older copy. Other snapshots stay readable.
             if is_newest or not request.run:
                 refuse_older_copy(self._tasks.core.copies.view.describe(task))
         if request.run and task.checkpoint is None:  # The task may have given its checkpoint up.

@@ -24,6 +24,7 @@ from intertie.cli.tasks.views import TASKS
 from intertie.cli.tasks.waiting import combined_exit_code, wait_for
 from intertie.formats.text import format_age
 from intertie.identity.spiffe import Role
+from intertie.model.snapshot_choice import retry_notice
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.sdk.calls.names import find_task
@@ -96,7 +97,8 @@ def retry(
 
     async def call() -> Task:
         async with open_client(ctx, project) as client:
-            name = str((await client.find_task(task_id)).name)
+            before = await client.find_task(task_id)
+            name = str(before.name)
             updated = await client.retry_task(
                 name,
                 reason,
@@ -108,6 +110,8 @@ def retry(
             )
             if not (updated.is_workspace or accept_outputs):
                 _print_retry_notice(updated)
+                if not (from_start or previous) and (notice := retry_notice(before)):
+                    print_notice(f"warning: {notice}")
             if not wait_:
                 return updated
             return (await wait_for(client, [name], timeout_s=timeout, quiet=False))[0]

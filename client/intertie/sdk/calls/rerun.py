@@ -19,6 +19,7 @@ from intertie.model.names import PIPELINE_LABEL
 from intertie.model.retry import RetryLimits
 from intertie.model.run_record import RecordedRun
 from intertie.model.sharing import MERGE_WARNING, sharing_of
+from intertie.model.snapshot_choice import retry_notice
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task
@@ -153,6 +154,8 @@ async def repeat_failed(
         after = task_from_pb(await client.connection.unary(TaskServiceStub, "RetryTask", request))
         if not (after.is_final or after.is_service or after.is_workspace):
             unfinished.append(after)
+        if _needs_retry(step) and (notice := retry_notice(step)):
+            _log.warning("%s", notice)
         is_repeated |= _needs_retry(step) or after.results_revision != step.results_revision
     if not is_repeated:
         raise error(
