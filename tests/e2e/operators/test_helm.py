@@ -205,6 +205,7 @@ def test_a_training_moves_from_slurm_to_kubernetes_and_has_one_bill(deployment: 
 
 
 def test_a_gang_runs_on_two_pods(deployment: Deployment) -> None:
+    """These pods cannot share a directory, so this gang could not resume from rank 0's save."""
     shutil.copytree(ROOT / "examples" / "recovery", deployment.directory / "gang")
     short = {"workdir": "gang", "env": {"STEPS": "10", "PAUSE": "0"}}
     resources = {"cpu": 1, "memory": "1536MiB", "disk": "256MiB"}
