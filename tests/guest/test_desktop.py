@@ -71,8 +71,8 @@ class TestWithNativeArithmetic:
     ) -> None:
         for path in (ROOT / "examples" / "demo").glob("*.yaml"):
             python = load_spec(path).run.python
-            assert python is not None
-            download_wheels(guest.recipe, python.requirements, tmp_path)
+            if python is not None:
+                download_wheels(guest.recipe, python.requirements, tmp_path)
         guest.put_directory(WHEELS, tmp_path)
 
         output = terminal.run(

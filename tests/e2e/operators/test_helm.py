@@ -161,9 +161,9 @@ def test_a_training_moves_from_slurm_to_kubernetes_and_has_one_bill(deployment: 
         slurm = stack.enter_context(running_slurm())
         environment = {"INTERTIE_AGENT_TASK_PATH": str(ML.resolve() / "bin")}
         provider = slurm.provider(environment=environment, poll_interval="1s")
-        join_region(deployment, "campus", price=18)
+        join_region(deployment, "campus", price=4)
         stack.enter_context(serving(deployment, "region", "campus", providers={"hpc": provider}))
-        endpoint = join_region(deployment, "office", price=9)
+        endpoint = join_region(deployment, "office", price=2)
         stack.enter_context(serving(deployment, "region", "office"))
         token = deployment.token("node", context="office-operator")
         deployment.cli("join", token, "--endpoint", endpoint, "--node=n1", "--dir=n1")

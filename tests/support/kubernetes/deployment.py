@@ -23,7 +23,8 @@ from tests.support.s3_server import BUCKET, S3Server
 CHART = ROOT / "deploy" / "helm" / "intertie"
 NAMESPACE, REGION, JURISDICTION = "lending", "cloud", "DE/DE-HE"
 POD_SECURITY = "pod-security.kubernetes.io/enforce"
-TARIFF = {"version": "cloud-1", "currency": "EUR", "rates": [{"meter": "cpu", "price": 36}]}
+TARIFF = {"version": "cloud-1", "currency": "EUR", "rates": [{"meter": "cpu", "price": 8}]}
+"""Tasks without a budget accept this price even while the region has no competitor."""
 
 
 @dataclass(frozen=True)
