@@ -5,6 +5,7 @@
 # script creates the few files that they would have made. A shell script replaces systemd.
 set -eu
 
+mkdir -p opt
 cp usr/share/base-passwd/group.master etc/group
 cp usr/share/base-passwd/passwd.master etc/passwd
 echo 'sshd:*:100:65534::/run/sshd:/usr/sbin/nologin' >>etc/passwd
