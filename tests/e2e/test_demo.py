@@ -57,6 +57,8 @@ def test_demo_passes_and_its_console_opens(machine: str, home: Path) -> None:
         assert done.returncode == 0, done.stdout
         return done.stdout
 
+    # The imitated user does not own this checkout, so git would refuse to name its commit.
+    (home / ".gitconfig").write_text(f"[safe]\ndirectory = {EXAMPLES.parent}\n")
     printed = shell(f"PYTHONPATH={EXAMPLES.parent} {sys.executable} -m examples.demo --state demo")
     *story, start, console, stop = printed.splitlines()
     assert len(story) + 3 <= MAX_LINES, printed
