@@ -23,9 +23,12 @@ from devcluster.cluster import StoreChoice
 from devcluster.layout import TRUST_DOMAIN
 from devcluster.plan import read_plan
 from devcluster.postgres import postgres_programs
+from federation.domain.copies.entries import CatalogEntry
+from federation.domain.rows import CATALOG
 from federation.server.rows import DECODERS as FEDERATION_ROWS
 from federation.server.task.lists import decode_event
 from intertie.base.clock import SystemClock
+from intertie.base.codec import decoder
 from intertie.errors import IntertieError, Reason
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import TaskSpec
@@ -324,7 +327,7 @@ def bodies(store: str) -> Decoders:
     """Return the decoders for the rows and events of a store."""
     if store == "federation":
         task = FEDERATION_ROWS["task"]
-        return Decoders({**FEDERATION_ROWS, "done": task}, event_of)
+        return Decoders({**FEDERATION_ROWS, "done": task, CATALOG: decoder(CatalogEntry)}, event_of)
     return Decoders({**REGION_ROWS, "done": REGION_ROWS["run"]}, json.loads)
 
 
