@@ -18,7 +18,6 @@ from edge_agent.sharing.open_files import MAX_WRITE_BYTES
 from edge_agent.sharing.settings import SharingSettings
 from edge_agent.supervisor.machine.linux import boot_ns
 
-_CONNECT_TIMEOUT_NS = 300 * 10**9
 _RETRY_S = 0.1
 _SAVE_GAP_NS = 10**9
 """A save counts as going on for this long after it has begun a file."""
@@ -70,7 +69,7 @@ class MountedDirectory(relay.SftpObserver):
 
     def _connect(self, connection: socket.socket, address: tuple[str, int]) -> ssl.SSLSocket:
         # Rank 0 may start later. Linux lets a blocking socket try again after a failure.
-        until_ns = boot_ns() + _CONNECT_TIMEOUT_NS
+        until_ns = boot_ns() + relay.CONNECT_TIMEOUT_S * 10**9
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_SYNCNT, 1)
         while number := connection.connect_ex(address):
             if boot_ns() > until_ns:
@@ -78,7 +77,7 @@ class MountedDirectory(relay.SftpObserver):
             time.sleep(_RETRY_S)
         context = relay.tls_context(self._settings.identity_pem, is_server=False)
         secured = context.wrap_socket(connection.dup(), do_handshake_on_connect=False)
-        secured.settimeout(_CONNECT_TIMEOUT_NS / 10**9)
+        secured.settimeout(relay.CONNECT_TIMEOUT_S)
         secured.do_handshake()
         secured.sendall(relay.HELLO.pack(self._settings.rank, self._index))
         if secured.recv(1) != relay.WELCOME:

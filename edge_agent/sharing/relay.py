@@ -20,7 +20,8 @@ HELLO = struct.Struct("!BB")
 WELCOME = b"\0"
 SUCCEEDED = bytes(4)
 """A client ends with this empty packet if its command has succeeded."""
-HANDSHAKE_TIMEOUT_S = 30
+CONNECT_TIMEOUT_S = 300
+"""Both sides wait this long, because a rank connects only once and may be short of CPU time."""
 _LINK_TIMEOUT_S = 900
 _PROBES = 30
 _BUFFER_BYTES = 1 << 20

@@ -103,7 +103,7 @@ class DirectoryServer:
         rank = 0
         index = 0
         with suppress(OSError, struct.error):
-            connection.settimeout(relay.HANDSHAKE_TIMEOUT_S)
+            connection.settimeout(relay.CONNECT_TIMEOUT_S)
             connection.do_handshake()
             rank, index = relay.HELLO.unpack(connection.recv(relay.HELLO.size))
         is_known = 0 < rank < self._settings.nodes and index < len(self._settings.directories)
