@@ -14,7 +14,7 @@ from intertie.model.retry import RetryLimits
 from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.snapshot_choice import snapshot_notices
 from intertie.model.spec import CheckpointSpec, Gang
-from intertie.model.states import TaskState
+from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.sdk.pool import PoolClient
 from tests.support.cluster import RealCluster, User, last_run
@@ -393,6 +393,9 @@ async def test_a_gang_resumes_after_a_death_during_a_write(
         cluster.crash_supervisor(await node_of(user, task, int(victim[-1])))
     assert await outputs(user, task) == ["whole", "whole"]
     assert procfs.start_ticks(sshfs.pid) != sshfs.ticks
+    if victim == "sshfs":
+        first = (await user.client.get_task(str(task.name))).runs[0]
+        assert first.failure_class is FailureClass.COMMUNICATION
 
 
 @pytest.mark.heavy

@@ -28,6 +28,8 @@ F, S = FailureClass, EvidenceSource
 XID_79 = DeviceEvent(code="xid-79", severity=Severity.FATAL, message="XID 79", uuid="GPU-a")
 XID_13 = changed(XID_79, severity=Severity.APPLICATION)
 ECC = "CUDA error: uncorrectable ECC error encountered"
+LOST_MOUNT = "intertie: lost the shared directory of rank 0: [Errno 32] Broken pipe"
+KILLED_RANK = {"exit_code": None, "signal": 9, "in_gang": True}
 SPINS = DeviceSample(
     uuid="a", utilization_percent=100, memory_bandwidth_percent=0, processes={1: 1 << 30}
 )
@@ -49,6 +51,8 @@ IDLE = DeviceSample(uuid="b", utilization_percent=0, memory_bandwidth_percent=0)
         ("KeyError: 1", {"storage_error": "I/O error, dev sda"}, (F.USER, S.LOG)),
         ("ConnectionRefusedError: Connection refused", {}, (F.USER, S.EXIT)),
         ("ConnectionRefusedError: Connection refused", {"in_gang": True}, (F.COMMUNICATION, S.LOG)),
+        ("ConnectionRefusedError: Connection refused", KILLED_RANK, (F.UNKNOWN, S.EXIT)),
+        (LOST_MOUNT, KILLED_RANK, (F.COMMUNICATION, S.LOG)),
     ],
 )
 def test_evidence_that_a_task_cannot_forge_comes_first(
