@@ -3,10 +3,13 @@
 A tree gets all of its space or none, and data is dropped only for a tree that then fits. Caches go
 first, then spare data, copies that another region also has, the last disks of runs, and finally the
 writer's own older snapshot. Within a class, guests give first, and then whoever has most.
+
+A guest's write drops only the caches and spare data of a home project. A copy for another region
+drops only those classes of any project.
 """
 
 import asyncio
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import (
     AsyncGenerator,
     Awaitable,
@@ -38,7 +41,8 @@ SMALL_BYTES = 1 << 20
 """Writes up to this size, such as most logs, may use space that larger ones must leave free."""
 PROJECT_SHARE = 0.8
 """The part of a store that one project may fill with data that cannot be dropped."""
-_DROP_ORDER = (StorageClass.CACHE, StorageClass.SPARE, StorageClass.COPY, StorageClass.LAST_DISK)
+_EXPENDABLE = (StorageClass.CACHE, StorageClass.SPARE)
+_DROP_ORDER = (*_EXPENDABLE, StorageClass.COPY, StorageClass.LAST_DISK)
 _DELETE_TASKS = (
     "Find large tasks (intertie project show --storage) and delete them (intertie task delete)"
 )
@@ -291,39 +295,52 @@ class StoreSpace:
             for reference in older.references:
                 plan.trim(reference, blobs)
         await self._check_limits(write, plan)
-        async with aclosing(self._extend(plan, StorageClass.SPARE)) as steps:
+        async with aclosing(self._extend(write, plan, StorageClass.SPARE)) as steps:
             while self._exceeds_copy_limit(write, plan, StorageClass.SPARE):
                 if await anext(steps, None) is None:
                     break
         if (missing := await self._missing(write, plan)) <= 0:
             return plan.victims()
-        classes = _DROP_ORDER[:2] if write.is_copy else _DROP_ORDER
-        for storage_class in classes if await self._might_free(missing, plan, classes) else ():
-            async with aclosing(self._extend(plan, storage_class)) as steps:
+        for storage_class in _DROP_ORDER if await self._might_free(write, missing, plan) else ():
+            async with aclosing(self._extend(write, plan, storage_class)) as steps:
                 async for _ in steps:
                     if await self._missing(write, plan) <= 0:
                         return plan.victims()
         raise await self._refusal(write.size)
 
-    async def _might_free(
-        self, missing: int, plan: DropPlan, classes: Sequence[StorageClass]
-    ) -> bool:
+    def _projects_that_give(self, write: _Write, storage_class: StorageClass) -> set[str]:
+        """Return the projects whose data of a class may be dropped for a write."""
+        projects = set(self.references.usage)
+        if storage_class in _EXPENDABLE:
+            return projects
+        if write.is_copy:
+            return set()
+        if self.is_home(write.project):
+            return projects
+        return {project for project in projects if not self.is_home(project)}
+
+    async def _might_free(self, write: _Write, missing: int, plan: DropPlan) -> bool:
         """Estimate without reading the rows of blobs, because a waiting writer asks often."""
-        if plan.used(classes) < missing:
+        offered = Counter[StorageClass]()
+        for storage_class in _DROP_ORDER:
+            for project in self._projects_that_give(write, storage_class):
+                offered[storage_class] += plan.used([storage_class], project)
+        if offered.total() < missing:
             return False
-        missing -= plan.used(set(classes) - {StorageClass.COPY})
+        missing -= offered.total() - offered[StorageClass.COPY]
         if missing > 0:
-            missing -= sum([each.size async for each in self._candidates(StorageClass.COPY)])
+            copies = self._candidates(write, StorageClass.COPY)
+            missing -= sum([each.size async for each in copies])
         return missing <= 0
 
     async def _extend(
-        self, plan: DropPlan, storage_class: StorageClass
+        self, write: _Write, plan: DropPlan, storage_class: StorageClass
     ) -> AsyncGenerator[Reference, None]:
         """Add one reference after another to a plan. A project gives what expires first."""
         references = self.references
-        projects = set(references.usage)
+        projects = self._projects_that_give(write, storage_class)
         found = defaultdict[str, deque[Reference]](deque)
-        async with aclosing(self._candidates(storage_class)) as candidates:
+        async with aclosing(self._candidates(write, storage_class)) as candidates:
             while projects:
                 project = plan.next_to_give(projects, storage_class, self.is_home)
                 while not found[project] and (candidate := await anext(candidates, None)):
@@ -336,11 +353,15 @@ class StoreSpace:
                 plan.drop(reference, await references.counted_blobs(project, digests))
                 yield reference
 
-    async def _candidates(self, storage_class: StorageClass) -> AsyncGenerator[Reference, None]:
+    async def _candidates(
+        self, write: _Write, storage_class: StorageClass
+    ) -> AsyncGenerator[Reference, None]:
         if not self.references.may_collect():
             return
+        projects = self._projects_that_give(write, storage_class)
         async for page in self.references.of_class(storage_class):
-            if storage_class in (StorageClass.COPY, StorageClass.LAST_DISK):
+            page = [each for each in page if each.project in projects]
+            if storage_class not in _EXPENDABLE:
                 page = await self._droppable(page) if self._droppable and page else []
             for reference in page:
                 yield reference

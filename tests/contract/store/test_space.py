@@ -3,7 +3,8 @@
 import asyncio
 import itertools
 from collections import Counter
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
@@ -75,9 +76,33 @@ async def test_guests_give_first_and_then_whoever_has_most(
     for project, count in (("home", 10), ("bob", 3), ("ada", 5)):
         await keep(table, project, StorageClass.LAST_DISK, *[5] * count)
     await keep(table, "home", StorageClass.CACHE, 5)
-    space = StoreSpace(table, 100 * MIB, None, all_of, is_home="home".__eq__)
-    await space.reserve(table.new("eve", "task", "lease"), mib * MIB)
+    space = StoreSpace(table, 100 * MIB, None, all_of, is_home={"home", "native"}.__contains__)
+    await space.reserve(table.new("native", "task", "lease"), mib * MIB)
     assert stored_mibs(table) == left
+
+
+@pytest.mark.parametrize("kind", [each for each in StorageClass if each not in ("cache", "spare")])
+@pytest.mark.parametrize("write", ["tree", "chunk", "upload"])
+async def test_a_guest_displaces_only_the_caches_and_spare_data_of_a_home_project(
+    tmp_path: Path, kind: StorageClass, write: str
+) -> None:
+    table = await open_table(tmp_path, FakeClock())
+    await keep(table, "home", kind, *[17] * 4)
+    await keep(table, "home", StorageClass.CACHE, 10)
+    await keep(table, "home", StorageClass.SPARE, 10)
+    await keep(table, "bob", StorageClass.LAST_DISK, 10)
+    space = StoreSpace(table, 100 * MIB, None, all_of, is_home="home".__eq__)
+    lease = table.new("eve", "task", "lease")
+    writes: dict[str, Callable[[int], Awaitable[None]]] = {
+        "tree": partial(space.reserve, lease),
+        "chunk": partial(space.admit, lease, MIB + 1),
+        "upload": partial(ClientUploads(space, lambda *_: None).admit, "eve"),
+    }
+    with pytest.raises(IntertieError, match="The store is full"):
+        await writes[write](30 * MIB + 1)
+    assert stored_mibs(table) == {"home": 88, "bob": 10}
+    await writes[write](30 * MIB)
+    assert stored_mibs(table) == {"home": 68}
 
 
 async def test_a_chunk_drops_nothing_unless_the_rest_of_its_upload_fits(tmp_path: Path) -> None:

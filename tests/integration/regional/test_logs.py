@@ -104,13 +104,16 @@ async def test_a_long_log_loses_its_middle_and_frees_that_space(
     assert 6 * MIB <= usage[StorageClass.RESULT] <= 7 * MIB
 
 
+@pytest.mark.parametrize(
+    ("project", "kind"), [("other", StorageClass.RESULT), ("eu", StorageClass.LAST_DISK)]
+)
 async def test_output_waits_on_the_node_while_the_region_is_full(
-    harness: RegionHarness, spec: TaskSpec
+    harness: RegionHarness, spec: TaskSpec, project: str, kind: StorageClass
 ) -> None:
     harness.overrides["retention.max_bytes"] = "64MiB"
     command = await start_run(harness, spec)
     references = data_of(harness).references
-    filler = references.new("other", "task", "results", StorageClass.RESULT)
+    filler = references.new(project, "task", "results", kind)
     await references.add(filler, {"0" * 64: 64 * MIB})
     node = NodeLogs(harness)
     shipper = node.shipper()
@@ -125,7 +128,7 @@ async def test_output_waits_on_the_node_while_the_region_is_full(
         return False
 
     await eventually(is_refused, what="the reader learns why")
-    await references.drop(filler)
+    assert await references.drop(filler), "a guest's output does not displace it"
     await shipper.finish(command)
     assert await text(harness, command.task) == b"x" * 3 * MIB
 
