@@ -9,7 +9,13 @@ from functools import partial
 
 from federation.domain.copies.catalog import CatalogWalk, DataCatalog
 from federation.domain.copies.entries import region_scope
-from federation.domain.copies.items import describe_item, find_item, stored_items, with_item
+from federation.domain.copies.items import (
+    describe_item,
+    find_item,
+    stored_items,
+    with_checkpoint_location,
+    with_item,
+)
 from federation.domain.copies.regions import GONE, GRACE_NS, CopyRegions
 from federation.domain.copies.secrets import SecretHandover
 from federation.domain.copies.snapshots import (
@@ -17,6 +23,7 @@ from federation.domain.copies.snapshots import (
     copy_at,
     locations_of,
     reliable_locations,
+    replaced_writer,
     successors,
     with_copy,
 )
@@ -272,6 +279,8 @@ class Departures:
             parts.append(f"snapshot {snapshot.checkpoint.step}")
         elif task.is_final and (copy := copy_at(task, region)) and not copy.is_primary:
             after = with_copy(task, region, CheckpointCopy(origin=copy.origin))
+        if (writer := replaced_writer(task)) is not None and writer.region == region:
+            after = with_checkpoint_location(after, region, LocationState.LOST)
         for item in stored_items(task):
             location = item.location(region)
             if item.kind is ItemKind.CHECKPOINT or location is None or not location.has_data:

@@ -7,6 +7,7 @@ a workspace that has saved its home waits for as long as that region is a member
 
 from itertools import takewhile
 
+from federation.domain.copies.items import find_item, first_regions, with_checkpoint_location
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import (
     SnapshotLocation,
@@ -25,6 +26,7 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.states import FailureClass, Outcome, TaskState
+from intertie.model.stored_items import ItemKind, LocationState
 from intertie.model.task import CheckpointCopy, CheckpointRef, Task
 from intertie.model.units import format_millis
 
@@ -161,10 +163,23 @@ class CopyFallback:
         self._switch(task, without, best, f"a run could not get the snapshot from {origin.region}")
         return True
 
+    def _absent_writer(self, task: Task) -> str:
+        """Return the primary region if it wrote the intact checkpoint, and is only unreachable."""
+        origin, item = task.checkpoint_origin, find_item(task, ItemKind.CHECKPOINT)
+        if origin is None or item is None or origin.task != str(task.name):
+            return ""
+        region = origin.region
+        is_writer = region in first_regions(task, item)
+        is_away = not (self._regions.is_connected(region) or self._regions.is_gone(region))
+        return region if is_writer and is_away and region in item.intact_regions else ""
+
     def _switch(self, task: Task, base: Task, location: SnapshotLocation, why: str) -> None:
         ref = task.checkpoint
         assert ref is not None, "only a task with a checkpoint has locations"
         after = changed(with_primary(base, location), backoff=0, version=task.version + 1)
+        if location.position == (ref.token, ref.step) and (away := self._absent_writer(task)):
+            # It still has the snapshot, and may return when the copy's region is unavailable.
+            after = with_checkpoint_location(after, away, LocationState.ORIGINAL)
         message = f"{why}; the task uses the copy of snapshot {location.checkpoint.step}"
         message += f" in {location.region}"
         if location.position != (ref.token, ref.step):

@@ -10,6 +10,7 @@ from federation.domain.copies.snapshots import (
     is_proven_at,
     is_superseded,
     locations_of,
+    replaced_writer,
     wanted_copies,
 )
 from federation.domain.tasks.lifecycle import spec_of
@@ -62,6 +63,12 @@ def with_item(task: Task, item: StoredItem) -> Task:
     return changed(task, items=items)
 
 
+def with_checkpoint_location(task: Task, region: str, state: LocationState) -> Task:
+    """Record what a region has of the task's checkpoint, if regions store one."""
+    item = find_item(task, ItemKind.CHECKPOINT)
+    return task if item is None else with_item(task, item.with_location(region, state))
+
+
 def first_regions(task: Task, item: StoredItem) -> tuple[str, ...]:
     """Return where an item was written or uploaded, if the task still lists that."""
     if item.kind is ItemKind.PAYLOAD:
@@ -97,7 +104,7 @@ def _checkpoint(task: Task) -> Iterator[StoredItem]:
             state = LocationState.OUTDATED
         elif is_proven_at(task, each.region):
             state = LocationState.PROVEN
-        elif each.origin == task.checkpoint_origin:
+        elif each.origin == task.checkpoint_origin or each == replaced_writer(task):
             state = LocationState.ORIGINAL
         else:
             state = LocationState.COPY

@@ -12,6 +12,7 @@ from intertie.base.values import changed
 from intertie.model.snapshot_choice import written_by
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, RunState, TaskState
+from intertie.model.stored_items import ItemKind, ItemLocation, LocationState
 from intertie.model.task import CheckpointCopy, CheckpointOrigin, CheckpointRef, Run, Task
 from intertie.model.token import Token
 
@@ -56,8 +57,29 @@ def locations_of(task: Task) -> list[SnapshotLocation]:
         stored = SnapshotLocation(copy.origin, ref if _is_ahead(copy, ref) else copy.checkpoint)
         if copy.has(ref) or not _is_ahead(copy, ref):
             copies.append(stored)
+    if (writer := replaced_writer(task)) is not None:
+        copies.append(writer)
     copies.sort(key=lambda each: (each.position, is_proven_at(task, each.region)), reverse=True)
     return copies if origin is None else [SnapshotLocation(origin, ref), *copies]
+
+
+def replaced_writer(task: Task) -> SnapshotLocation | None:
+    """Return the location that wrote the checkpoint, if a copy replaced it only for an outage.
+
+    The checkpoint's item records it as an intact original behind the primary location.
+    """
+    ref = task.checkpoint
+    if ref is None:
+        return None
+    for item in task.items:
+        if (item.kind, item.sha256) != (ItemKind.CHECKPOINT, ref.manifest):
+            continue
+        origin = changed(task, copies=()).checkpoint_origin
+        if origin is None or origin == task.checkpoint_origin:
+            return None
+        if ItemLocation(region=origin.region, state=LocationState.ORIGINAL) in item.locations[1:]:
+            return SnapshotLocation(origin, ref)
+    return None
 
 
 def _is_ahead(copy: CheckpointCopy, ref: CheckpointRef) -> bool:

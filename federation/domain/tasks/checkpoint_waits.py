@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 
 from federation.domain.copies.fallback import MAX_WAIT_MS, has_saved_home
-from federation.domain.copies.snapshots import untried_regions
+from federation.domain.copies.snapshots import locations_of, untried_regions
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry
@@ -155,7 +155,7 @@ class CheckpointWaits:
         is_gone = state in _GONE
         detail = f"{snapshot} is at {region}, which is unreachable"
         next_step = f"continues when {region} returns; {_from_start(task)}"
-        regions = (c.region for c in task.copies if c.checkpoint and not c.is_abandoned)
+        regions = (location.region for location in locations_of(task))
         others = (r for r in regions if self._state_of(r) not in _GONE)
         second = next((other for other in others if other != region), "")
         if second and is_gone:

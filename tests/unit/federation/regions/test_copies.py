@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from federation.domain.events import ChangeRegion, CreateDrain, DeleteTasks
+from federation.domain.copies.snapshots import locations_of
+from federation.domain.events import ChangeRegion, CreateDrain, DataLost, DeleteTasks
 from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.federation_session import DeleteData
 from intertie.model.pool import LendingTerms
@@ -17,6 +18,7 @@ from intertie.model.spec import (
     WorkspaceSpec,
 )
 from intertie.model.states import FailureClass, Outcome, RegionState, RunState, TaskState
+from intertie.model.stored_items import ItemKind
 from intertie.model.task import CheckpointRef, OutputTree, Plan, Task
 from intertie.model.token import Token
 from serverlib.runtime.effects import Tick
@@ -259,6 +261,56 @@ def test_saved_home_is_replaced_by_an_older_copy_only_when_its_region_is_removed
         )
         scene.harness.advance(1)
     assert present(scene.current.checkpoint).step == 1
+
+
+def replaced_for_an_outage() -> Scene:
+    """A waiting task uses the copy in `us`, because `eu`, which wrote the snapshot, is away."""
+    scene = Scene("us")
+    scene.save(1)
+    scene.answer()
+    scene.end(Outcome.EVICTED)
+    scene.harness.disconnect("eu")
+    scene.harness.advance(30)
+    assert present(scene.current.checkpoint_origin).region == "us"
+    return scene
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_writer_that_returns_serves_the_snapshot_after_its_copy_is_lost(is_cancelled: bool) -> None:
+    scene = replaced_for_an_outage()
+    if is_cancelled:
+        scene.harness.cancel(scene.task)
+    scene.harness.disconnect("us")
+    scene.harness.restart()
+    scene.harness.connect("eu")
+    scene.remove("us")
+    scene.harness.advance(30)
+    assert present(scene.shown.checkpoint_origin).region == "eu"
+    assert scene.events("DATA_LEFT_BEHIND") == []
+
+    scene.harness.connect("asia")
+    assert scene.answer().source.region == "eu"
+
+
+def test_task_waits_for_an_absent_writer_when_its_copy_is_gone() -> None:
+    scene = replaced_for_an_outage()
+    scene.remove("us")
+    assert "continues when eu returns" in scene.events("CHECKPOINT_UNAVAILABLE")[-1]
+
+
+@pytest.mark.parametrize("loss", ["damage", "removal"])
+def test_replaced_writer_stops_counting_when_it_loses_the_snapshot(loss: str) -> None:
+    scene = replaced_for_an_outage()
+    assert [each.region for each in locations_of(scene.current)] == ["us", "eu"]
+    if loss == "removal":
+        scene.remove("eu")
+    else:
+        scene.harness.handle(
+            DataLost(
+                task=scene.current, region="eu", kind=ItemKind.CHECKPOINT, run=1, is_damaged=True
+            )
+        )
+    assert [each.region for each in locations_of(scene.current)] == ["us"]
 
 
 def test_short_outage_does_not_discard_the_work_that_an_old_copy_lacks() -> None:
