@@ -36,8 +36,9 @@ from regional.adapters.stubs import FederationStubs
 from regional.config import Config
 from regional.domain.core import RegionCore
 from regional.domain.events import StorageChanged
-from regional.domain.rows import RESTORED, RUN, SHARD, SINGLETON_KEY
+from regional.domain.rows import LEADER, RESTORED, RUN, SHARD, SINGLETON_KEY
 from regional.domain.runs.store import staged_ranks
+from regional.domain.session import Leader
 from regional.logs.store import RunLogs
 from regional.server.agent.sessions import AgentSessions
 from regional.server.gateway.payloads import PayloadServicer
@@ -99,7 +100,7 @@ class DataPlane:
             self.references, config.blob.scrub_interval, config.blob.scrub_rate
         )
         self._losses = LossReports(
-            config.region, self.references, self.scrubber, self.peers.check_runs
+            config.region, self.references, self.scrubber, self.peers.check_runs, self._generation
         )
         self.space = StoreSpace(
             self.references,
@@ -229,6 +230,10 @@ class DataPlane:
         """A region that was restored from a backup first learns of its newer runs."""
         marker = self._commit_loop.runtime.view.get(RESTORED, SINGLETON_KEY)
         return self._commit_loop.is_loaded and marker is None
+
+    def _generation(self) -> int:
+        leader = self._commit_loop.runtime.view.get(LEADER, SINGLETON_KEY)
+        return leader.generation if isinstance(leader, Leader) else 0
 
     async def _sync(self) -> int:
         if self._knows_its_runs():

@@ -1,24 +1,29 @@
 """Report to the federation which results and snapshots were dropped for space, or are damaged.
 
 It then no longer counts on this region for them, and has them copied again. Both kinds of loss are
-stored first, so a report survives an outage and a restart.
+stored first, so a report survives an outage and a restart. A federation that was restored from a
+backup has forgotten the latest reports, so each new generation gets them again.
 """
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 
 from intertie.api.federation.v1.task_service_pb2 import StoredRun
 from intertie.base.codec import decoder, encode_body
-from intertie.base.interfaces import Delete, Put
+from intertie.base.interfaces import Delete, Put, Row
 from intertie.base.logs import logger
-from regional.adapters.data_review import CheckRuns
+from regional.adapters.data_review import DAY_MS, CheckRuns
 from regional.storage.task_data import LAST_DISK, LOG, OF_RUN, RESULTS, SAVED, SNAPSHOT, task_of
 from serverlib.blobs.references import BATCH, Reference, References, StorageClass
 from serverlib.blobs.scrub import Scrubber
 
 DROPPED = "dropped_reference"
 """The kind and the scope of the rows that wait for their report."""
+REPORTED = "reported_reference"
+"""The scope of those rows after their report."""
+KEEP_REPORTED_MS = 30 * DAY_MS
+"""The age of the oldest backup of the federation from which it learns of all drops again."""
 REPEAT_MS = 600_000
 """Damage is reported again, because a newer snapshot may have come to include the blob."""
 RETRY_MS = 30_000
@@ -30,15 +35,25 @@ _log = logger(__name__)
 
 
 class LossReports:
-    """The outbox. `region` is also the project of native tasks, which the federation never sees."""
+    """The outbox. `region` is also the project of native tasks, which the federation never sees.
+
+    `generation` returns the newest generation of the federation that the region has seen.
+    """
 
     def __init__(
-        self, region: str, references: References, scrubber: Scrubber, check_runs: CheckRuns
+        self,
+        region: str,
+        references: References,
+        scrubber: Scrubber,
+        check_runs: CheckRuns,
+        generation: Callable[[], int],
     ) -> None:
         self._region = region
         self._references = references
         self._scrubber = scrubber
         self._check_runs = check_runs
+        self._generation = generation
+        self._informed_generation: int | None = None
         self._dropping = asyncio.Lock()
         self._may_have_drops = True
         self._reported_found = 0
@@ -58,6 +73,9 @@ class LossReports:
     async def send(self) -> int:
         """Send what is due, and return its number. Raises IntertieError during an outage."""
         count = 0
+        if (generation := self._generation()) != self._informed_generation:
+            count += await self._repeat_drops()
+            self._informed_generation = generation
         while self._may_have_drops:
             count += await self._send_drops()
         found, now_ms = self._scrubber.found, self._references.clock.now().utc_ms
@@ -75,16 +93,32 @@ class LossReports:
         async with self._dropping:
             rows = await self._references.store.list_rows(DROPPED, DROPPED, limit=BATCH)
             self._may_have_drops = bool(rows)
+        count = await self._report_drops(rows)
+        if rows:
+            oldest = str(self._references.clock.now().utc_ms - KEEP_REPORTED_MS)
+            store = self._references.store
+            expired = await store.list_rows(DROPPED, REPORTED, before=oldest, limit=BATCH)
+            reported = [Put(DROPPED, row.key, row.body, REPORTED, row.key) for row in rows]
+            await self._references.commit([*reported, *(Delete(DROPPED, r.key) for r in expired)])
+        return count
+
+    async def _repeat_drops(self) -> int:
+        store = self._references.store
+        count = 0
+        after = ""
+        while rows := await store.list_rows(DROPPED, REPORTED, after=after, limit=BATCH):
+            count += await self._report_drops(rows)
+            after = rows[-1].ord
+        return count
+
+    async def _report_drops(self, rows: Sequence[Row]) -> int:
         lost = []
         for dropped in (_decode(row.body) for row in rows):
             # It may have been copied again, or a later run may have the same snapshot.
             owned = await self._references.below(dropped.project, f"{dropped.owner}/")
             kept = {_identity(item) for each in owned for item in _items(each, each.trees)}
             lost += [item for item in _items(dropped, dropped.trees) if _identity(item) not in kept]
-        await self._report(lost)
-        if rows:
-            await self._references.commit([Delete(DROPPED, row.key) for row in rows])
-        return len(lost)
+        return await self._report(lost)
 
     async def _damaged_items(
         self, project: str, digests: Collection[str]

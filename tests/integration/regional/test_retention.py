@@ -25,7 +25,7 @@ from regional.data_plane import DataPlane
 from regional.domain.rows import DONE
 from regional.storage.pull import PullSource, TransferProgress
 from regional.storage.task_data import stored_ranks
-from serverlib.blobs.references import StorageClass
+from serverlib.blobs.references import Reference, StorageClass
 from tests.support.blob_table import digest, manifest_of, stored_digests
 from tests.support.clock import ShiftedClock
 from tests.support.fakes.agent import FakeAgent
@@ -399,6 +399,28 @@ async def test_a_handed_over_checkpoint_stays_as_long_as_results_and_is_repaired
     assert await blobs.get(digest(content), len(content)) == content
 
 
+async def test_restored_federation_learns_of_recent_drops_again(job: Job) -> None:
+    table, federation, generation = job.data.references, AsyncMock(), Mock(return_value=1)
+    reports = LossReports("eu", table, job.data.scrubber, federation, generation)
+
+    async def store(task: str) -> Reference:
+        copy = table.new("vision", task, "results/3/copy", StorageClass.SPARE)
+        await table.put(copy, {digest(b"results"): 1})
+        (stored,) = await table.below("vision", f"{copy.owner}/")
+        return stored
+
+    for task in ("lost", "copied-again"):
+        assert await reports.drop(await store(task))
+    assert [await reports.send(), await reports.send()] == [2, 0]
+    await store("copied-again")
+
+    generation.return_value = 2
+    assert [await reports.send(), await reports.send()] == [1, 0]
+    assert [each.task for each in federation.await_args_list[-1].args[0]] == [
+        "projects/vision/tasks/lost"
+    ]
+
+
 async def test_losses_are_reported_after_an_outage_and_a_restart(job: Job) -> None:
     await job.save(1)
     await job.save(2)
@@ -416,7 +438,7 @@ async def test_losses_are_reported_after_an_outage_and_a_restart(job: Job) -> No
         await job.data._losses.send()
 
     federation = AsyncMock()
-    restarted = LossReports("eu", table, job.data.scrubber, federation)
+    restarted = LossReports("eu", table, job.data.scrubber, federation, lambda: 1)
     assert [await restarted.send(), await restarted.send()] == [2, 0]
     assert [call.args[0] for call in federation.await_args_list] == [
         [StoredRun(task="projects/vision/tasks/other", run=3, lost_item="RESULTS")],

@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable
+from functools import partial
 
 from federation.domain.events import DataLost
 from intertie.base.values import changed
@@ -9,6 +10,8 @@ from intertie.model.names import TaskName
 from intertie.model.snapshot_choice import written_by
 from intertie.model.stored_items import ItemKind
 from intertie.model.task import Task
+from regional.domain.rows import LEADER, SINGLETON_KEY
+from regional.domain.session import Leader
 from tests.simulator.engine.history import ItemLost
 from tests.simulator.services.federation import FEDERATION, read_task
 from tests.simulator.services.files import snapshot_item
@@ -44,21 +47,25 @@ def damaged_files(cluster: Cluster, fault: Fault) -> Callable[[], None]:
 
 
 class _LossReport:
-    """Repeats the report of a drop until it has a reply, and that of damage until its repair."""
+    """Reports a drop until each generation has replied, and damage until its repair."""
 
     def __init__(self, cluster: Cluster, loss: ItemLost) -> None:
         self._cluster = cluster
         self._loss = loss
         self._attempts = 0
         self._due_ms = 0
-        self._is_done = False
+        self._informed_generation: int | None = None
 
     def send(self) -> None:
         cluster, loss = self._cluster, self._loss
         region = cluster.regions[loss.region]
-        if self._is_done or loss.item in region.files.items_of(loss.task):
+        if loss.item in region.files.items_of(loss.task):
             return
         cluster.loop.after(REPORT_MS, self.send)
+        leader = region.host.disk.get(LEADER, SINGLETON_KEY)
+        generation = leader.generation if isinstance(leader, Leader) else 0
+        if generation == self._informed_generation:
+            return
         task = read_task(cluster.hosts[FEDERATION].disk, TaskName.parse(loss.task).id)
         if task is None or not region.is_connected or cluster.loop.now_ms < self._due_ms:
             return
@@ -68,14 +75,17 @@ class _LossReport:
             FEDERATION,
             self._attempts,
             lambda id_: changed(event, correlation_id=id_),
-            self._on_response,
+            partial(self._on_response, generation),
             None,
         )
 
-    def _on_response(self, response: object) -> None:
-        if response is True:
-            self._is_done = not self._loss.is_damaged
+    def _on_response(self, generation: int, response: object) -> None:
+        if response is not True:
+            return
+        if self._loss.is_damaged:
             self._due_ms = self._cluster.loop.now_ms + REPEAT_MS
+        else:
+            self._informed_generation = generation
 
 
 def _report(task: Task, loss: ItemLost) -> DataLost:
