@@ -237,6 +237,8 @@ class RunTracker:
             after = lifecycle.exclude_region(after, region)
         texts = explain_retries(task, run, update), explain_end(run, update, recovery, after)
         reason, detail = str(update.outcome), " ".join(filter(None, texts))
+        if run.state in (RunState.ASSIGNED, RunState.QUEUED):
+            self._ledger.settle_if_unused(task.id, after.runs[-1])
         hourly_nanos = self.settle(region, update, is_current=True)
         if update.failure_class is FailureClass.BUDGET and after.state is TaskState.PENDING:
             prices = self._router.prices.of(region, task.price_epoch)

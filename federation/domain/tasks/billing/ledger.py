@@ -481,7 +481,7 @@ class ReservationLedger:
         if own is not None and own.list_nanos is None:  # Compatibility with 0.5.
             return True
         ended = (run for run in task.runs if run.outcome is not None)
-        return any(run.placements or run.outcome is Outcome.LOST for run in ended)
+        return any(_was_placed(run) or run.outcome is Outcome.LOST for run in ended)
 
     def first_limit_ms(self, task: Task, budget: Budget, prices: PriceList) -> int:
         """Return the run time that a total grants to a run without a limit, or 0 for other runs."""
@@ -644,6 +644,12 @@ class ReservationLedger:
             billable_ms = min(billable_ms, run_ms)
         self._close(reservation, billable_ms, now)
 
+    def settle_if_unused(self, task_id: str, run: Run) -> None:
+        """Bill nothing for an ended run that never had a node. A later budget counts it as free."""
+        reservation = self.find(run.region, task_id, run.token.epoch)
+        if reservation is not None and not reservation.account and not _was_placed(run):
+            self._close(reservation, 0, self._effects.now)
+
     def _close(self, reservation: RunTimeReservation, billable_ms: int, now: Now) -> None:
         settled = changed(reservation, granted_ms=billable_ms, ended_ms=now.utc_ms)
         task_id, key = settled.task, settled.grant_sha256
@@ -709,6 +715,10 @@ def _accounts_of(task: Task) -> tuple[str, ...]:
 def is_budgeted(task: Task) -> bool:
     """Return whether a task has a budget, or counts against the `submit_limit` of an ancestor."""
     return spec_of(task).budget is not None or task.lineage is not None
+
+
+def _was_placed(run: Run) -> bool:
+    return bool(run.placements or run.started_ms or run.node)
 
 
 def _priced(reservation: RunTimeReservation, task: Task) -> RunTimeReservation:

@@ -50,7 +50,7 @@ def test_each_evicted_run_is_billable_only_for_the_time_observed(harness: CoreHa
     task = harness.run_task()
     for _ in range(4):
         harness.advance(2)
-        harness.end(task, Outcome.EVICTED, run_ms=DAY_MS)
+        harness.end(task, Outcome.EVICTED, placements=1, run_ms=DAY_MS)
         harness.place_after_backoff()
     harness.reject(task, "NOT_LENT")
     harness.advance(100)

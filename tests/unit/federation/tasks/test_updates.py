@@ -18,7 +18,7 @@ from intertie.model.federation_session import (
     InventoryEntry,
 )
 from intertie.model.money import Money
-from intertie.model.spec import Accelerators, Budget, Priority, Resources, RunSpec
+from intertie.model.spec import Accelerators, Budget, Estimate, Priority, Resources, RunSpec
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
 from intertie.model.task import Task
 from intertie.model.task_updates import TaskUpdate, UpdateSettings
@@ -195,6 +195,33 @@ def test_a_first_budget_limits_the_bill_of_a_running_task(harness: CoreHarness) 
     harness.end(task, Outcome.PREEMPTED, FailureClass.BUDGET, run_ms=200_000)
     assert observed(harness, task.runs[0]).billable_ms == 99_999
     assert harness.state(task) is TaskState.FAILED
+
+
+@pytest.mark.parametrize("placements", [0, 1])
+def test_a_first_budget_needs_earlier_runs_that_cannot_be_billed(
+    harness: CoreHarness, placements: int
+) -> None:
+    task = harness.submit(make_spec())
+    harness.place()
+    harness.update(task, RunState.QUEUED)
+    harness.advance(50)
+    harness.end(task, Outcome.EVICTED, placements=placements)
+    effects = update(harness, task, budget=total(10))
+
+    is_billable = observed(harness, harness.task(task).runs[0]).billable_ms > 0
+    is_refused = any(isinstance(effect, Fail) for effect in effects)
+    assert is_billable == is_refused == bool(placements)
+
+
+def test_a_deadline_below_the_estimate_is_shown_as_the_reason_to_wait(harness: CoreHarness) -> None:
+    task = harness.submit(make_spec(estimate=Estimate(duration=HOUR_MS)))
+    update(harness, task, deadline_ms=MINUTE_MS)
+    assert not harness.place()
+    assert "deadline" in present(harness.wait_of(task)).detail
+
+    update(harness, task, deadline_ms=2 * HOUR_MS)
+    harness.advance(1)
+    assert harness.place()
 
 
 def test_max_parallel_also_holds_back_the_queued_members(harness: CoreHarness) -> None:
