@@ -8,6 +8,7 @@ from intertie.model.money import Money
 from intertie.model.spec import Budget, Priority, TaskSpec
 from intertie.model.task_updates import UpdateSettings
 from intertie.model.units import DAY_MS
+from tests.simulator.checkers.isolation import BYSTANDERS
 from tests.simulator.swarm.plan import ClientRequest, Plan
 
 
@@ -25,8 +26,24 @@ def add_updates(plan: Plan) -> Plan:
             delay_ms = rng.choice((rng.randint(10, 400), rng.randint(400, 9_000), near_timeout_ms))
             at_ms = min(request.at_ms + delay_ms, plan.safety_ms)
             update = _settings(rng, spec)
+            if request.project in BYSTANDERS and _may_exclude_every_region(spec, update):
+                continue
             updates.append(ClientRequest(kind="update", at_ms=at_ms, n=number, update=update))
     return replace(plan, requests=(*plan.requests, *updates))
+
+
+def _may_exclude_every_region(spec: TaskSpec, update: UpdateSettings) -> bool:
+    """A task waits for ever if its own estimate exceeds its deadline or its budget.
+
+    A bystander's task must succeed, and its limits have little to spare.
+    """
+    if spec.estimate is None:
+        return False
+    if update.deadline_ms:
+        return update.deadline_ms < spec.estimate.duration
+    old = spec.budget.total if spec.budget else None
+    new = update.budget.total if update.budget else None
+    return old is not None and new is not None and new.total_nanos < old.total_nanos
 
 
 def _settings(rng: random.Random, spec: TaskSpec) -> UpdateSettings:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from intertie.model.states import RegionState
-from intertie.model.stored_items import StoredItem
+from intertie.model.stored_items import ItemKind, StoredItem
 from intertie.model.task import TaskEvent
 from intertie.rules.residency.paths import check_path_bounds
 from tests.simulator.checkers.data.items import DataChecker, ListedItem
@@ -87,6 +87,11 @@ class CopyChecker(DataChecker):
         if shown is None:
             return f"{item} is in {sorted(stored_in)}, but is not listed" if stored_in else ""
         counted = set(shown.intact_regions)
+        ref = item.task.checkpoint
+        if item.kind is ItemKind.CHECKPOINT and ref is not None and shown.sha256 != ref.manifest:
+            # The newest snapshot is unreachable, so readers get an older one. `items` still
+            # describes the newest, and `copies` says where the older one is.
+            counted = {copy.region for copy in item.task.copies if copy.has(ref)}
         if false := (counted & members) - stored_in:
             return f"{item} is listed in {sorted(false)}, but is in {sorted(stored_in)}"
         if not item.task.is_final:  # The copies of the others count through a day's outage.
@@ -94,6 +99,7 @@ class CopyChecker(DataChecker):
         if len(counted) >= item.copies:
             return ""
         sources = (counted if self._losses_of(item) else stored_in) & members
+        sources -= _importers(item) - counted
         destinations = self._destinations(item) - counted - self._full
         if item.copies > 1 and sources and destinations and not self._may_postpone(item, shown):
             return f"{item} is only in {sorted(counted)}, but {sorted(destinations)} can take it"
@@ -114,3 +120,15 @@ class CopyChecker(DataChecker):
             for region in self._in_state(RegionState.ACTIVE) & self._healthy
             if check_path_bounds(self._regions[region].jurisdiction, *bounds).allowed
         }
+
+
+def _importers(item: ListedItem) -> set[str]:
+    """Return the regions that may have fetched a checkpoint for a run, without being its writer.
+
+    That is not a copy: the region does not report it as complete, and does not promise to keep it.
+    """
+    ref, runs = item.task.checkpoint, item.task.runs
+    if item.kind is not ItemKind.CHECKPOINT or ref is None:
+        return set()
+    writers = {run.region for run in runs if run.token.epoch == ref.token.epoch}
+    return {run.region for run in runs if run.token.epoch > ref.token.epoch} - writers
