@@ -475,6 +475,7 @@ class FederationCore:
             self._dependencies,
             self.ledger,
             UpdateRequests(effects, tasks, fleet, router, self.admission, self.arrays, self.ledger),
+            self.copies.fallback,
         )
         self._updates = PendingUpdates(effects, tasks, fleet, router, self.projects, self.ledger)
         self.trust = TrustController(effects, tasks, router, self._resync.blocks)

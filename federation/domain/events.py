@@ -90,7 +90,6 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
         members: FAILED members of the task, if it is an array.
         upstream: The tasks in `waits_for` of a FAILED task, or those of a workspace's new inputs.
         is_dependent: The actor has named only an upstream task, so this approves nothing.
-        lost: The IDs among `failed` and `members` whose results are lost. They may have succeeded.
     """
 
     failed: Task | None = None
@@ -100,9 +99,9 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
     limits: RetryLimits = RetryLimits()
     previous_checkpoint: bool = False
     from_start: bool = False
+    from_older_copy: bool = False
     accept_outputs: bool = False
     is_dependent: bool = False
-    lost: tuple[str, ...] = ()
     accept_writers: tuple[str, ...] = ()
     workspace: WorkspaceChanges = WorkspaceChanges()
 

@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 
 from devcluster.plan import read_plan
-from federation.domain.copies.regions import GRACE_NS
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.formats.specwriter import format_spec
@@ -40,7 +39,7 @@ from tests.support.cluster import (
 )
 from tests.support.federation import present
 from tests.support.upgrade import OLD_COMMIT, MixedFederation
-from tests.support.waiting import eventually, let_pass
+from tests.support.waiting import eventually
 
 REGION = """
 [[region]]
@@ -436,7 +435,7 @@ async def test_older_copy_never_stands_in_silently(tmp_path: Path) -> None:
             assert "Only an older copy" in " ".join((await cli(cluster, *view)).split())
         assert "west is unreachable" in await refused("task", "checkpoint", "train", "--run", "1")
 
-        assert "has removed west" in await refused("workspace", "start", "lab", "--timeout", "20")
+        assert "--from-older-copy" in await refused("workspace", "start", "lab", "--timeout", "20")
         await cli(cluster, "workspace", "stop", "lab")
         (download,) = re.findall("`intertie ([^`]+) DIR`", advice)
         assert "Only an older copy" in await cli(cluster, *download.split(), tmp_path / "home")
@@ -597,17 +596,14 @@ async def test_user_repeats_a_sweep_whose_region_is_lost_before_the_copy(tmp_pat
 
         reader = await user.wait_until(reader, lambda t: bool(advice(t)), "the advice")
         (command,) = advice(reader)
-        await let_pass(GRACE_NS / 1e9, "west counts as lost after that time")
-        with pytest.raises(IntertieError, match="no reachable region has a copy") as refusal:
-            await user.client.download_outputs(str(last.name), tmp_path / "lost")
-        assert f"`intertie {command}`" in refusal.value.remedy
-        await cli(cluster, *command.split())
-        repeated = await user.wait(reader, 120)
+        await cli(cluster, "task", "cancel", reader.id)
+        await cli(cluster, *command.replace("TASK.yaml", str(file)).split())
+        repeated = await user.wait(await user.client.find_task("evaluate"), 120)
         assert await user.logs(repeated) == b"member 0\nmember 1\n"
 
-        assert [len((await user.wait(each)).runs) for each in (first, last)] == [1, 2]
+        again = await user.client.find_task("sweep")
         assert blob_files(cluster, "east", b"member 0\n")
-        await cli(cluster, "task", "delete", reader.id, first.group)
+        await cli(cluster, "task", "delete", reader.id, first.group, repeated.id, again.id)
         await eventually(lambda: not blob_files(cluster, "east", b"member 0\n"))
 
 

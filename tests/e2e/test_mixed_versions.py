@@ -69,7 +69,6 @@ async def test_a_refusal_names_the_part_that_is_too_old(federation: MixedFederat
     for command, remedy in (
         ("submit task.yaml --set gang.nodes=2", "Update the older side"),
         ("plan task.yaml --set gang.nodes=2", "same release"),
-        ("task rerun long --failed", "same release"),
         ("task list --since 1d", "same release"),
         ("bill usage --by user --since 14d", "same release"),
         ("pool submit-native task.yaml --set gang.nodes=2", "same release"),

@@ -8,8 +8,9 @@ import asyncio
 import hashlib
 import json
 import threading
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -197,13 +198,26 @@ class CliHarness:
         self.background.run(self._stop())
 
     async def _stop(self) -> None:
+        await self._detach()
+        assert self.application is not None
+        await self.application.stop()
+
+    @contextmanager
+    def region_away(self) -> Iterator[None]:
+        """Disconnect the region for a while."""
+        self.background.run(self._detach())
+        try:
+            eventually_sync(lambda: "UNREACHABLE" in self.ok("region", "list", "-o", "json"))
+            yield
+        finally:
+            self.attach()
+
+    async def _detach(self) -> None:
         if self.heartbeat_task is not None:
             self.heartbeat_task.cancel()
             await asyncio.gather(self.heartbeat_task, return_exceptions=True)
         if self.region is not None:
             await self.region.detach()
-        assert self.application is not None
-        await self.application.stop()
 
     def attach(self) -> None:
         """Connect or reconnect the region, keeping its runs."""

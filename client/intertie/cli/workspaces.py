@@ -50,6 +50,13 @@ Region = Annotated[str, typer.Option("--region", help="Run only in this region, 
 IdleTimeout = Annotated[
     str, typer.Option("--idle-timeout", metavar="TIME", help="Stop when idle this long; 0: never.")
 ]
+FromOlderCopy = Annotated[
+    bool,
+    typer.Option(
+        "--from-older-copy",
+        help="If the newest save is unreachable, show the age of its copy and start from that.",
+    ),
+]
 Wait = Annotated[bool, typer.Option("--wait/--no-wait", help="Wait until it is done.")]
 
 DEFAULT_SIZES = ("resources.memory=2GiB", "resources.disk=4GiB")
@@ -179,6 +186,8 @@ def start(
     accept_writers: AcceptWriters = None,
     allow_submit: inline.AllowSubmit = False,
     changes: Changes = None,
+    from_older_copy: FromOlderCopy = False,
+    yes: Yes = False,
     wait: Wait = True,
     timeout: WaitTimeout = None,
     project: Project = "",
@@ -209,6 +218,8 @@ def start(
         except TimeoutError:
             print_notice(f"{target} may still be stopping. Start it again later.")
             raise typer.Exit(Exit.TASK_TIMED_OUT) from None
+        if from_older_copy:
+            workspace = await _start_from_older_copy(client, target, yes=yes)
         print_submit_limit(workspace.task)
         if workspace.pending_sections:
             print_notice(format_pending(workspace))
@@ -217,6 +228,16 @@ def start(
         return await _wait_until_running(client, workspace, timeout) if wait else workspace
 
     _print(call_api(open_client(ctx, project), call), output)
+
+
+async def _start_from_older_copy(client: Client, name: str, *, yes: bool) -> Workspace:
+    workspace = await client.get_workspace(name)
+    if (wait := workspace.home_wait) is None:
+        print_notice(f"{name} does not wait for its files, so it needs no older copy.")
+        return workspace
+    print_notice(f"{wait.detail}. {name} {wait.next}.")
+    confirm(f"Give up the changes to {name} that the copy lacks?", yes=yes)
+    return await client.start_from_older_copy(workspace)
 
 
 @app.command("open")

@@ -19,16 +19,13 @@ def resubmit_command(task: Task) -> str:
     return "intertie submit TASK.yaml" + (f" --from {shlex.quote(name)}" if name else "")
 
 
-def lost_outputs_error(
-    task: Task, region: str, resume_from: str = "", *, can_rerun: bool = False
-) -> IntertieError:
+def lost_outputs_error(task: Task, region: str, resume_from: str = "") -> IntertieError:
     """Return the error for a download.
 
     Args:
         task: The task that has written the outputs.
         region: The unreachable region that has them.
         resume_from: Selects a snapshot that is reachable.
-        can_rerun: Whether `task rerun --failed` would repeat the task. That needs no task file.
     """
     command = resubmit_command(task)
     if task.spec is None or PIPELINE_LABEL not in task.spec.labels:
@@ -36,12 +33,7 @@ def lost_outputs_error(
         command += f" --resume-from {resume_from}" if resume_from else ""
     elif resume_from and not task.group:  # Later steps need all members of an array.
         command += " --set " + shlex.quote(f"{task.spec.name}:resume_from={resume_from}")
-    advice = f"run the task again: `{command}`"
-    if can_rerun:
-        rerun = f"intertie task rerun {task.group or task.id} --failed"
-        # The command that can keep the saved work comes first, because a rerun gives that up.
-        advice += f". Without the task file, `{rerun}` discards its checkpoint and starts again"
-    remedy = f"Wait for {region}. If it is lost, {advice}."
+    remedy = f"Wait for {region}. If it is lost, run the task again: `{command}`."
     last = task.run
     if last is not None and last.outputs and region not in (last.region, *last.holders):
         remedy += f" To get only what the last run wrote, download with --run {last.n}."

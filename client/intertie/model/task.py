@@ -462,7 +462,7 @@ class Task(Value, frozen=True, kw_only=True):
     next_start: WorkspaceChanges | None = None
     update: TaskUpdate | None = None
     results_revision: int = 0
-    """Increases when it or a member is repeated because its results were lost."""
+    """Set only by 0.6.0, when it replaced the results of the task or of a member."""
     lineage: Lineage | None = None
     request_id: str = ""
     state: TaskState = TaskState.PENDING
@@ -546,8 +546,16 @@ class Task(Value, frozen=True, kw_only=True):
 
     @property
     def is_final(self) -> bool:
-        """Whether the task has ended. Only a retry or the repetition of lost results reopens it."""
+        """Whether the task has ended. Only a retry of a failed task reopens it."""
         return self.state in TASK_FINAL
+
+    @property
+    def has_failed_work(self) -> bool:
+        """Whether it or one of its members is failed or held, so that a retry restarts that."""
+        if self.is_workspace or self.is_service:
+            return False
+        has_members = self.members is not None and self.members.failed + self.members.held > 0
+        return has_members or self.state in (TaskState.FAILED, TaskState.HELD)
 
     @property
     def run(self) -> Run | None:

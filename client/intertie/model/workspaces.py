@@ -1,13 +1,14 @@
 """Workspaces: tasks whose checkpoint directory is their home (docs/tasks/workspaces.md, ADR 29)."""
 
+import shlex
 from enum import StrEnum
 
 from intertie.base.values import Value, changed
 from intertie.model.debug import RankStats
 from intertie.model.run_conditions import ConditionKind, RunCondition, find_condition
 from intertie.model.spec import TaskSpec, WorkspaceSpec
-from intertie.model.states import RunState, TaskState
-from intertie.model.task import Run, Task
+from intertie.model.states import RunState, TaskState, WaitReason
+from intertie.model.task import Run, Task, Wait
 from intertie.model.token import Token
 from intertie.model.units import DAY_MS
 
@@ -89,6 +90,13 @@ class Workspace(Value, frozen=True):
         return WorkspaceState.STARTING
 
     @property
+    def home_wait(self) -> Wait | None:
+        """Why it cannot get its home, if it waits for that without a run."""
+        wait = self.task.wait
+        is_waiting = wait is not None and wait.reason is WaitReason.CHECKPOINT
+        return wait if is_waiting and self.task.state is TaskState.PENDING else None
+
+    @property
     def saved_ms(self) -> int:
         """When the home was last saved, or 0. An unchanged home is not saved again."""
         return self.task.checkpoint.committed_ms if self.task.checkpoint else 0
@@ -111,10 +119,18 @@ class Workspace(Value, frozen=True):
         return None if run is None else unsaved_by(run)
 
 
+def older_home_command(name: str) -> str:
+    """Return the command that starts a workspace although its newest save is unreachable."""
+    return f"intertie workspace start {shlex.quote(name)} --from-older-copy"
+
+
 def older_home_remedy(name: str) -> str:
     """Return what to do about a stopped workspace of which only an older save is reachable."""
     download = f"intertie task checkpoint {name} --download DIR"
-    return f"Wait for its region, or download the older files: `{download}`."
+    return (
+        f"Wait for its region, download the older files with `{download}`, or continue from them "
+        f"with `{older_home_command(name)}`."
+    )
 
 
 def unsaved_by(run: Run) -> RunCondition | None:

@@ -662,10 +662,9 @@ class Client(WorkspaceCalls, ServiceCalls):
             raise rerun.with_expiry_explained(exc, task) from None
 
     async def rerun_failed(self, name: str, *, limits: RetryLimits | None = None) -> list[Task]:
-        """Repeat the members and pipeline steps that are failed, held or lost.
+        """Repeat the members and pipeline steps that are failed or held, from their checkpoints.
 
-        They keep their IDs, so the steps that wait for them go on. Results are lost if each region
-        with a copy has been unreachable for a minute. They are then given up for good.
+        They keep their IDs, so the steps that wait for them go on.
 
         Args:
             name: Full name of a task or array, or of any step of a pipeline.

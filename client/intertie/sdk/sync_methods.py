@@ -210,7 +210,7 @@ class SyncMethods:
         return self._loop.run(self._client.rerun_task(name, changes, request_id=request_id))
 
     def rerun_failed(self, name: str, *, limits: RetryLimits | None = None) -> list[Task]:
-        """Repeat the members and pipeline steps that are failed, held or lost."""
+        """Repeat the members and pipeline steps that are failed or held, from their checkpoints."""
         return self._loop.run(self._client.rerun_failed(name, limits=limits))
 
     def retry_task(
@@ -619,6 +619,10 @@ class SyncMethods:
                 name, changes, accept_writers=accept_writers, data=data, env=env
             )
         )
+
+    def start_from_older_copy(self, workspace: Workspace) -> Workspace:
+        """Stop waiting for the unreachable region that has a workspace's newest save."""
+        return self._loop.run(self._client.start_from_older_copy(workspace))
 
     def delete_workspace(self, name: str) -> list[str]:
         """Stop a workspace, and permanently delete it and its home. Returns as `delete_tasks`."""

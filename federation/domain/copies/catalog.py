@@ -119,7 +119,9 @@ class DataCatalog:
         else:
             assert self._loaded.get(task.id) is task, "the change is based on a stale value"
             after = self._with_all_items(after)
-            if entry_of(after) != entry_of(task):
+            if after.runs != task.runs:
+                self._tasks.write_row(after)
+            if after.runs != task.runs or entry_of(after) != entry_of(task):
                 self._write(task, after)
                 self._remember(task.id, after)
                 self.mark(task.id)

@@ -17,6 +17,7 @@ from federation.domain.copies.inputs import TaskInputs
 from federation.domain.copies.item_copies import ItemCopies
 from federation.domain.copies.items import with_item
 from federation.domain.copies.losses import (
+    record_late_saves,
     record_loss,
     record_replaced_checkpoint,
     record_replaced_disk,
@@ -207,6 +208,8 @@ class CopyController:
             return
 
         def check(_: CatalogRead | None = None) -> None:
+            if (task := self.catalog.get(name.id)) is not None:
+                record_late_saves(self.catalog, task, region, update, self._effects.now.utc_ms)
             if newest is not None and (task := self.catalog.get(name.id)) is not None:
                 record_replaced_checkpoint(self.catalog, self.regions, task, region, newest)
             if (task := self.catalog.get(name.id)) is not None:

@@ -1,8 +1,9 @@
 """The stored rows of the catalog.
 
 A live task has its items in its own row, because they change in the same commits. When it ends,
-they move to an entry, and the task's row is never written again. Each entry has one index row for
-each region that has data of it, and one for each item that lacks a copy.
+they move to an entry, and the task's row is written again only if a run changes, as after a late
+save. Each entry has one index row for each region that has data of it, and one for each item that
+lacks a copy.
 """
 
 from federation.domain.effects import EffectBuffer

@@ -2,7 +2,8 @@
 
 A copy of the same snapshot costs nothing. An older one loses work, so a task first waits for an
 unreachable region as long as redoing that work would take. Nothing would redo a person's edits, so
-a workspace that has saved its home waits for as long as that region is a member.
+a workspace that has saved its home waits for as long as that region is a member, or until its user
+chooses the copy.
 """
 
 from itertools import takewhile
@@ -25,6 +26,7 @@ from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
+from intertie.errors import Reason, error
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.stored_items import ItemKind, LocationState
 from intertie.model.task import CheckpointCopy, CheckpointRef, Task
@@ -41,6 +43,13 @@ def has_saved_home(task: Task) -> bool:
     """Return whether a task is a workspace whose last started run was not lost or fenced."""
     started = [run for run in task.runs if run.started_ms]
     return task.is_workspace and bool(started) and started[-1].outcome is not Outcome.LOST
+
+
+def describe_age(copy: CheckpointRef, newest: CheckpointRef) -> str:
+    """Return a phrase such as "5m older than snapshot 7"."""
+    behind_ms = max(0, newest.committed_ms - copy.committed_ms)
+    older = f"{format_millis(behind_ms)} older" if behind_ms else "older"
+    return f"{older} than snapshot {newest.step}"
 
 
 class CopyFallback:
@@ -99,6 +108,31 @@ class CopyFallback:
                 return due_ns
         self._switch(task, task, best, f"{region or 'its region'} is unavailable")
         return 0
+
+    def use_older_copy(self, task: Task, actor: str) -> None:
+        """Switch to the newest reachable copy at a user's request.
+
+        Raises:
+            IntertieError: WRONG_STATE unless the task waits for an unreachable region's checkpoint,
+                and a copy is reachable.
+        """
+        origin = task.checkpoint_origin
+        is_pending = task.state is TaskState.PENDING
+        if origin is None or not is_pending or self._regions.is_connected(origin.region):
+            raise error(
+                Reason.WRONG_STATE,
+                f"{task.display_name or task.id} does not wait for an unreachable region.",
+                remedy="Start it without an older copy.",
+            )
+        best = best_location(task, self._regions.is_connected)
+        if best is None:
+            raise error(
+                Reason.WRONG_STATE,
+                f"No reachable region has a copy of the files of {task.display_name or task.id}.",
+                remedy=f"Wait for {origin.region}.",
+            )
+        why = f"{origin.region} is unreachable, and {actor} has chosen not to wait"
+        self._switch(task, task, best, why)
 
     def _has_taken_over(self, task: Task, region: str) -> bool:
         is_usable = self._regions.is_safe(region) and self._regions.is_connected(region)
@@ -183,8 +217,6 @@ class CopyFallback:
         message = f"{why}; the task uses the copy of snapshot {location.checkpoint.step}"
         message += f" in {location.region}"
         if location.position != (ref.token, ref.step):
-            behind_ms = max(0, ref.committed_ms - location.checkpoint.committed_ms)
-            older = f"{format_millis(behind_ms)} older" if behind_ms else "older"
-            message += f", which is {older} than snapshot {ref.step}"
+            message += f", which is {describe_age(location.checkpoint, ref)}"
         self._tasks.update(task, after, "")
         self._tasks.record_event(task, after, "CHECKPOINT_COPY_USED", message)

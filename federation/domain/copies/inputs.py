@@ -18,7 +18,7 @@ from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from intertie.model.arrays import array_id_of
 from intertie.model.dependencies import input_tasks
-from intertie.model.lost_outputs import describe_loss
+from intertie.model.lost_outputs import describe_loss, resubmit_command
 from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Task, Wait
 
@@ -67,8 +67,6 @@ class TaskInputs:
                 self._remove_reader(name, after.id)
             self.keep(after)
         elif before is None or after.is_workspace:  # A start can change its inputs.
-            if after.id in self.producers:  # It is repeated.
-                self._drop(after.id)
             names = input_tasks(spec_of(after))
             for name in input_tasks(spec_of(before)) if before else ():
                 if name not in names:
@@ -130,9 +128,8 @@ class TaskInputs:
             upstream = self._upstreams[name]
             for task_id, region in upstream.unreachable.items():
                 producer = self.producers[task_id]
-                advice = (
-                    f"; if it is lost, wait a minute and run `intertie task rerun {name} --failed`"
-                )
+                command = resubmit_command(producer)
+                advice = f"; if it is lost, cancel this task and submit both again: `{command}`"
                 return _wait(task, producer.display_name or task_id, region, advice)
             if name in self._walks:  # Until the copies are known, only its own regions count.
                 regions = (r for each in task.producers if each.task == name for r in each.regions)

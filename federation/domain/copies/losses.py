@@ -9,8 +9,11 @@ from federation.domain.copies.queues import DAY_MS
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import copy_at, locations_of, with_copy, with_primary
 from federation.domain.events import DataLost
+from federation.domain.regions.runs import with_possible_durations
+from federation.domain.tasks.lifecycle import accept_late_checkpoint
 from intertie.base.values import changed
 from intertie.model.federation_session import RunUpdate
+from intertie.model.report_limits import within_limits
 from intertie.model.snapshot_choice import written_by
 from intertie.model.stored_items import PRIMARY_STATES, ItemKind, LocationState, StoredItem
 from intertie.model.task import CheckpointCopy, CheckpointRef, Run, Task
@@ -49,10 +52,25 @@ def record_loss(
     catalog.save(task, after, reason, message)
 
 
+def record_late_saves(
+    catalog: DataCatalog, task: Task, region: str, update: RunUpdate, now_ms: int
+) -> None:
+    """Take what a lost run has saved while its region was unreachable, also into a final task."""
+    update = with_possible_durations(within_limits(update), now_ms - task.created_ms)
+    after = accept_late_checkpoint(task, region, update, now_ms)
+    if after is task:
+        return
+    if after.checkpoint is None or after.checkpoint == task.checkpoint:
+        catalog.save(task, after)
+        return
+    message = f"{region} is back, with snapshot {after.checkpoint.step} of the lost run"
+    catalog.save(task, after, "CHECKPOINT_RECOVERED", message)
+
+
 def record_replaced_checkpoint(
     catalog: DataCatalog, regions: CopyRegions, task: Task, region: str, newest: CheckpointRef
 ) -> None:
-    """Stop counting a snapshot that its run has replaced after the task gave that run up.
+    """Stop counting a snapshot that its run has replaced after the task went on without it.
 
     The task does not accept `newest`, and the run's region keeps only the snapshots in it.
     """
@@ -74,7 +92,7 @@ def record_replaced_checkpoint(
 
 
 def record_replaced_disk(catalog: DataCatalog, task: Task, region: str, update: RunUpdate) -> None:
-    """Stop counting a last disk that its run has replaced after the task gave that run up."""
+    """Stop counting a last disk that its run has replaced after the task went on without it."""
     epoch = update.token.epoch
     run = _run_at(task, region, epoch)
     known = run.last_disk if run is not None else None

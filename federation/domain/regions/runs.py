@@ -135,14 +135,13 @@ class RunTracker:
         if current is None:
             self.settle(region, update, is_current=False)
             self._keep_node_exclusions(region, update)
-            self._keep_late_checkpoint(region, update)
             self.stop_stale_run(region, update.task, update.token, update.state)
             return
         task, run = current
         if self._is_out_of_order(region, task.id, update):
             return
         update = self._without_forged_checkpoint(task, update)
-        update = _with_possible_durations(update, self._effects.now.utc_ms - run.assigned_ms)
+        update = with_possible_durations(update, self._effects.now.utc_ms - run.assigned_ms)
         if update.started_ms and not run.started_ms:
             self._router.refusals.on_run_started(region)
         if fallback := explain_fallback(task, run, update):
@@ -276,20 +275,6 @@ class RunTracker:
         if after is not task:
             self._tasks.update(task, after, "NODES_EXCLUDED", actor=region)
 
-    def _keep_late_checkpoint(self, region: str, update: RunUpdate) -> None:
-        task = self._tasks.live.get(TaskName.parse(update.task).id)
-        if task is None or update.checkpoint is None:
-            return
-        now_ms = self._effects.now.utc_ms
-        limited = _with_possible_durations(update, now_ms - task.created_ms)
-        after = lifecycle.accept_late_checkpoint(task, region, limited, now_ms)
-        if after is task:
-            return
-        self._tasks.update(task, after, "CHECKPOINT_RECOVERED", actor=region)
-        if after.checkpoint != task.checkpoint:
-            message = f"{region} is back, with snapshot {update.checkpoint.step} of the lost run"
-            self._tasks.record_event(task, after, "CHECKPOINT_RECOVERED", message, actor=region)
-
     # --- grants ----------------------------------------------------------------------------------
 
     def on_grant_request(self, region: str, request: GrantRequest) -> None:
@@ -359,7 +344,7 @@ def _is_repeated_early_stop(task: Task, now_ms: int) -> bool:
     return len(stopped) == 2 and now_ms - last.assigned_ms < _ACCEPT_MS
 
 
-def _with_possible_durations(update: RunUpdate, elapsed_ms: int) -> RunUpdate:
+def with_possible_durations(update: RunUpdate, elapsed_ms: int) -> RunUpdate:
     """Limit reported durations, which feed the history and the task's place in other queues."""
     max_ms = max(0, elapsed_ms) + _CLOCK_ERROR_MS
     started_ms = update.started_ms and max(update.started_ms, update.ended_ms - max_ms)

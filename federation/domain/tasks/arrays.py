@@ -282,18 +282,10 @@ class Arrays:
             after = lifecycle.reopen_array(array, self._effects.now.utc_ms)
             self._tasks.reopen(array, after, f"member {member.index} is retried", actor=actor)
 
-    def on_member_reopened(self, member: Task, results_revision: int) -> None:
-        """Stop counting the result of a member. `results_revision` is that of its new version."""
+    def on_member_reopened(self, member: Task) -> None:
+        """Stop counting the failure of a member."""
         members = self._arrays[member.group]
-        status = members.status
-        if member.state is TaskState.FAILED:
-            members.status = changed(status, failed=status.failed - 1)
-            return
-        size = max(0, status.output_bytes - output_bytes(member))
-        members.status = changed(status, succeeded=status.succeeded - 1, output_bytes=size)
-        array = self._tasks.live[member.group]
-        if array.results_revision != results_revision:
-            self._store(array, changed(array, results_revision=results_revision), "MEMBERS")
+        members.status = changed(members.status, failed=members.status.failed - 1)
 
     # --- queries ---------------------------------------------------------------------------------
 

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import takewhile
 
-from federation.domain.copies.fallback import MAX_WAIT_MS, has_saved_home
-from federation.domain.copies.snapshots import locations_of, untried_regions
+from federation.domain.copies.fallback import MAX_WAIT_MS, describe_age, has_saved_home
+from federation.domain.copies.snapshots import best_location, locations_of, untried_regions
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry
@@ -26,6 +26,7 @@ from intertie.model.spec import IfUnavailable
 from intertie.model.states import FailureClass, RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.model.units import HOUR_MS
+from intertie.model.workspaces import older_home_command
 
 ABANDONED = "CHECKPOINT_ABANDONED"
 """The reason of the event with which a task starts from the beginning."""
@@ -120,15 +121,10 @@ class CheckpointWaits:
                 self._queued[region].discard(task_id)
             elif self.wait_of(task) != self._waiting.get(task_id):
                 changed_ids.append(task_id)
-        if self._state_of(region) in _GONE:  # It may have had the last copy.
-            for task_id, waiting in self._waiting.items():
-                task = self._tasks.live[task_id]
-                if (
-                    task.copies
-                    and _primary_region(task) != region
-                    and self.wait_of(task) != waiting
-                ):
-                    changed_ids.append(task_id)
+        for task_id, waiting in self._waiting.items():  # A wait also depends on the copies.
+            task = self._tasks.live[task_id]
+            if task.copies and _primary_region(task) != region and self.wait_of(task) != waiting:
+                changed_ids.append(task_id)
         return changed_ids
 
     def queued_tasks(self) -> list[str]:
@@ -164,7 +160,7 @@ class CheckpointWaits:
         elif second:
             next_step = f"continues when {region} returns, or from the copy in {second}"
             if has_saved_home(task) and not any(c.has(task.checkpoint) for c in task.copies):
-                next_step += f", which is older, once an administrator has removed {region}"
+                next_step = f"continues when {region} returns{self._older_home_advice(task)}"
         elif state is RegionState.REMOVED:
             detail = f"all copies of {snapshot} are gone: {region} was removed"
             next_step = f"waits until it is cancelled; {_from_start(task)}"
@@ -181,6 +177,18 @@ class CheckpointWaits:
             next_step = f"starts from the beginning unless {region} returns"
             next_ms = now.utc_ms + max(0, restart_ns - now.boot_ns) // NS_PER_MS
         return CheckpointWait(_wait(task, detail, next_step, next_ms), restart_ns=restart_ns)
+
+    def _older_home_advice(self, workspace: Task) -> str:
+        """Describe the copy that the user can choose now, with its age."""
+        newest = workspace.checkpoint
+        copy = best_location(workspace, lambda region: bool(self._fleet.session_of(region)))
+        if newest is None or copy is None:
+            return ""
+        return (
+            f". The copy in {copy.region} is {describe_age(copy.checkpoint, newest)}. To start "
+            "from it and give up the later changes, run "
+            f"`{older_home_command(workspace.display_name)}`"
+        )
 
     def other_location(self, task: Task) -> str:
         """Return a region whose copy is tried before a damaged snapshot is given up, or ""."""

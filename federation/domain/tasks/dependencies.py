@@ -6,7 +6,7 @@ rules out cycles.
 """
 
 from collections import deque
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks import lifecycle
@@ -16,7 +16,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.arrays import array_id_of, format_summary, uncreated_member
-from intertie.model.dependencies import input_tasks, satisfies, upstreams_of
+from intertie.model.dependencies import satisfies, upstreams_of
 from intertie.model.states import FailureClass, TaskState, WaitReason
 from intertie.model.task import Producer, Task, Wait
 from intertie.model.texts import abbreviated
@@ -59,35 +59,6 @@ class Dependencies:
                 raise error(Reason.WRONG_STATE, f"{task.name}: {problem}.", remedy=remedy)
         return task
 
-    def readers_of(self, lost: Collection[str]) -> dict[str, list[str]]:
-        """Return the live tasks that count on lost results, with the upstream IDs that they use.
-
-        Raises:
-            IntertieError: WRONG_STATE if one of them cannot wait for new results.
-        """
-        ids = {*lost, *map(array_id_of, lost)}
-        readers = {}
-        for task in self._tasks.live.values() if lost else ():
-            inputs = input_tasks(lifecycle.spec_of(task))
-            if used := [each for each in inputs if each in ids and each not in task.waits_for]:
-                if task.region or task.is_workspace or task.is_service:
-                    raise error(
-                        Reason.WRONG_STATE,
-                        f"{name_of(task)} is using the results that would be replaced.",
-                        remedy=f"Wait for it, or make a new task: intertie task rerun {used[0]}",
-                    )
-                readers[task.id] = used
-        return readers
-
-    def wait_again(self, readers: Mapping[str, Sequence[str]]) -> None:
-        """Make the result of `readers_of` wait for its upstream tasks, which are live again."""
-        for task_id, upstream_ids in readers.items():
-            task = self._tasks.live[task_id]
-            waiting = _waiting_for(task, upstream_ids)
-            after = lifecycle.transition(waiting, task.state, self._effects.now.utc_ms, backoff=0)
-            self._tasks.update(task, after, "UPSTREAM_REPEATED")
-            self._tasks.record_event(task, after, "UPSTREAM_REPEATED", ", ".join(upstream_ids))
-
     def relink(self, workspace: Task, upstream: Sequence[Task]) -> Task:
         """Record the producers of a workspace, whose start may have changed its inputs."""
         for other in upstream:
@@ -106,7 +77,7 @@ class Dependencies:
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Index waiting tasks, and note the ends that others wait for."""
-        if before is None or len(after.waits_for) > len(before.waits_for):
+        if before is None:
             for id_ in after.waits_for:
                 self._dependents.setdefault(array_id_of(id_), {}).setdefault(id_, {})[after.id] = (
                     None
@@ -154,7 +125,8 @@ class Dependencies:
         problem, failed = _failure(upstream)
         remedy = f"To continue both: intertie task retry {failed}"
         message = f"{problem}. {remedy if failed else 'Submit both tasks again.'}"
-        is_held = task.state is TaskState.HELD and task.members is None  # See `wait_again`.
+        # Compatibility with 0.6.0, where a held task could wait for a repeated upstream task.
+        is_held = task.state is TaskState.HELD and task.members is None
         pending = lifecycle.retry(task, now_ms) if is_held else task
         after = lifecycle.fail_pending(pending, FailureClass.UPSTREAM, message, now_ms)
         after = changed(after, failed_upstream=failed)
@@ -184,6 +156,7 @@ def find_live(live: Mapping[str, Task], id_: str) -> Task | None:
 
 
 def _was_repeated(upstream: Task, reader: Task) -> bool:
+    """Compatibility with 0.6.0, which could replace the results of a task that had succeeded."""
     known = (each.results_revision for each in reader.producers if each.task == upstream.id)
     return any(revision != upstream.results_revision for revision in known)
 

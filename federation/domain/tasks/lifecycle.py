@@ -25,6 +25,7 @@ from intertie.model.states import (
     WaitReason,
     check_task,
 )
+from intertie.model.stored_items import ItemKind
 from intertie.model.task import CheckpointRef, Run, Task
 from intertie.model.token import Epoch, Token
 from intertie.model.validate.limits import MAX_ATTEMPTS
@@ -370,26 +371,33 @@ def exclude_nodes(task: Task, region: str, update: RunUpdate, now_ms: int) -> Ta
 
 
 def accept_late_checkpoint(task: Task, region: str, update: RunUpdate, now_ms: int) -> Task:
-    """Take the checkpoint of a lost run whose region has returned, if no later run was placed.
+    """Take the snapshots of a lost run whose region has returned, if no later run was placed.
 
     The run may have saved more during the outage. Its region then no longer serves the snapshots
-    that the federation knows. Return `task` itself if nothing changes.
+    that the federation knows. The task may have failed or been cancelled. It keeps its version
+    and times. Return `task` itself if nothing changes.
     """
-    new = update.checkpoint
-    old = task.checkpoint
     epoch = update.token.epoch
     lost = next((r for r in task.runs if (r.region, r.token.epoch) == (region, epoch)), None)
-    if new is None or new.token.epoch != epoch or lost is None or lost.outcome is not Outcome.LOST:
+    if lost is None or lost.outcome is not Outcome.LOST or task.state is TaskState.SUCCEEDED:
         return task
     is_replaced = any(
         run.placements and run.failure_class not in (FailureClass.CHECKPOINT, FailureClass.DRIVER)
         for run in task.runs
         if run.n > lost.n
     )
-    was_given_up = old is None and any(run.checkpoint for run in task.runs)
-    if is_replaced or was_given_up or _newest_checkpoint(task, update, now_ms) != new:
+    was_given_up = task.checkpoint is None and any(run.checkpoint for run in task.runs)
+    newest = _last_save(update, epoch)
+    known = _last_save(lost, epoch)
+    if is_replaced or was_given_up or newest is None or (known is not None and newest < known):
         return task
-    run = changed(lost, checkpoint=new, last_disk=update.last_disk)
+    checkpoint = task.checkpoint
+    run = changed(lost, last_disk=update.last_disk)
+    if update.checkpoint is not None and update.checkpoint.token.epoch == epoch:
+        checkpoint = update.checkpoint
+        if _newest_checkpoint(task, update, now_ms) != checkpoint:
+            return task
+        run = changed(run, checkpoint=checkpoint)
     if update.state is RunState.ENDED:
         run = changed(
             run,
@@ -399,10 +407,20 @@ def accept_late_checkpoint(task: Task, region: str, update: RunUpdate, now_ms: i
             staging_ms=update.staging_ms,
             billed_staging_ms=update.billed_staging_ms,
         )
-    if (run, new) == (lost, old):
+    if (run, checkpoint) == (lost, task.checkpoint):
         return task
+    items = task.items
+    if run.last_disk != lost.last_disk:
+        items = tuple(i for i in items if (i.kind, i.run) != (ItemKind.LAST_DISK, run.n))
     runs = tuple(run if each is lost else each for each in task.runs)
-    return transition(task, task.state, now_ms, runs=runs, checkpoint=new)
+    after = changed(task, runs=runs, checkpoint=checkpoint, items=items)
+    return after if checkpoint is task.checkpoint else _with_late_writers(after)
+
+
+def _last_save(run: Run | RunUpdate, epoch: Epoch) -> tuple[Token, int] | None:
+    """Return the token and step of the newest snapshot that the run of an epoch has written."""
+    refs = filter(None, (run.checkpoint, run.last_disk))
+    return max(((ref.token, ref.step) for ref in refs if ref.token.epoch == epoch), default=None)
 
 
 def _after_end(

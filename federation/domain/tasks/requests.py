@@ -4,6 +4,7 @@ Each request ID is stored in the same commit as the change that it causes, so a 
 has no second effect.
 """
 
+from federation.domain.copies.fallback import CopyFallback
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import (
     CancelTask,
@@ -27,7 +28,6 @@ from federation.domain.tasks.checkpoint_waits import ABANDONED, explain_restart
 from federation.domain.tasks.dependencies import Dependencies
 from federation.domain.tasks.descendants import child_lineage, task_of_run, with_submit_limit
 from federation.domain.tasks.fence import RunFences
-from federation.domain.tasks.lost_results import without_results
 from federation.domain.tasks.provenance import missing_consent_error, untrusted_input_error
 from federation.domain.tasks.resume import resume_from
 from federation.domain.tasks.retries import (
@@ -73,6 +73,7 @@ class TaskRequests:
         dependencies: Dependencies,
         ledger: ReservationLedger,
         updates: UpdateRequests,
+        fallback: CopyFallback,
     ) -> None:
         self._effects = effects
         self._tasks = tasks
@@ -85,6 +86,7 @@ class TaskRequests:
         self._dependencies = dependencies
         self._ledger = ledger
         self._updates = updates
+        self._fallback = fallback
 
     def create(self, event: CreateTask) -> Task | None:
         """Create a task, an array or the revision of a service. Return it, unless it is refused."""
@@ -188,9 +190,9 @@ class TaskRequests:
         if task is None:
             return
         try:
-            succeeded = (t.id for t in (task, *event.members) if t.state is TaskState.SUCCEEDED)
-            readers = self._dependencies.readers_of([id_ for id_ in succeeded if id_ in event.lost])
-            if event.accept_outputs:
+            if event.from_older_copy:
+                after = self._use_older_copy(task, event)
+            elif event.accept_outputs:
                 after = self._accept_outputs(task, event)
             elif self._only_approves(task, event):
                 after = self._approve(task, event)
@@ -204,9 +206,14 @@ class TaskRequests:
         except IntertieError as rejection:
             self._effects.fail(event.correlation_id, rejection)
             return
-        self._dependencies.wait_again(readers)
         self._reserve_request_id(event, task)
         self._effects.reply(event.correlation_id, after)
+
+    def _use_older_copy(self, task: Task, event: RetryTask) -> Task:
+        if has_options(event) or event.accept_outputs:
+            raise invalid("from_older_copy", "must be the only option")
+        self._fallback.use_older_copy(task, event.actor)
+        return self._tasks.live[task.id]
 
     def _accept_outputs(self, task: Task, event: RetryTask) -> Task:
         if has_options(event):
@@ -235,11 +242,6 @@ class TaskRequests:
             return task
         return changed(task, approved_by=event.actor, version=task.version + 1)
 
-    def _prepared(self, task: Task, event: RetryTask) -> Task:
-        if task.is_final and task.id in event.lost:
-            task = without_results(task, self._effects.now.utc_ms)
-        return self._with_approval(task, event)
-
     def _approve(self, task: Task, event: RetryTask) -> Task:
         """Store the consent in a live task and its live members. Later members inherit it."""
         for each in (task, *self._arrays.live_members(task)):
@@ -261,7 +263,7 @@ class TaskRequests:
         is_started = task.is_workspace and task.state is not TaskState.HELD
         if is_started and event.workspace != WorkspaceChanges():
             return self._change_workspace(task, event)
-        after = apply_retry(self._prepared(task, event), event, self._effects.now.utc_ms)
+        after = apply_retry(self._with_approval(task, event), event, self._effects.now.utc_ms)
         if task.is_workspace:
             if task.state is TaskState.HELD:
                 after = with_disk_for_home(after)
@@ -298,7 +300,7 @@ class TaskRequests:
         if array.is_final:
             after = self._dependencies.link(after, event.upstream, must_not_fail=True)
         retried = [
-            (m, retry_member(self._prepared(m, event), after, event, now_ms))
+            (m, retry_member(self._with_approval(m, event), after, event, now_ms))
             for m in (*members, *live)
         ]
         for _, member in retried:
@@ -323,7 +325,7 @@ class TaskRequests:
             return
         self._tasks.reopen(task, after, event.reason, actor=event.actor)
         if task.group:
-            self._arrays.on_member_reopened(task, after.results_revision)
+            self._arrays.on_member_reopened(task)
 
     def fence(self, event: FenceRun) -> None:
         """Give up the unreachable run of a task."""

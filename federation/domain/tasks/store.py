@@ -111,7 +111,7 @@ class TaskStore:
                 self.record_event(after, after, "SLOW_SAVES", run.save_warning, actor=actor)
 
     def reopen(self, failed: Task, after: Task, message: str, *, actor: str) -> None:
-        """Make a task that has failed or lost its results live again."""
+        """Make a task that has failed live again."""
         self.load(after)
         self._effects.erase_with_task(after.id, DONE, after.id)
         self._write(after)
@@ -153,14 +153,16 @@ class TaskStore:
             self.at_region.setdefault(task.region, set()).add(task.id)
 
     def _write(self, task: Task) -> None:
-        effects, order = self._effects, order_of_id(task.id)
+        if task.is_final:
+            self._effects.erase_with_task(task.id, LIVE, task.id)
+        self.write_row(task)
+
+    def write_row(self, task: Task) -> None:
+        """Store only the row of a task. Use `update` to change one that is live."""
+        kind = DONE if task.is_final else LIVE
         stored = changed(task, spec=None) if task.spec_ref else task  # An array shares its spec.
         scope = scope_of(task.project, task.group)
-        if task.is_final:
-            effects.erase_with_task(task.id, LIVE, task.id)
-            effects.write_with_task(task.id, DONE, task.id, stored, scope, order)
-        else:
-            effects.write_with_task(task.id, LIVE, task.id, stored, scope, order)
+        self._effects.write_with_task(task.id, kind, task.id, stored, scope, order_of_id(task.id))
 
 
 def _progress(task: Task) -> tuple[object, ...]:

@@ -230,12 +230,10 @@ def _check_reachable(tasks: TaskReader, task: Task, run: Run) -> None:
         return
     regions = tasks.core.copies.regions
     if not regions.is_connected(run.stored_at) and not regions.is_safe(run.stored_at):
-        has_own_start = task.spec is not None and not task.spec.resume_from
         raise lost_outputs_error(
             tasks.core.copies.view.describe(task),
             run.stored_at,
             _reachable_snapshot(tasks, task),
-            can_rerun=has_own_start and tasks.has_lost_results(task),
         )
 
 

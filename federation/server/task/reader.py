@@ -1,7 +1,7 @@
 """Read tasks: live ones from the committed in-memory view, finished ones from the store."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 
 from federation.domain.compatibility import is_client_of_0_5, without_older_copy
@@ -11,7 +11,6 @@ from federation.domain.rows import DONE, INDEX, LIVE, SPEC
 from federation.domain.tasks.descendants import is_visible
 from federation.domain.tasks.index import index_scope
 from federation.domain.tasks.lifecycle import spec_of
-from federation.domain.tasks.lost_results import has_lost_results
 from federation.server.catalog_reader import decode_task, with_entries
 from federation.server.task.abridged import abridged
 from intertie.api.federation.v1 import task_pb2
@@ -93,20 +92,6 @@ class TaskReader:
             failed = [task for task in tasks if task.state is TaskState.FAILED]
             for task in await with_entries(store, failed):
                 yield self._with_spec(task)
-
-    def has_lost_results(self, task: Task) -> bool:
-        """Return whether no reachable region has the results of an ended task."""
-        return has_lost_results(task, self.core.copies.regions)
-
-    async def failed_or_lost(self, scope: str) -> AsyncGenerator[Task, None]:
-        """Like `failed`, but also yield the tasks whose results are lost."""
-        store = self._commit_loop.store
-        after = ""
-        while rows := await store.list_rows(DONE, scope, after=after, limit=_SCAN_PAGE):
-            after = rows[-1].ord
-            for task in await with_entries(store, [self._read(row) for row in rows]):
-                if task.state is TaskState.FAILED or self.has_lost_results(task):
-                    yield task
 
     async def get_for(self, name: TaskName, caller: Identity, consumer: str = "") -> Task:
         """Return a task whose data the caller wants to read. Raises NOT_FOUND.

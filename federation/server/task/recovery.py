@@ -5,9 +5,10 @@ This module validates the request. Checks that depend on state are in the core.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from weakref import WeakValueDictionary
 
+from federation.domain.copies.snapshots import locations_of
 from federation.domain.events import FenceRun, RetryTask, UpdateTask
 from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS, scope_of
@@ -82,7 +83,7 @@ class ManualRecovery:
             raise invalid("reason", f"is over {MAX_REASON} characters")
         if request.from_start and request.previous_checkpoint:
             raise invalid("from_start", "cannot be combined with previous_checkpoint")
-        if (request.from_start or request.repeat_lost) and caller.role is not Role.PROJECT:
+        if (request.from_start or request.from_older_copy) and caller.role is not Role.PROJECT:
             raise denied(f"Only project {name.project} may give up the saved work of its task.")
         if request.accept_outputs and caller.role is not Role.PROJECT:
             raise denied(f"Only project {name.project} may accept the outputs of its task.")
@@ -103,6 +104,7 @@ class ManualRecovery:
             workspace=WORKSPACE_CHANGES.from_pb(request.workspace),
             previous_checkpoint=request.previous_checkpoint,
             from_start=request.from_start,
+            from_older_copy=request.from_older_copy,
             accept_outputs=request.accept_outputs,
             accept_writers=tuple(request.accept_writers),
         )
@@ -114,30 +116,19 @@ class ManualRecovery:
         if event.workspace.allow_submit and not Workspace(task).next_spec.allow_submit:
             await self._ownership.check(AccessKind.ENTER, task)  # The run then acts for its owner.
         event = changed(event, upstream=await self._check_inputs(task, event.workspace))
-        if request.repeat_lost and not has_changes and not await self._has_work_to_repeat(task):
+        # Compatibility with 0.6.0, whose clients send this for every step of a pipeline.
+        if request.repeat_lost and not has_changes and not task.has_failed_work:
             return task
-        task = await self._retry(event, repeat_lost=request.repeat_lost)
+        task = await self._retry(event)
         await self._retry_dependents(task, event)
         return task
 
-    async def _has_work_to_repeat(self, task: Task) -> bool:
-        if task.is_workspace or task.is_service:
-            return False
-        if task.state in (TaskState.FAILED, TaskState.HELD) or self._tasks.has_lost_results(task):
-            return True
-        if task.members is None:
-            return False
-        async with aclosing(self._tasks.failed_or_lost(scope_of(task.project, task.id))) as members:
-            return bool(task.members.held or await anext(members, None))
-
-    async def _retry(self, event: RetryTask, *, repeat_lost: bool = False) -> Task:
+    async def _retry(self, event: RetryTask) -> Task:
         """Retry a task. The failed members of an array are retried in several commits."""
         # The core trusts the rows that are read here, so retries must be serialized per array.
         async with self._retrying.setdefault(array_id_of(event.id), asyncio.Lock()):
             task = await self._tasks.get(TaskName(event.project, event.id))
-            if repeat_lost and self._tasks.has_lost_results(task):
-                event = changed(event, lost=(task.id,))
-            resumes = not (event.lost or event.from_start or event.accept_outputs)
+            resumes = not (event.from_start or event.from_older_copy or event.accept_outputs)
             if task.spec is not None and task.checkpoint is not None and resumes:
                 accepted = (*task.spec.accept_writers, *event.accept_writers)
                 spec = changed(task.spec, accept_writers=accepted)
@@ -147,15 +138,12 @@ class ManualRecovery:
             if task.members is None or await self._commit_loop.store.claims([claim]):
                 return await self._submit_retry(event)
             members: list[Task] = []
-            read = self._tasks.failed_or_lost if repeat_lost else self._tasks.failed
-            async for member in read(scope_of(task.project, task.id)):
+            async for member in self._tasks.failed(scope_of(task.project, task.id)):
                 if len(members) == _MEMBERS_PER_COMMIT:
                     await self._submit_retry(changed(event, members=tuple(members[::-1])))
                     members = []
-                    event = changed(event, request_id=f"{first_id}/{member.id}", etag="", lost=())
+                    event = changed(event, request_id=f"{first_id}/{member.id}", etag="")
                 members.append(member)
-                if repeat_lost and self._tasks.has_lost_results(member):
-                    event = changed(event, lost=(*event.lost, member.id))
             return await self._submit_retry(changed(event, members=tuple(members[::-1])))
 
     async def _submit_retry(self, event: RetryTask) -> Task:
@@ -217,8 +205,7 @@ class ManualRecovery:
     async def _failed(self, name: TaskName, event: RetryTask) -> Task | None:
         """Return the task to reopen. Raises NOT_FOUND if its files or checkpoint expired."""
         task = await self._tasks.get(name)
-        is_lost = task.state is TaskState.SUCCEEDED and event.lost
-        if not (task.state is TaskState.FAILED or is_lost) or task.spec is None:
+        if task.state is not TaskState.FAILED or task.spec is None:
             return None
         if not task.spec.payload and await self._uploads.missing(task.project, [task.spec]):
             raise error(
@@ -226,16 +213,24 @@ class ManualRecovery:
                 f"The uploaded files of {name} have expired.",
                 remedy=f"Submit its task file again with --resume-from {task.id}.",
             )
-        if task.checkpoint_origin is not None and not (event.from_start or event.lost):
-            try:
-                await self._checkpoints.retain(task)
-            except IntertieError as exc:
-                without = "To start without the checkpoint, use task retry --from-start."
-                remedy = f"{exc.remedy} {without}".strip()
-                raise error(exc.reason, exc.message, remedy=remedy, metadata=exc.metadata) from None
+        if task.checkpoint_origin is not None and not event.from_start:
+            await self._check_checkpoint(task)
         if (await self._tasks.get(name)).version != task.version:
             return None  # A retry whose caller disconnected was still being committed.
         return task
+
+    async def _check_checkpoint(self, task: Task) -> None:
+        """Raise if the checkpoint is gone. The task waits for one that is only unreachable."""
+        try:
+            await self._checkpoints.retain(task)
+        except IntertieError as exc:
+            is_gone = self._tasks.core.copies.regions.is_gone
+            may_return = not all(is_gone(each.region) for each in locations_of(task))
+            if exc.reason is Reason.REGION_UNREACHABLE and may_return:
+                return
+            without = "To start without the checkpoint, use task retry --from-start."
+            remedy = f"{exc.remedy} {without}".strip()
+            raise error(exc.reason, exc.message, remedy=remedy, metadata=exc.metadata) from None
 
     async def update(self, request: pb.UpdateTaskRequest, caller: Identity) -> Task:
         """Change the settings of an unfinished task or array."""

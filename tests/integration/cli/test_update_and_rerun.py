@@ -1,12 +1,18 @@
 """`task update` and `task rerun` through the CLI and a real federation."""
 
+from uuid import UUID
+
 import pytest
 
 from federation.server.blob_access import FederationBlobAccess
+from intertie.api.federation.v1.task_service_pb2 import RetryTaskRequest
+from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import Exit
 from intertie.model.arrays import member_id
 from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState
+from intertie.model.task import CheckpointRef
+from intertie.model.token import Token
 from tests.integration.cli.test_pipelines import fail, reading, write
 from tests.support.cli_harness import CliHarness
 
@@ -62,7 +68,6 @@ def test_a_colleague_needs_own_secrets(
     harness.ok("secret", "set", "TOKEN", identity=BOB, stdin="the token of bob")
     (new,) = harness.json("task", "rerun", task, identity=BOB)["tasks"]
     assert new["user"] == "bob"
-    assert "belongs to ann" in harness.cli("task", "rerun", task, "--failed", identity=BOB).stderr
 
 
 def test_another_image_drops_earlier_pins_and_a_build_is_not_pinned(harness: CliHarness) -> None:
@@ -101,6 +106,7 @@ def test_any_step_repeats_the_failed_members_of_its_pipeline(harness: CliHarness
     harness.end(member_id(grid, 0), outputs={"m": b"weights"})
     fail(harness, member_id(grid, 1))
     harness.wait_until_final(score)
+    assert "belongs to ann" in harness.cli("task", "rerun", grid, "--failed", identity=BOB).stderr
     assert harness.ok("task", "rerun", "score", "--failed", "-o", "name").split() == [grid, score]
     harness.wait_for_run(member_id(grid, 1), 2)
     harness.end(member_id(grid, 1), outputs={"m": b"weights"})
@@ -109,3 +115,37 @@ def test_any_step_repeats_the_failed_members_of_its_pipeline(harness: CliHarness
 
     (one,) = harness.json("task", "rerun", "grid[1]", "--set", "run.env.A=1")["tasks"]
     assert (one["spec"]["indexes"], one["spec"]["matrix"][0]["values"]) == ("1", ["0.10", "1e-3"])
+
+
+def save(harness: CliHarness, task: str) -> CheckpointRef:
+    """Let the run of a task report a checkpoint, which its region serves."""
+    token = Token(harness.wait_for_run(task).token.epoch, 1)
+    ref = CheckpointRef(step=1, manifest="a" * 64, size=7, token=token, committed_ms=1)
+    harness.report(task, state=RunState.RUNNING, checkpoint=ref)
+    return ref
+
+
+def test_an_unreachable_region_costs_no_checkpoint_and_no_output(
+    harness: CliHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("federation.domain.copies.regions.GRACE_NS", 0)
+    file = write(harness, {"name": "prepare"}, {"name": "train"} | reading("task:prepare"))
+    prepare, train = harness.ok("submit", file, "-q").split()
+    harness.end(prepare, outputs={"m": b"data"})
+    ref = save(harness, train)
+    fail(harness, train)
+    harness.wait_until_final(train)
+
+    with harness.region_away():
+        assert harness.ok("task", "rerun", "train", "--failed", "-o", "name").split() == [train]
+        # A client of 0.6.0 asks to repeat each step whose region is unreachable.
+        request = RetryTaskRequest(name=prepare, request_id=str(UUID(int=1)), repeat_lost=True)
+
+        async def as_old_client() -> None:
+            async with harness.client() as client:
+                await client.connection.unary(TaskServiceStub, "RetryTask", request)
+
+        harness.background.run(as_old_client())
+    assert harness.wait_for_run(train, 2).checkpoint == ref
+    assert len(harness.wait_until_final(prepare)["runs"]) == 1
+    harness.end(train)

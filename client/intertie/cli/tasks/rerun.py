@@ -1,4 +1,4 @@
-"""`intertie task rerun`: repeat a task, or the failed and lost parts of a sweep or pipeline."""
+"""`intertie task rerun`: repeat a task, or the failed parts of a sweep or pipeline."""
 
 from typing import Annotated
 
@@ -28,8 +28,8 @@ def rerun(
         bool,
         typer.Option(
             "--failed",
-            help="Repeat only the members and pipeline steps that have failed or lost their "
-            "results. They keep their IDs, so the steps that wait for them go on.",
+            help="Repeat only the members and pipeline steps that are failed or held. "
+            "They keep their IDs, so the steps that wait for them go on.",
         ),
     ] = False,
     wait_: Wait = False,

@@ -21,7 +21,6 @@ from intertie.model.run_record import RecordedRun
 from intertie.model.sharing import MERGE_WARNING, sharing_of
 from intertie.model.snapshot_choice import retry_notice
 from intertie.model.spec import RunSpec, TaskSpec
-from intertie.model.states import TaskState
 from intertie.model.task import Run, Task
 from intertie.model.texts import abbreviated
 from intertie.model.variants import max_nodes, variant_specs
@@ -145,33 +144,28 @@ async def repeat_failed(
     client: TaskSource, task: Task, limits: RetryLimits | None, ids: IdSource
 ) -> list[Task]:
     """See `Client.rerun_failed`."""
-    unfinished = []
-    is_repeated = False
-    for step in await _pipeline_steps(client, task):
-        request = RetryTaskRequest(name=str(step.name), request_id=ids.uuid7(), repeat_lost=True)
-        if limits is not None and step.id == task.id:
-            request.limits.CopyFrom(RETRY_LIMITS.to_pb(limits))
-        after = task_from_pb(await client.connection.unary(TaskServiceStub, "RetryTask", request))
-        if not (after.is_final or after.is_service or after.is_workspace):
-            unfinished.append(after)
-        if _needs_retry(step) and (notice := retry_notice(step)):
-            _log.warning("%s", notice)
-        is_repeated |= _needs_retry(step) or after.results_revision != step.results_revision
-    if not is_repeated:
+    steps = await _pipeline_steps(client, task)
+    if not any(step.has_failed_work for step in steps):
         raise error(
             Reason.WRONG_STATE,
-            f"Nothing of {task.display_name or task.id} has failed or is lost. Results count as "
-            "lost when their regions have been unreachable for a minute.",
+            f"Nothing of {task.display_name or task.id} has failed or is held.",
             remedy=f"To run all of it again: intertie task rerun {task.id}",
         )
+    unfinished = []
+    for listed in steps:
+        step = await client.get_task(str(listed.name))  # A retry also restarts dependent steps.
+        request = RetryTaskRequest(name=str(step.name), request_id=ids.uuid7())
+        if limits is not None and step.id == task.id:
+            request.limits.CopyFrom(RETRY_LIMITS.to_pb(limits))
+        if step.has_failed_work or request.limits.ListFields():
+            notice = retry_notice(step)
+            reply = await client.connection.unary(TaskServiceStub, "RetryTask", request)
+            step = task_from_pb(reply)
+            if notice:
+                _log.warning("%s", notice)
+        if not (step.is_final or step.is_service or step.is_workspace):
+            unfinished.append(step)
     return unfinished
-
-
-def _needs_retry(task: Task) -> bool:
-    has_members = task.members is not None and task.members.failed + task.members.held > 0
-    return has_members or (
-        task.state in (TaskState.FAILED, TaskState.HELD) and not task.is_workspace
-    )
 
 
 async def _pipeline_steps(client: TaskSource, task: Task) -> list[Task]:

@@ -269,6 +269,35 @@ class WorkspaceCalls(ServiceClient):
             else:
                 return Workspace(task_from_pb(response))
 
+    async def start_from_older_copy(self, workspace: Workspace) -> Workspace:
+        """Stop waiting for the unreachable region that has a workspace's newest save.
+
+        The workspace starts from the newest reachable copy, and the later changes are given up.
+
+        Args:
+            workspace: From `get_workspace`, after `start_workspace`. Its `home_wait.next` has the
+                age of the copy.
+
+        Raises:
+            IntertieError: WRONG_STATE if it does not wait for such a region, or no copy is
+                reachable; ETAG_MISMATCH if it has changed since it was read.
+        """
+        before = workspace.task
+        request = pb.RetryTaskRequest(
+            name=str(before.name),
+            request_id=self._ids.uuid7(),
+            etag=str(before.version),
+            from_older_copy=True,
+        )
+        after = task_from_pb(await self.connection.unary(TaskServiceStub, "RetryTask", request))
+        if after.checkpoint_origin == before.checkpoint_origin:
+            raise error(  # Compatibility with 0.6.0, which ignores the option.
+                Reason.VERSION_UNSUPPORTED,
+                "The federation cannot start a workspace from an older copy.",
+                remedy="Ask an administrator to upgrade it to 0.6.1.",
+            )
+        return Workspace(after)
+
     async def _new_inputs(
         self, name: str, data: Sequence[DataItem] | None, env: Mapping[str, str]
     ) -> WorkspaceInputs:

@@ -21,8 +21,8 @@ from intertie.model.states import FailureClass, Outcome, RegionState, RunState, 
 from intertie.model.stored_items import ItemKind
 from intertie.model.task import CheckpointRef, OutputTree, Plan, Task
 from intertie.model.token import Token
-from serverlib.runtime.effects import Tick
-from tests.support.federation import CoreHarness, make_node_class, make_spec, messages, present
+from serverlib.runtime.effects import Fail, Tick
+from tests.support.federation import CoreHarness, make_node_class, make_spec, messages, one, present
 
 MINUTE_MS = 60_000
 OUTPUT = OutputTree(sha256="a" * 64, size=7)
@@ -246,7 +246,7 @@ def test_saved_home_is_replaced_by_an_older_copy_only_when_its_region_is_removed
     scene.harness.advance(900)
     if outcome is Outcome.EVICTED:
         assert present(scene.current.checkpoint).step == 2
-        assert "has removed eu" in scene.events("CHECKPOINT_UNAVAILABLE")[-1]
+        assert "older than snapshot 2" in scene.events("CHECKPOINT_UNAVAILABLE")[-1]
         scene.harness.cancel(scene.task)
         download = scene.harness.core.copies.fallback.readable(scene.current)
         assert present(download.checkpoint).step == 1
@@ -311,6 +311,35 @@ def test_replaced_writer_stops_counting_when_it_loses_the_snapshot(loss: str) ->
             )
         )
     assert [each.region for each in locations_of(scene.current)] == ["us"]
+
+
+def test_user_chooses_the_older_copy_of_a_home_after_being_told_its_age() -> None:
+    fields = {"kind": Kind.WORKSPACE, "workspace": WorkspaceSpec(), "checkpoint": CheckpointSpec()}
+    scene = Scene(name="lab", **fields)
+    harness = scene.harness
+    classes = (make_node_class(tags={"task_isolation": "sandbox"}),)
+    harness.connect("us", classes=classes)
+    scene.save(1)
+    scene.answer()
+    scene.save(6)
+    scene.end(Outcome.EVICTED)
+
+    def refusal() -> str:
+        return one(harness.retry(scene.task, from_older_copy=True), Fail).error.message
+
+    assert "does not wait" in refusal()
+    harness.disconnect("eu")
+    harness.disconnect("us")
+    assert "No reachable region has a copy" in refusal()
+    harness.connect("us", classes=classes)
+    advice = present(harness.wait_of(scene.task)).next
+    assert "The copy in us is 5m older than snapshot 6" in advice
+    assert "`intertie workspace start lab --from-older-copy`" in advice
+
+    harness.retry(scene.task, from_older_copy=True)
+    (sent,) = harness.place("us")
+    assert present(sent.task.checkpoint).step == 1
+    assert "5m older than snapshot 6" in scene.events("CHECKPOINT_COPY_USED")[0]
 
 
 def test_short_outage_does_not_discard_the_work_that_an_old_copy_lacks() -> None:

@@ -8,11 +8,11 @@ from federation.domain.deletions import SECRET
 from federation.domain.events import ChangeSecrets, DataLost, DeleteTasks
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.federation_session import DeleteData
+from intertie.model.federation_session import DeleteData, RunUpdate
 from intertie.model.secrets import Secret, StoredSecret
 from intertie.model.snapshot_choice import with_selected
 from intertie.model.spec import CheckpointSpec, PayloadRef, Placement, Residency
-from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState
+from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.stored_items import ItemKind
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
@@ -211,38 +211,90 @@ def test_copy_that_ends_after_the_damage_of_its_source_repairs_it() -> None:
     assert set(scene.shown.items[0].intact_regions) == {"eu", "us"}
 
 
+def cancel_while_cut_off(scene: Scene) -> None:
+    scene.harness.disconnect("eu")
+    scene.harness.cancel(scene.task)
+    scene.harness.advance(30)
+    assert scene.current.state is TaskState.CANCELLED
+    scene.harness.connect("eu")
+
+
+def report_late(scene: Scene, token: Token, **saves: Any) -> None:
+    name = str(scene.task.name)
+    update = RunUpdate(task=name, token=token, revision=99, state=RunState.RUNNING, **saves)
+    scene.harness.receive(update, "eu")
+
+
+@pytest.mark.parametrize("saves_before", [0, 1])
+def test_cancelled_task_gets_what_its_lost_run_has_saved_since(saves_before: int) -> None:
+    scene = Scene(on_disconnect=OnDisconnect.MOVE)
+    if saves_before:
+        scene.save(1)
+    cancel_while_cut_off(scene)
+    ended_ms = scene.current.ended_ms
+    scene.save(2)
+    scene.save(3)
+    scene.harness.restart()
+    task = scene.shown
+    assert (task.state, task.ended_ms) == (TaskState.CANCELLED, ended_ms)
+    assert present(task.checkpoint).step == 3
+    assert present(with_selected(task, "1:previous").checkpoint).step == 2
+    assert task.items[0].intact_regions == ("eu",)
+    assert scene.events("COPY_LOST") == []
+
+    scene.harness.connect("eu")
+    scene.harness.connect("us")
+    scene.hand_over()
+    assert scene.held == {"us": 3}
+
+
 def test_snapshot_that_a_lost_run_has_replaced_is_read_from_its_copy() -> None:
     scene = Scene("us", on_disconnect=OnDisconnect.MOVE)
     scene.save(1)
     scene.answer()
+    first = present(scene.current.checkpoint)
     scene.harness.disconnect("eu")
-    scene.harness.cancel(scene.task)
     scene.harness.advance(30)
-    assert scene.current.is_final
+    assert scene.harness.place_after_backoff("us")
+    scene.harness.end(scene.task, Outcome.FAILED, FailureClass.USER, region="us", placements=1)
     scene.harness.connect("eu")
-    scene.save(2)
-    assert scene.requests() == []
-    scene.save(3)
-    assert scene.answer().source.region == "us"
+    late = changed(first, step=3, manifest="c" * 64)
+    report_late(scene, late.token, checkpoint=late)
+    assert present(scene.shown.checkpoint).step == 1
     assert present(scene.shown.checkpoint_origin).region == "us"
-    assert len(scene.events("COPY_LOST")) == 1
 
 
 @pytest.mark.parametrize("field", ["checkpoint", "last_disk"])
-def test_last_disk_that_a_lost_run_has_replaced_no_longer_counts(field: str) -> None:
+def test_cancelled_task_gets_the_save_that_has_replaced_its_last_disk(field: str) -> None:
     scene = Scene("us", on_disconnect=OnDisconnect.MOVE)
     token = Token(scene.current.epoch, 1)
     disk = CheckpointRef(step=1, manifest="b" * 64, size=7, token=token, committed_ms=1)
     scene.harness.update(scene.task, RunState.RUNNING, last_disk=disk)
-    scene.harness.disconnect("eu")
-    scene.harness.cancel(scene.task)
-    scene.harness.advance(30)
-    scene.harness.connect("eu")
+    cancel_while_cut_off(scene)
     scene.harness.update(scene.task, RunState.RUNNING, last_disk=disk)
     assert with_selected(scene.shown, "1:last-disk").checkpoint == disk
 
     newer: dict[str, Any] = {field: changed(disk, step=2, manifest="c" * 64)}
     scene.harness.update(scene.task, RunState.RUNNING, **newer)
+    scene.harness.update(scene.task, RunState.RUNNING, last_disk=disk)  # It was delayed.
+    selector = "1" if field == "checkpoint" else "1:last-disk"
+    assert with_selected(scene.shown, selector).checkpoint == newer[field]
+    snapshots = [item for item in scene.shown.items if item.sha256]
+    assert [(item.sha256, item.intact_regions) for item in snapshots] == [("c" * 64, ("eu",))]
+
+
+def test_last_disk_that_a_superseded_run_has_replaced_no_longer_counts() -> None:
+    scene = Scene("us", on_disconnect=OnDisconnect.MOVE)
+    token = Token(scene.current.epoch, 1)
+    disk = CheckpointRef(step=1, manifest="b" * 64, size=7, token=token, committed_ms=1)
+    scene.harness.update(scene.task, RunState.RUNNING, last_disk=disk)
+    scene.harness.disconnect("eu")
+    scene.harness.advance(30)
+    assert scene.harness.place_after_backoff("us")
+    scene.harness.end(scene.task, region="us")
+    scene.harness.connect("eu")
+    late = changed(disk, step=2, manifest="c" * 64)
+    report_late(scene, token, last_disk=late)
     assert len(scene.events("COPY_LOST")) == 1
     with pytest.raises(IntertieError, match="No region has the last disk of run 1"):
         with_selected(scene.shown, "1:last-disk")

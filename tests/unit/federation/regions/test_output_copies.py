@@ -106,7 +106,7 @@ def test_reader_of_outputs_without_a_copy_gets_the_commands() -> None:
     reader = add_reader(scene)
     scene.harness.disconnect("eu")
     commands = present(scene.harness.wait_of(reader)).next.split("`")[1::2]
-    assert commands == [f"intertie task rerun {scene.task.id} --failed"]
+    assert commands == ["intertie submit TASK.yaml --from train"]
 
 
 @pytest.mark.parametrize("array", [0, 1])
