@@ -98,12 +98,16 @@ class CommandHandler:
             self._processes.on_lease_extended()
         self._accept(key, command)
 
-    def on_start_failed(self, key: RunKey) -> None:
+    def on_start_failed(self, key: RunKey, refusal: str) -> None:
         """Reject a run whose start command cannot be applied, unless it was accepted before."""
         message = "the node could not accept the run because of an internal error"
+        evidence = Evidence.INTERNAL
+        if refusal:  # Another node may have a newer agent.
+            message = f"the node refused the run: {refusal}"
+            evidence = Evidence.STAGING
         if key not in self._store.runs and not self._orphans.stop(key, message):
             self._reported_unknown.append(key)
-            self._outbox.send_rejection(key, {Evidence.INTERNAL: message})
+            self._outbox.send_rejection(key, {evidence: message})
 
     def _accept(self, key: RunKey, command: StartRun) -> None:
         orphan = self._orphans.adopt(key)

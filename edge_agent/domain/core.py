@@ -193,7 +193,7 @@ class AgentCore:
             case SupervisorDown():
                 self._processes.on_supervisor_down()
             case StartFailed():
-                self._commands.on_start_failed(event.key)
+                self._commands.on_start_failed(event.key, event.refusal)
             case StartRejected():
                 self._processes.on_start_rejected(event)
             case StopTargetMissing():

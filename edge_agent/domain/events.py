@@ -59,9 +59,10 @@ class RegionMessage(Value, frozen=True, kw_only=True):
 
 
 class StartFailed(Value, frozen=True):
-    """Replaces a start command that caused an internal error in the core."""
+    """Replaces a start command that caused an internal error in the core, or was refused."""
 
     key: RunKey
+    refusal: str = ""
 
 
 class HeartbeatSent(Value, frozen=True, kw_only=True):

@@ -66,7 +66,7 @@ class AssignmentVerifier:
                 session_id=session,
                 assignment=assignment,
                 reason=exc.reason.value,
-                message=exc.message,
+                message=str(exc),
             )
         if grant is None:
             return Assigned(session_id=session, assignment=assignment, spec=spec)
@@ -141,7 +141,7 @@ class PayloadLoader:
         except (OSError, StoreUnavailableError):
             reason, message = Reason.STORE_UNAVAILABLE, "the region cannot store the payload"
         except IntertieError as exc:
-            reason, message = exc.reason, exc.message
+            reason, message = exc.reason, str(exc)
         else:
             return changed(event, spec=spec)
         return AssignRefused(
@@ -172,6 +172,8 @@ async def _complete(metadata: TaskSpec, data: bytes, task: str) -> TaskSpec:
         spec = open_payload(metadata, data)
         await Slices().run(validation_steps(spec))
     except IntertieError as exc:
+        if exc.reason is Reason.UNKNOWN_FIELD:  # It quotes nothing, and a newer region may accept.
+            raise
         _log.warning("invalid payload", task=task, error=exc.message)
         message = "its payload is invalid or does not match its metadata"
         raise error(Reason.PAYLOAD_INVALID, message) from None

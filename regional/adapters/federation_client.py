@@ -22,6 +22,7 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.backoff import Backoff
 from intertie.base.interfaces import Clock, Store, StoreUnavailableError
 from intertie.base.logs import logger
+from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.debug import DialBack
@@ -47,6 +48,7 @@ from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_of_call, preserve_status
 from intertie.transport.versions import negotiate
+from intertie.wire.strictness import is_known
 from regional.adapters.assignments import AssignmentVerifier, PayloadLoader
 from regional.adapters.egress import decode_policy_update
 from regional.adapters.resync import resync_page
@@ -61,7 +63,11 @@ from regional.domain.events import (
 )
 from serverlib.rpc.outbox import Outbox
 from serverlib.rpc.session_stream import MAX_BACKLOG, EventSink
-from serverlib.wire.federation_session import federation_message_from_pb, region_message_to_pb
+from serverlib.wire.federation_session import (
+    FROM_FEDERATION,
+    federation_message_from_pb,
+    region_message_to_pb,
+)
 
 MAX_BACKOFF_S = 1.0
 FIRST_RENEWAL_S = 1.0
@@ -299,7 +305,9 @@ class FederationClient:
         start = 1
         async for response in _responses(call, first):
             for envelope in response.messages[start:]:
-                message = federation_message_from_pb(envelope)
+                message = FROM_FEDERATION.receive(envelope, partial(self._on_refused, number))
+                if message is None:
+                    continue
                 if isinstance(message, ReadBytes):
                     group.create_task(self._serve_read(message, number))
                 elif isinstance(message, DeleteData):
@@ -317,6 +325,30 @@ class FederationClient:
                     self._dispatch(number, message)
             start = 0
             await self._deps.core.wait_for_backlog(MAX_BACKLOG)
+
+    def _on_refused(
+        self, number: int, envelope: session_pb2.FederationMessage, exc: IntertieError
+    ) -> None:
+        """Answer a message that has an unknown strict part, or apply what is safe of it."""
+        match FROM_FEDERATION.known_part(envelope):
+            case Assign(assignment=assignment):
+                self._deps.core.post(
+                    AssignRefused(
+                        session_id=number,
+                        assignment=assignment,
+                        reason=exc.reason.value,
+                        message=str(exc),
+                    )
+                )
+            case CopyRequest(id=id_):
+                status = CopyStatus(id=id_, done=True, error=exc.reason.value, message=str(exc))
+                self.send(number, status)
+            case BanList() as bans:
+                self._dispatch(number, bans)
+            case ServiceRoutes() as routes:
+                pairs = zip(routes.routes, envelope.service_routes.routes, strict=True)
+                known = tuple(route for route, message in pairs if is_known(message))
+                self._dispatch(number, changed(routes, routes=known))
 
     async def _assign(self, number: int, assign: Assign, group: asyncio.TaskGroup) -> None:
         """Post an assignment in order, unless its payload must come from another region.

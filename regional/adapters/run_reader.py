@@ -29,6 +29,7 @@ from intertie.model.pool_overview import (
 from intertie.model.storage import STORAGE_STREAM
 from intertie.model.task import StoredFile
 from intertie.model.task_logs import COMBINED, STREAMS
+from intertie.wire.reports import decode_report
 from intertie.wire.status import STORAGE
 from regional.adapters.copies.rows import StoredCopy, constraints_of_copy, copy_name, copy_of
 from regional.adapters.egress import RegionEgress
@@ -140,7 +141,7 @@ class RunReader:
         request = _local_request(task, n)
         if (copy := await self._results_copy(request)) is not None:
             data = await self._blobs(request).get(copy.report, MAX_REPORT_BYTES)
-            return msgspec.json.decode(data, type=RunUpdate)
+            return decode_report(data)
         return await self._report_for_copy(await self._ranks(request))
 
     async def _report_for_copy(self, ranks: Sequence[RegionRank]) -> RunUpdate:

@@ -29,6 +29,7 @@ from intertie.model.debug import DialBack, SessionKind
 from intertie.model.names import TaskName
 from intertie.transport.rpc_errors import preserve_status
 from intertie.transport.status import error_of, status_of
+from intertie.wire.strictness import check_known, is_unknown_kind
 from serverlib.rpc.call import Context
 from serverlib.rpc.layers.authorization import denied
 from serverlib.rpc.layers.rate_limit import MAX_DIAL_BACKS
@@ -63,10 +64,11 @@ async def read_start(requests: Requests, kinds: Container[SessionKind] = _ALL_KI
 
 
 def kind_of(start: DebugStart) -> SessionKind:
-    """Return the kind of a session. Raises INVALID_FIELD."""
+    """Return the kind of a session. Raises INVALID_FIELD or UNKNOWN_FIELD."""
+    check_known(start, "start")  # A node gets it in a response, which no layer checks.
     name = start.WhichOneof("kind")
     if name is None:
-        raise invalid("start.kind", "is missing, or unknown to this version")
+        raise invalid("start.kind", "is missing")
     if name == SessionKind.EXEC and not start.exec.command:
         raise invalid("start.exec.command", "must name a program")
     return SessionKind(name)
@@ -159,6 +161,8 @@ class Tunnels:
             while (message := await _read(tunnel.from_peer.result())) is not None:
                 if tunnel.refusal is not None:
                     break
+                if is_unknown_kind(message.response):
+                    continue
                 kind = message.response.WhichOneof("message")
                 is_complete = message.HasField("error") or kind in ("exit_code", "stats")
                 if message.HasField("error"):

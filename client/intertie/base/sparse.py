@@ -6,6 +6,7 @@ A typical task leaves thirty fields unset, and omitting them cuts its size to a 
 from functools import cache
 from typing import Any
 
+from intertie.base.partial import check_complete
 from intertie.base.values import Value, fallback, fields
 
 
@@ -31,6 +32,7 @@ def without_defaults(value: Any) -> Any:  # noqa: ANN401 - any value in, any JSO
 @cache
 def _defaults(cls: type[Value]) -> list[tuple[str, object]]:
     """Return the name and default of each field. No value equals that of a required field."""
+    check_complete(cls)
     # The encoder sorts keys, which is fastest if they are already sorted.
     ordered = sorted(fields(cls), key=lambda field: field.name)
     return [(field.name, fallback(field)) for field in ordered]

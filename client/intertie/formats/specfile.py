@@ -56,7 +56,7 @@ _RETRY_LIMITS: Mapping[str, object] = {
 T = TypeVar("T")
 
 _RANGES = re.compile(r"([0-9]+[-,][^%]*)(?:%([0-9]{1,9}))?")
-_STEP = re.compile(r"((?<=^labels\.).+|[^.\[\]]+)|\[(\d+)\]")
+_STEP = re.compile(r"((?<=^labels\.).+|(?<=^annotations\.).+|[^.\[\]]+)|\[(\d+)\]")
 """A name or an index in a field path. The key of a label may contain dots."""
 _INVALID = object()
 """Placeholder for a value whose error has been recorded."""

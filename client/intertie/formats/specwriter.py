@@ -7,6 +7,7 @@ from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 import yaml
 
+from intertie.base.partial import check_complete
 from intertie.base.values import changed, fallback, fields, is_value
 from intertie.model.money import Money
 from intertie.model.names import PIPELINE_LABEL
@@ -63,6 +64,7 @@ def _plain(hint: Any, value: Any) -> object:  # noqa: ANN401 - a type hint, and 
         return str(value)
     if not is_value(hint):
         return dict(value) if origin is Mapping else value
+    check_complete(type(value))
     hints = get_type_hints(hint, include_extras=True)
     return {
         field.name: _plain(hints[field.name], getattr(value, field.name))

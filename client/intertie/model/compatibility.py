@@ -15,6 +15,8 @@ def spec_for_regions(spec: TaskSpec) -> TaskSpec:
 
     It is the same for all regions, because a grant cites its digest, and outlives an upgrade.
     """
+    if spec.annotations:  # Regions of 0.6.0 refuse them too.
+        spec = changed(spec, annotations={})
     if spec.tolerance.reclaimable is not None:  # The assignment has the federation's decision.
         spec = changed(spec, tolerance=changed(spec.tolerance, reclaimable=None))
     if spec.gang is None and not spec.run.variants:

@@ -49,7 +49,7 @@ class Scope(StrEnum):
     """The secrets of one project."""
 
 
-class Capability(Value, frozen=True, kw_only=True):
+class Capability(Value, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The federation's permission for one identity to call one gateway.
 
     Attributes:

@@ -19,10 +19,10 @@ MAX_SOFTWARE_BYTES = 64 << 10
 _PACKAGE_OVERHEAD_BYTES = 45
 
 
-def without_git_commit(spec: TaskSpec) -> TaskSpec:
-    """Return a spec without its git commit, which can change while its files stay the same."""
+def without_annotations(spec: TaskSpec) -> TaskSpec:
+    """Return a spec without its annotations and git commit, which may differ for the same task."""
     env = {name: value for name, value in spec.run.env.items() if name != GIT_COMMIT_VARIABLE}
-    return changed(spec, run=changed(spec.run, env=env))
+    return changed(spec, annotations={}, run=changed(spec.run, env=env))
 
 
 class PackageOrigin(StrEnum):

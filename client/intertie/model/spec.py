@@ -498,6 +498,7 @@ class TaskSpec(Value, frozen=True, kw_only=True):
     name: str = ""
     project: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
+    annotations: Mapping[str, str] = field(default_factory=dict)
     array: int = 0
     indexes: str = ""
     matrix: tuple[Parameter, ...] = ()

@@ -125,6 +125,7 @@ from intertie.wire.canonical import encode_spec
 from intertie.wire.secrets import SECRET_INFO
 from intertie.wire.tasks import (
     RETRY_LIMITS,
+    TASK,
     UPDATE_SETTINGS,
     WHAT_IF_RECLAIM,
     event_from_pb,
@@ -515,6 +516,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         filter: str = "",  # noqa: A002 - the AIP-160 name
         *,
         limit: int | None = None,
+        skip_unreadable: bool = False,
     ) -> AsyncIterator[Task]:
         """Yield the project's tasks, newest first. An array counts as one task.
 
@@ -523,12 +525,16 @@ class Client(WorkspaceCalls, ServiceCalls):
         Args:
             filter: An AIP-160 filter expression. Empty matches all tasks.
             limit: Maximum number of tasks. None means no limit.
+            skip_unreadable: Warn about a task whose state only a newer version knows, and omit
+                it. By default it raises VERSION_UNSUPPORTED, so that nothing acts on a part of
+                the list.
         """
         size = min(limit or PAGE, PAGE)
         request = pb.ListTasksRequest(parent=self._parent, page_size=size, filter=filter)
         async for page in self._pages("ListTasks", request):
-            for task in page.tasks[:limit]:
-                yield task_from_pb(task)
+            messages = page.tasks[:limit]
+            for task in TASK.readable(messages) if skip_unreadable else map(task_from_pb, messages):
+                yield task
             if limit is not None and (limit := limit - len(page.tasks)) <= 0:
                 return
 
@@ -543,7 +549,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         """
         request = pb.ListTasksRequest(parent=self._parent, filter=filter, page_token=page_token)
         page = await self.connection.unary(TaskServiceStub, "ListTasks", request)
-        return [task_from_pb(task) for task in page.tasks], page.next_page_token
+        return TASK.readable(page.tasks), page.next_page_token
 
     async def count_task_page(
         self,

@@ -135,8 +135,8 @@ class PoolClient(ServiceClient):
         """Yield native and guest runs, newest first. `live_only` omits runs that have ended."""
         request = pb.ListRunsRequest(page_size=PAGE, live_only=live_only)
         async for page in self.connection.pages(PoolServiceStub, "ListRuns", request):
-            for run in page.runs:
-                yield POOL_RUN.from_pb(run)
+            for run in POOL_RUN.readable(page.runs):
+                yield run
 
     async def create_native_task(
         self,

@@ -10,6 +10,7 @@ from intertie.api.federation.v1 import project_service_pb2 as pb
 from intertie.api.federation.v1.account_service_pb2_grpc import AccountServiceStub
 from intertie.api.federation.v1.notification_service_pb2_grpc import NotificationServiceStub
 from intertie.api.federation.v1.project_service_pb2_grpc import ProjectServiceStub
+from intertie.base.partial import upgrade_error
 from intertie.model.account import AccountSettings, AccountStatus, Package
 from intertie.model.activity import Activity
 from intertie.model.names import full_name
@@ -80,6 +81,8 @@ class ProjectClient(ServiceClient):
             IntertieError: INVALID_FIELD for an unknown or untrusted region; VERSION_UNSUPPORTED
                 if the federation is older than 0.6.
         """
+        if on_disconnect not in (None, *OnDisconnect):  # The caller has read it from the project.
+            raise upgrade_error("The project has an on_disconnect that this client does not know.")
         request = pb.SetProjectHomeRequest(
             name=full_name("projects", project),
             home=home,

@@ -4,11 +4,14 @@ Timestamps are RFC 3339, durations look like `1.5s`, 64-bit integers are strings
 default values are omitted. A client in any language prints the same JSON for the same message.
 """
 
+import logging
 from collections.abc import Mapping
 from typing import Any
 
 from google.protobuf.json_format import MessageToDict
 
+from intertie.base.partial import complete_class, known_part
+from intertie.errors import IntertieError, Reason
 from intertie.model.account import AccountStatus
 from intertie.model.changes import Rehearsal, Setting
 from intertie.model.condition import ServiceStatus
@@ -93,6 +96,8 @@ from intertie.wire.tasks import (
     TASK_OUTPUT,
 )
 
+_log = logging.getLogger("intertie.files")
+
 _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     Task: TASK,
     Service: SERVICE,
@@ -142,5 +147,11 @@ _MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
 
 def json_of(value: object) -> dict[str, Any]:
     """Return the JSON object for a resource."""
-    message = _MAPPERS[type(value)].to_pb(value)
+    try:
+        message = _MAPPERS[complete_class(type(value))].to_pb(value)
+    except IntertieError as exc:
+        if exc.reason is not Reason.VERSION_UNSUPPORTED:
+            raise
+        _log.warning("the output lacks settings that this client does not know. %s", exc.remedy)
+        return json_of(known_part(value))
     return MessageToDict(message, preserving_proto_field_name=True)

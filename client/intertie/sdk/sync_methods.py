@@ -167,9 +167,13 @@ class SyncMethods:
         """Return the parameters, run time and `metrics.json` of all or some members of an array."""
         return self._loop.run(self._client.sweep_members(array, members))
 
-    def list_tasks(self, filter: str = "", *, limit: int | None = None) -> Iterator[Task]:
+    def list_tasks(
+        self, filter: str = "", *, limit: int | None = None, skip_unreadable: bool = False
+    ) -> Iterator[Task]:
         """Yield the project's tasks, newest first. An array counts as one task."""
-        return self._loop.iterate(self._client.list_tasks(filter, limit=limit))
+        return self._loop.iterate(
+            self._client.list_tasks(filter, limit=limit, skip_unreadable=skip_unreadable)
+        )
 
     def list_task_page(self, filter: str = "", page_token: str = "") -> tuple[list[Task], str]:
         """Return a page of up to 50 tasks, and the next page's token ("" after the last page)."""

@@ -28,6 +28,7 @@ from intertie.transport.client import clock_metadata
 from intertie.transport.connection_errors import FailureKind
 from intertie.transport.metadata import CAPABILITY_KEY
 from intertie.transport.rpc_errors import FAILURE_KEY, shorten_connection_error
+from intertie.wire.reports import decode_report
 
 MAX_CACHED = 1_000
 PREFER_RELAY_MS = 60_000
@@ -268,7 +269,7 @@ async def receive_report(responses: AsyncGenerator[Any, None], region: str) -> R
             if len(data) > MAX_REPORT_BYTES:
                 break
     try:
-        report: RunUpdate = msgspec.json.decode(data, type=RunUpdate)
+        report = decode_report(data)
     except (ValueError, msgspec.DecodeError, IntertieError):
         raise error(Reason.INTERNAL, f"{region} sent an invalid run report.") from None
     if problem := listing_error(report.outputs):

@@ -9,16 +9,20 @@ violate a constraint of the task.
 """
 
 import hashlib
+from collections.abc import Iterator
+from contextlib import suppress
 
 import msgspec
 from google.protobuf.message import Message
 
 from intertie.base.sparse import without_defaults
+from intertie.base.values import Value
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.model.names import REQUEST_ID
 from intertie.model.spec import TaskSpec
 from intertie.model.validate.counts import check_counts
 from intertie.model.validate.limits import MAX_SPEC_BYTES
+from intertie.wire.strictness import unknown_error
 
 _MAX_ERROR_CHARS = 200
 """Maximum length of a decoder's error message, which may quote the whole input."""
@@ -34,7 +38,7 @@ def encode_spec(spec: TaskSpec) -> bytes:
 
 
 def decode_spec(data: bytes) -> TaskSpec:
-    """Decode canonical bytes. Raises INVALID_FIELD for any other input."""
+    """Decode canonical bytes. Raises UNKNOWN_FIELD or INVALID_FIELD for any other input."""
     spec = read_spec(data)
     if encode_spec(spec) != data:
         raise _not_canonical()
@@ -42,7 +46,7 @@ def decode_spec(data: bytes) -> TaskSpec:
 
 
 def read_spec(data: bytes) -> TaskSpec:
-    """Decode a spec from a client. Raises INVALID_FIELD for malformed input or unknown fields.
+    """Decode a spec from a client. Raises UNKNOWN_FIELD, or INVALID_FIELD for malformed input.
 
     This is faster than `decode_spec`, but may accept an explicit default value. That is harmless,
     because the spec is encoded again before it is forwarded.
@@ -50,12 +54,32 @@ def read_spec(data: bytes) -> TaskSpec:
     try:
         spec = _DECODER.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, CallerError) as exc:
-        raise invalid("spec", f"is not a canonical spec: {str(exc)[:_MAX_ERROR_CHARS]}") from None
+        raise _not_canonical(str(exc)[:_MAX_ERROR_CHARS]) from None
     if len(data) > _SMALL_BYTES:
         check_counts(spec)
     if _ENCODER.encode(spec) != data:
+        with suppress(UnicodeDecodeError):  # The decoder did not look at an unknown key's bytes.
+            if field := next(_unknown_fields(spec, data, "spec"), ""):
+                raise unknown_error(field[:_MAX_ERROR_CHARS], "is an unknown field")
         raise _not_canonical()
     return spec
+
+
+def _unknown_fields(value: object, data: bytes | msgspec.Raw, path: str) -> Iterator[str]:
+    """Yield the path of each key in JSON `data` that its decoded `value` has no field for."""
+    if not isinstance(value, Value | tuple) or _ENCODER.encode(value) == bytes(data):
+        return
+    if isinstance(value, tuple):
+        items: list[msgspec.Raw] = msgspec.json.decode(data, type=list[msgspec.Raw])
+        for index, (item, raw) in enumerate(zip(value, items, strict=True)):
+            yield from _unknown_fields(item, raw, f"{path}[{index}]")
+        return
+    members: dict[str, msgspec.Raw] = msgspec.json.decode(data, type=dict[str, msgspec.Raw])
+    for name, raw in members.items():
+        if name in value.__struct_fields__:
+            yield from _unknown_fields(getattr(value, name), raw, f"{path}.{name}")
+        else:
+            yield f"{path}.{name}"
 
 
 def check_size(data: bytes) -> None:
@@ -68,12 +92,9 @@ def check_size(data: bytes) -> None:
         )
 
 
-def _not_canonical() -> IntertieError:
-    return invalid(
-        "spec",
-        "is not a canonical spec: a field is unknown, at its default, or out of order",
-        remedy="Update the older side.",
-    )
+def _not_canonical(problem: str = "a field is at its default, or out of order") -> IntertieError:
+    remedy = "If a newer version wrote it, upgrade the side that refused it."
+    return invalid("spec", f"is not a canonical spec: {problem}", remedy=remedy)
 
 
 def spec_sha256(spec: TaskSpec) -> str:

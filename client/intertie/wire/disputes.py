@@ -3,6 +3,7 @@
 from msgspec.structs import asdict
 
 from intertie.api.metering.v1 import dispute_service_pb2 as pb
+from intertie.base.partial import upgrade_error
 from intertie.model.disputes import Dispute, DisputeState
 
 _PREFIX = "DISPUTE_STATE_"
@@ -15,6 +16,8 @@ def dispute_to_pb(dispute: Dispute) -> pb.Dispute:
 
 def dispute_from_pb(message: pb.Dispute) -> Dispute:
     """Return the dispute in a message."""
+    if message.state not in pb.DisputeState.values():
+        raise upgrade_error(f"The dispute of {message.task} has the unknown state {message.state}.")
     fields = {name: getattr(message, name) for name in Dispute.__struct_fields__}
     fields["state"] = DisputeState(pb.DisputeState.Name(message.state).removeprefix(_PREFIX))
     return Dispute(**fields)

@@ -14,22 +14,27 @@ identifiers from this project's classes and descriptors, never data from a messa
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from enum import StrEnum
 from typing import Any, NoReturn, Protocol
 
+from google.protobuf.unknown_fields import UnknownFieldSet
 from msgspec import NODEFAULT
 
+from intertie.base.partial import check_complete, partial_class
 from intertie.errors import CallerError
 from intertie.wire.matching import FieldKind, Match, Override, enum_numbers, unset_is_default
 from intertie.wire.scalars import (
     FieldError,
+    UnknownStateError,
     fill_duration,
     fill_timestamp,
     ms_of_duration,
     ms_of_timestamp,
 )
+from intertie.wire.strictness import DESCRIPTIVE_ENUMS, STATE_ENUMS
 
 Read = Callable[[Any], Any]
-"""Converts a message to a value. Raises FieldError."""
+"""Converts a message to a value, or to None if it is skipped. Raises FieldError."""
 
 Write = Callable[[Any, Any], None]
 """Writes a value into an empty message. Raises FieldError."""
@@ -43,13 +48,43 @@ class _Container(Protocol):
     def __len__(self) -> int: ...
 
 
-class EnumTable(dict[int | str, Any]):
-    """Enum members by protobuf number or map key. An unknown one raises FieldError."""
+_UNRECOGNIZED = "UNRECOGNIZED_"
 
-    def __missing__(self, key: int | str) -> NoReturn:
-        if key == 0:
+
+class _SkippedError(Exception):
+    """A message describes something that this version does not know."""
+
+
+class EnumTable(dict[int, Any]):
+    """The members of a field's enum by number. `intertie.wire.strictness` rules the others."""
+
+    def __init__(self, match: Match, enum: type[StrEnum], name: str) -> None:
+        self._is_optional = match.optional
+        self._enum = enum
+        self._name = name
+
+    def __missing__(self, number: int) -> StrEnum | None:
+        if number == 0:
             raise FieldError("is required")
-        raise FieldError(f"has the unknown value {key!r:.60}")
+        if STATE_ENUMS.fullmatch(self._name):
+            raise UnknownStateError(f"has the unknown value {number}")
+        if self._name not in DESCRIPTIVE_ENUMS:
+            # It has the type of the enum, but equals none of its members.
+            unrecognized = str.__new__(self._enum, f"{_UNRECOGNIZED}{number}")
+            unrecognized._name_ = unrecognized._value_ = f"{_UNRECOGNIZED}{number}"
+            return unrecognized
+        if substitute := DESCRIPTIVE_ENUMS[self._name]:
+            return self._enum[substitute]
+        if self._is_optional:
+            return None
+        raise _SkippedError
+
+
+class _NumberTable(dict[StrEnum, int]):
+    """Protobuf numbers by enum member. An unrecognized value gets back the number that it had."""
+
+    def __missing__(self, member: StrEnum) -> int:
+        return int(str(member).removeprefix(_UNRECOGNIZED))
 
 
 def generate(
@@ -57,10 +92,19 @@ def generate(
     matches: Sequence[Match],
     overrides: Sequence[Override],
     inner: Callable[[Match], tuple[Read, Write]],
+    *,
+    strict: bool,
 ) -> tuple[Read, Write]:
-    """Compile the reader and writer for a class. `inner` returns those of a nested message."""
+    """Compile the reader and writer for a class. `inner` returns those of a nested message.
+
+    The reader of a `strict` message marks a value of which it skips a part. Writers refuse that.
+    """
     scope: dict[str, Any] = {
         "Model": model,
+        "partial_class": partial_class,
+        "check_complete": check_complete,
+        "unknown_fields": UnknownFieldSet,
+        "SkippedError": _SkippedError,
         "FieldError": FieldError,
         "CallerError": CallerError,
         "from_model_error": _from_model_error,
@@ -76,9 +120,8 @@ def generate(
         _bind(scope, match, inner)
     for i, override in enumerate(overrides):
         scope[f"read_{i}"], scope[f"write_{i}"] = override.read, override.write
-    source = "\n".join(
-        (*_read_source(model, matches, overrides), *_write_source(model, matches, overrides))
-    )
+    read_source = _read_source(model, matches, overrides, strict=strict)
+    source = "\n".join((*read_source, *_write_source(model, matches, overrides)))
     code = compile(source, f"<wire of {model.__name__}>", "exec")
     exec(code, scope)  # noqa: S102 - the source contains only identifiers
     return scope["read"], scope["write"]
@@ -92,22 +135,23 @@ def _bind(
     if match.kind in (FieldKind.MESSAGE, FieldKind.MESSAGES):
         scope[f"r_{name}"], scope[f"w_{name}"] = inner(match)
     if match.kind is FieldKind.MAP and match.inner is not None:
-        scope[f"e_{name}"] = EnumTable({member.value: member for member in match.inner})
+        scope[f"e_{name}"] = {member.value: member for member in match.inner}
     if match.kind is FieldKind.ENUM:
         assert match.inner is not None, name
         assert match.descriptor.enum_type is not None, name
         numbers = enum_numbers(match.inner, match.descriptor.enum_type)
-        table = EnumTable({number: member for member, number in numbers.items()})
+        table = EnumTable(match, match.inner, match.descriptor.enum_type.name)
+        table.update({number: member for member, number in numbers.items()})
         if match.fallback is not NODEFAULT or match.optional:
             table[0] = None if match.fallback is NODEFAULT else match.fallback
-        scope[f"e_{name}"], scope[f"n_{name}"] = table, numbers
+        scope[f"e_{name}"], scope[f"n_{name}"] = table, _NumberTable(numbers)
 
 
 # --- message -> value ----------------------------------------------------------------------------
 
 
 def _read_source(
-    model: type[Any], matches: Sequence[Match], overrides: Sequence[Override]
+    model: type[Any], matches: Sequence[Match], overrides: Sequence[Override], *, strict: bool
 ) -> Iterable[str]:
     values: dict[str, str] = {}
     yield "def read(pb):"
@@ -125,7 +169,12 @@ def _read_source(
         yield f"        f = {override.pb!r}; {targets} = read_{i}(pb.{override.pb})"
         values |= {name: f"v_{name}" for name in override.fields}
     arguments = ", ".join(f"{name}={value}" for name, value in values.items())
-    yield f"        f = ''; return Model({arguments})"
+    cls = "Model"
+    if strict:
+        enums = [f"pb.{m.pb} not in e_{m.name}" for m in matches if m.kind is FieldKind.ENUM]
+        cls = f"(partial_class(Model) if {' or '.join(['unknown_fields(pb)', *enums])} else Model)"
+    yield f"        f = ''; return {cls}({arguments})"
+    yield "    except SkippedError: return None"
     yield "    except FieldError as exc: raise exc.under(f) from None"
     yield "    except CallerError as error: raise from_model_error(error) from None"
     yield "    except ValueError as error: raise FieldError(str(error), f) from None"
@@ -170,9 +219,11 @@ def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:  # noqa: C9
             return f"tuple({value}.values) if {has} else None", False
         case FieldKind.MESSAGES:
             return f"read_each(r_{name}, r) if (r := {value}) else ()", True
+        case FieldKind.MAP if match.inner:
+            entries = f"e_{name}[k]: r[k] for k in r if k in e_{name}"
+            return f"{{{entries}}} if (r := {value}) else {{}}", False
         case FieldKind.MAP:
-            key = f"e_{name}[k]" if match.inner else "k"
-            return f"{{{key}: r[k] for k in r}} if (r := {value}) else {{}}", bool(match.inner)
+            return f"{{k: r[k] for k in r}} if (r := {value}) else {{}}", False
 
 
 def _from_model_error(error: CallerError) -> FieldError:
@@ -191,7 +242,7 @@ def _read_each(read: Read, container: Sequence[Any]) -> tuple[Any, ...]:
         done.extend(map(read, container))
     except FieldError as exc:
         raise exc.under(f"[{len(done)}]") from None
-    return tuple(done)
+    return tuple([value for value in done if value is not None])
 
 
 # --- value -> message ----------------------------------------------------------------------------
@@ -201,6 +252,7 @@ def _write_source(
     model: type[Any], matches: Sequence[Match], overrides: Sequence[Override]
 ) -> Iterable[str]:
     yield "def write(m, pb):"
+    yield "    if type(m) is not Model: check_complete(type(m))"
     yield "    f = ''"
     yield "    try:"
     for match in matches:

@@ -4,20 +4,26 @@
 INVALID_FIELD with the model's field path, such as `resources.cpu` or `run.files[2].size`.
 """
 
-from collections.abc import Sequence
+import logging
+from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any, Generic, TypeVar, cast
 
 from google.protobuf.descriptor import Descriptor
 from google.protobuf.message import Message
 
-from intertie.errors import IntertieError, invalid
+from intertie.base.partial import upgrade_error
+from intertie.errors import IntertieError, Reason, invalid
 from intertie.wire.compatibility import with_all_conditions
 from intertie.wire.generate import Read, Write, generate
 from intertie.wire.matching import Match, Override, match_fields
-from intertie.wire.scalars import FieldError
+from intertie.wire.scalars import FieldError, UnknownStateError
+from intertie.wire.strictness import is_strict
 
 M = TypeVar("M")
 P = TypeVar("P", bound=Message)
+
+_log = logging.getLogger("intertie.files")
 
 
 class Mapper(Generic[M, P]):
@@ -32,7 +38,10 @@ class Mapper(Generic[M, P]):
         self._write = write
 
     def to_pb(self, value: M) -> P:
-        """Convert a value to a message. Raises INVALID_FIELD if a field is out of range."""
+        """Convert a value to a message. Raises INVALID_FIELD if a field is out of range.
+
+        Raises VERSION_UNSUPPORTED if a part of the value was skipped when it was read.
+        """
         message = self._message()
         self.fill(value, message)
         return message
@@ -45,15 +54,34 @@ class Mapper(Generic[M, P]):
             raise _invalid(exc) from None
 
     def from_pb(self, message: P, field: str = "") -> M:
-        """Convert a message to a value. Raises INVALID_FIELD, with `field` as the path prefix."""
+        """Convert a message to a value. Raises INVALID_FIELD, with `field` as the path prefix.
+
+        Raises VERSION_UNSUPPORTED for an unknown state or outcome.
+        """
         try:
             value: M = self._read(message)
+        except UnknownStateError as exc:
+            name = getattr(message, "name", "") or getattr(message, "task", "")
+            subject = f"{self.model.__name__} {name}".strip()
+            raise upgrade_error(f"Cannot read {subject}: {exc.path} {exc.text}.") from None
         except FieldError as exc:
             raise _invalid(exc.under(field) if field else exc) from None
         return value
 
+    def readable(self, messages: Iterable[P]) -> list[M]:
+        """Convert the entries of a list. Warn about each with an unknown state, and omit it."""
+        values = []
+        for message in messages:
+            try:
+                values.append(self.from_pb(message))
+            except IntertieError as exc:
+                if exc.reason is not Reason.VERSION_UNSUPPORTED:
+                    raise
+                _log.warning("the list is incomplete. %s", exc)
+        return values
 
-_CONVERTERS: dict[tuple[type[Any], str], tuple[Read, Write]] = {}
+
+_CONVERTERS: dict[tuple[type[Any], str, bool], tuple[Read, Write]] = {}
 
 
 def mapper(model: type[M], message: type[P], overrides: Sequence[Override] = ()) -> Mapper[M, P]:
@@ -63,21 +91,27 @@ def mapper(model: type[M], message: type[P], overrides: Sequence[Override] = ())
 
 
 def _converters(
-    model: type[Any], message: Descriptor, overrides: Sequence[Override] = ()
+    model: type[Any],
+    message: Descriptor,
+    overrides: Sequence[Override] = (),
+    *,
+    inherited: bool = False,
 ) -> tuple[Read, Write]:
-    key = (model, message.full_name)
+    strict = is_strict(message.name, inherited=inherited)
+    key = (model, message.full_name, strict)
     if key not in _CONVERTERS:
         matches = match_fields(model, message, overrides)
-        _CONVERTERS[key] = generate(model, matches, overrides, _inner)
+        inner = partial(_inner, inherited=strict)
+        _CONVERTERS[key] = generate(model, matches, overrides, inner, strict=strict)
         if "all_conditions" in message.fields_by_name:
             _CONVERTERS[key] = with_all_conditions(*_CONVERTERS[key])
     return _CONVERTERS[key]
 
 
-def _inner(match: Match) -> tuple[Read, Write]:
+def _inner(match: Match, *, inherited: bool) -> tuple[Read, Write]:
     assert match.inner is not None, match.name
     assert match.descriptor.message_type is not None, match.name
-    return _converters(match.inner, match.descriptor.message_type)
+    return _converters(match.inner, match.descriptor.message_type, inherited=inherited)
 
 
 def _invalid(exc: FieldError) -> IntertieError:

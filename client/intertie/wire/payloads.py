@@ -14,6 +14,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.validate.counts import check_counts
 from intertie.rules.residency.payload import PAYLOAD, with_payload, without_payload
 from intertie.wire.canonical import check_size
+from intertie.wire.strictness import check_known
 from intertie.wire.tasks import spec_from_pb, spec_to_pb
 
 _PAYLOAD_FIELDS = {cls.__name__: names for cls, names in PAYLOAD.items()}
@@ -25,17 +26,14 @@ def encode_payload(spec: TaskSpec) -> bytes:
 
 
 def decode_payload(data: bytes) -> TaskSpec:
-    """Decode a payload. Raises TOO_LARGE, or INVALID_FIELD for bad input or unknown fields."""
+    """Decode a payload. Raises TOO_LARGE, UNKNOWN_FIELD or INVALID_FIELD."""
     check_size(data)
     try:
         message = pb.TaskSpec.FromString(data)
     except DecodeError:
         raise invalid("serialized_spec", "is not a TaskSpec in protobuf's binary format") from None
     check_counts(message)
-    size = message.ByteSize()
-    message.DiscardUnknownFields()  # type: ignore[attr-defined] # the type stubs lack it
-    if message.ByteSize() != size:
-        raise invalid("serialized_spec", "has an unknown field", remedy="Update the older side.")
+    check_known(message, "serialized_spec")
     return spec_from_pb(message)
 
 

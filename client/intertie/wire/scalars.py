@@ -26,7 +26,11 @@ class FieldError(Exception):
     def under(self, name: str) -> "FieldError":
         """Return this error with `name` prepended to its path."""
         joined = name if not self.path else f"{name}{'' if self.path[0] == '[' else '.'}{self.path}"
-        return FieldError(self.text, joined)
+        return type(self)(self.text, joined)
+
+
+class UnknownStateError(FieldError):
+    """A state or an outcome has a value of a newer version."""
 
 
 def ms_of_duration(duration: Duration) -> int:

@@ -26,6 +26,7 @@ from intertie.model.validate.counts import check_counts
 from intertie.wire.canonical import check_size, encode_spec
 from intertie.wire.mapping import mapper
 from intertie.wire.matching import Override
+from intertie.wire.strictness import check_known
 
 
 def _read_name(text: str) -> tuple[Any, ...]:
@@ -77,11 +78,16 @@ plan_from_pb, plan_to_pb = PLAN.from_pb, PLAN.to_pb
 async def requested_spec(
     message: task_spec_pb2.TaskSpec, pause: Callable[[], Awaitable[None]]
 ) -> TaskSpec:
-    """Convert the spec of a request, if it is small enough. Raises TOO_LARGE or INVALID_FIELD.
+    """Convert the spec of a request, if it is small enough.
 
     `pause` is called between the steps, each of which takes up to about 30 ms.
+
+    Raises:
+        IntertieError: TOO_LARGE, UNKNOWN_FIELD or INVALID_FIELD.
     """
     check_counts(message)
+    check_known(message, "spec")
+    await pause()
     spec = spec_from_pb(message)
     await pause()
     check_size(encode_spec(spec))

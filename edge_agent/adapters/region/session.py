@@ -12,12 +12,21 @@ import grpc.aio
 
 from edge_agent.adapters.health import DeviceHealth
 from edge_agent.adapters.region.logs import LogReads
-from edge_agent.domain.events import EventSink, HeartbeatSent, RegionDown, RegionMessage, RegionUp
+from edge_agent.domain.events import (
+    EventSink,
+    HeartbeatSent,
+    RegionDown,
+    RegionMessage,
+    RegionUp,
+    RunKey,
+    StartFailed,
+)
 from edge_agent.domain.lease import LeaseMargin
 from edge_agent.staging.preparer import Preparer
 from intertie.api.agent.v1 import session_pb2
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
+from intertie.api.federation.v1.states_pb2 import OUTCOME_EVICTED
 from intertie.base.background import cancel_and_wait
 from intertie.base.backoff import Backoff
 from intertie.base.interfaces import NS_PER_MS, Clock
@@ -31,8 +40,11 @@ from intertie.model.agent_session import (
     CancelPreparation,
     FromAgent,
     Heartbeat,
+    PreparationUpdate,
     PrepareRun,
     PurgeCache,
+    StartRun,
+    StopRun,
 )
 from intertie.model.debug import DialBack
 from intertie.model.health import CheckDevices
@@ -44,7 +56,7 @@ from intertie.transport.rpc_errors import error_of_call, preserve_status
 from intertie.transport.versions import negotiate
 from serverlib.rpc.outbox import Outbox
 from serverlib.rpc.tunnels import DialBacks
-from serverlib.wire.agent import agent_message_to_pb, scheduler_message_from_pb
+from serverlib.wire.agent import FROM_SCHEDULER, agent_message_to_pb, scheduler_message_from_pb
 
 HELLO_TIMEOUT_S = 60.0
 """After a restart, all agents queue for the region. Leaving early would waste its work on the call.
@@ -298,7 +310,9 @@ class SessionToRegion:
         self._received_ns = self._clock.now().boot_ns
         self._unanswered = 0
         for envelope in response.messages[start:]:
-            message = scheduler_message_from_pb(envelope)
+            message = FROM_SCHEDULER.receive(envelope, self._on_refused)
+            if message is None:
+                continue
             if isinstance(message, AgentRead):
                 if self._reads is not None:
                     self._reads.read(message)
@@ -317,6 +331,19 @@ class SessionToRegion:
                 raise PeerError(Reason.INVALID_FIELD, "The region sent a second welcome.")
             else:
                 self._post(RegionMessage(session=self._number, message=message))
+
+    def _on_refused(self, envelope: session_pb2.SchedulerMessage, exc: IntertieError) -> None:
+        """Answer a command that has an unknown strict part."""
+        if envelope.HasField("stop_run"):
+            # The region records its own outcome. An eviction stops the run and loses no work.
+            envelope.stop_run.outcome = OUTCOME_EVICTED
+        match FROM_SCHEDULER.known_part(envelope):
+            case StopRun() as stop:
+                self._post(RegionMessage(session=self._number, message=stop))
+            case StartRun(task=task, token=token):
+                self._post(StartFailed(RunKey(task, token), refusal=str(exc)))
+            case PrepareRun(command=StartRun(task=task, token=token)):
+                self.reply(PreparationUpdate(task=task, token=token, is_done=True, has_failed=True))
 
     async def _send_all(self, stream: Stream, outbox: Outbox[session_pb2.AgentMessage]) -> None:
         async for batch in outbox.batches():

@@ -31,7 +31,7 @@ ALLOWED_FIELDS: Mapping[str, str] = {
     "TaskSpec": "name project labels array indexes matrix max_parallel depends_on connect kind run "
     "allow_failed_members resources gang requires placement latency data model_weights checkpoint "
     "resume_from accept_writers allow_submit outputs residency tolerance objective budget estimate "
-    "priority payload",
+    "priority payload annotations",
     "RunSpec": "command shell image entrypoint image_pull_secret python setup variants workdir "
     "files env secrets secret_scope network timeout cwd user caches build",
     "Variant": "when command image resources name python setup env gang speed build",

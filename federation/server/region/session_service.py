@@ -44,7 +44,7 @@ from serverlib.rpc.conditions.sources import expiry
 from serverlib.rpc.session_stream import read_first_batch, receiving
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.wire.counts import check_value_count
-from serverlib.wire.federation_session import region_message_from_pb
+from serverlib.wire.federation_session import FROM_REGION, region_message_from_pb
 
 HELLO_TIMEOUT_S = scaled(10.0)
 
@@ -178,7 +178,9 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         self._sessions.on_message(session)
         for envelope in envelopes:
             check_value_count(envelope)
-            message = region_message_from_pb(envelope)
+            message = FROM_REGION.receive(envelope)
+            if message is None:
+                continue
             check_message(message, session.hello)
             if isinstance(message, ResyncPage):
                 runs = tuple(self._verify_grant(run, region) for run in message.runs)

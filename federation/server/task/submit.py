@@ -34,7 +34,7 @@ from intertie.identity.identity import Identity
 from intertie.model.dependencies import check_can_succeed, references, satisfies, upstreams_of
 from intertie.model.inputs import volume_requirements
 from intertie.model.names import REQUEST_ID, TASK_ID, TaskName, shard_of, task_id
-from intertie.model.run_record import GIT_COMMIT_VARIABLE, without_git_commit
+from intertie.model.run_record import GIT_COMMIT_VARIABLE, without_annotations
 from intertie.model.secrets import secret_names
 from intertie.model.sharing import with_exact_directories
 from intertie.model.spec import TaskSpec
@@ -543,16 +543,20 @@ async def _parse_spec(
 def _digest(request: pb.CreateTaskRequest | pb.BatchCreateTasksItem, spec: TaskSpec) -> str:
     """Return the digest that a submission with the same request ID must match.
 
-    It omits the payload's salted digest and the git commit, which can differ for the same files.
+    It omits the payload's salted digest, the annotations and the git commit, which can differ for
+    the same task.
     """
     if spec.payload is not None:
         metadata = encode_spec(changed(spec, payload=None))
         return request_digest(pb.BatchCreateTasksItem(canonical_spec=metadata))
-    if request.canonical_spec and GIT_COMMIT_VARIABLE in spec.run.env:
+    if request.canonical_spec and (spec.annotations or GIT_COMMIT_VARIABLE in spec.run.env):
         # `spec` includes the project's settings, which may change between two submissions.
         sent = read_spec(request.canonical_spec)
         request = copy.deepcopy(request)
-        request.canonical_spec = encode_spec(without_git_commit(sent))
+        request.canonical_spec = encode_spec(without_annotations(sent))
+    elif spec.annotations:
+        request = copy.deepcopy(request)
+        request.spec.ClearField("annotations")
     return request_digest(request)
 
 

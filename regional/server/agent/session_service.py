@@ -34,7 +34,7 @@ from regional.server.agent.validation import check_hello, check_message, check_t
 from serverlib.enrollment.listener import peer_address
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.session_stream import SessionSink, read_first_batch, receiving
-from serverlib.wire.agent import agent_message_from_pb
+from serverlib.wire.agent import FROM_AGENT, agent_message_from_pb
 from serverlib.wire.counts import check_value_count
 from serverlib.wire.tokens import Tokens
 
@@ -141,7 +141,9 @@ class AgentSessionServicer(pb_grpc.AgentSessionServiceServicer):
         for envelope in envelopes:
             with self._sessions.validating(session.hello.node):
                 check_value_count(envelope)
-                message = agent_message_from_pb(envelope)
+                message = FROM_AGENT.receive(envelope)
+                if message is None:
+                    continue
                 check_message(message)
                 check_telemetry(message, session.hello)
             if isinstance(message, UsageSample | AgentRunUpdate):

@@ -4,8 +4,6 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 
-import msgspec
-
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2 import BatchedBlob, BlobUrl
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceServicer
@@ -13,9 +11,10 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.identity.spiffe import Role
 from intertie.model.copies import COPY_CONSUMERS, RESULTS_COPY
-from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
+from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.gateway import DIRECT, REPORT
 from intertie.model.task import OutputTree
+from intertie.wire.reports import decode_report
 from serverlib.blobs.outputs import OutputFiles
 from serverlib.blobs.service import checked_batch
 from serverlib.blobs.store import check_digests
@@ -149,7 +148,7 @@ class _LocalOutputs:
     async def stored(self, run: int) -> Sequence[OutputTree]:
         chunks = self._stream(changed(_read(run, 0, 0), stream=REPORT))
         report = b"".join([chunk.data async for chunk in chunks])
-        return msgspec.json.decode(report, type=RunUpdate).outputs
+        return decode_report(report).outputs
 
     async def read_blob(
         self, run: int, sha256: str, offset: int, size: int = 0

@@ -17,6 +17,7 @@ from intertie.model.gateway import Capability
 from intertie.model.links import declares
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome
+from intertie.wire.strictness import is_unknown_kind
 from regional.domain.events import LinkChanged
 from regional.domain.runs.run import RegionRank
 from regional.server.links.routes import LinkRoutes
@@ -175,6 +176,8 @@ class LinkForwarder:
             async for response in responses:
                 if response.HasField("stdout"):
                     await self._on_sent(target, len(response.stdout), is_remote=is_remote)
+                elif is_unknown_kind(response):
+                    continue
                 elif not response.HasField("exit_code"):
                     raise denied("A link carries only data.")
                 yield response

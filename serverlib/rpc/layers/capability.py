@@ -17,6 +17,7 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.identity.spiffe import Role
 from intertie.model.gateway import Capability, Scope
 from intertie.transport.metadata import CAPABILITY_KEY
+from intertie.wire.strictness import unknown_error
 from serverlib.rpc.call import Call, set_caller
 from serverlib.rpc.layers.authorization import denied, denied_to_run
 from serverlib.rpc.layers.identity import Pairs
@@ -110,5 +111,7 @@ class CapabilityLayer:
 def _verify(envelope: bytes, keys: tuple[StatementKey, ...]) -> Capability:
     try:
         return msgspec.json.decode(open_envelope(envelope, PAYLOAD_TYPE, keys), type=Capability)
+    except msgspec.ValidationError as exc:  # A newer federation may have restricted it.
+        raise unknown_error("capability", str(exc)) from None
     except (IntertieError, msgspec.DecodeError):
         raise denied("The capability was not signed by this region's federation.") from None

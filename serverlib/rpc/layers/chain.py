@@ -15,12 +15,13 @@ from typing import Any, TypeAlias
 
 import grpc
 import grpc.aio
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
 
 from intertie.base.interfaces import Clock
 from intertie.errors import invalid
 from intertie.identity.identity import ANONYMOUS
 from intertie.transport.metadata import EXTEND_METHOD
+from intertie.wire.strictness import check_known, is_unknown_kind
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.audited_methods import AUDIT_RULES
 from serverlib.rpc.call import Call, Context
@@ -30,7 +31,7 @@ from serverlib.rpc.layers.errors import ErrorMapper
 from serverlib.rpc.layers.rate_limit import FLOOD_DELAY_S
 from serverlib.rpc.layers.streams import OpenStreams
 from serverlib.rpc.layers.timeouts import default_deadline
-from serverlib.rpc.layers.validation import BOUNDED_ROLES, check_no_nul, check_sizes
+from serverlib.rpc.layers.validation import BOUNDED_ROLES, check_request, check_sizes
 from serverlib.rpc.local import LocalContext
 from serverlib.rpc.shares import Shares, charge_bytes, wait_for_credit
 
@@ -170,8 +171,7 @@ class Chain:
 
     async def _wait_for_share(self, call: Call) -> None:
         address = call.context.peer().rpartition(":")[0] if call.identity is ANONYMOUS else ""
-        is_session = call.method.endswith("SessionService/Attach")
-        share = self._shares.charge_to(call.identity, address, session=is_session)
+        share = self._shares.charge_to(call.identity, address, session=_is_session(call))
         call.refusal_delay_s = FLOOD_DELAY_S
         slot = await share.start_call(streaming=call.streaming)
         call.refusal_delay_s = 0.0
@@ -203,7 +203,7 @@ class Chain:
         return await self._trail.record(call, rule, lambda: self._unary(call, behaviour, request))
 
     async def _unary(self, call: Call, behaviour: Behaviour, request: object) -> object:
-        check_no_nul(request)
+        check_request(request)
         if call.method == EXTEND_METHOD:
             self._streams.extend(call)
         if call.context.time_remaining() is not None:
@@ -215,7 +215,7 @@ class Chain:
         return await behaviour(requests, call.context)
 
     async def _responses(self, call: Call, behaviour: Behaviour, request: object) -> None:
-        check_no_nul(request)
+        check_request(request)
         produced = behaviour(request, call.context)
         if not hasattr(produced, "__aiter__"):
             await produced
@@ -245,6 +245,12 @@ class _CheckedRequests:
         return self
 
     async def __anext__(self) -> object:
+        while True:
+            request = await self._next()
+            if not (isinstance(request, Message) and is_unknown_kind(request)):
+                return request
+
+    async def _next(self) -> object:
         request = await anext(self._requests)
         await wait_for_credit()
         for layer in self._layers:
@@ -252,7 +258,14 @@ class _CheckedRequests:
         if self._parse is not None:
             request = await self._parse(request)
         check_sizes(self._call, request)
+        # A session checks each message of a batch itself, so that one can fail alone.
+        if isinstance(request, Message) and not _is_session(self._call):
+            check_known(request)
         return request
+
+
+def _is_session(call: Call) -> bool:
+    return call.method.endswith("SessionService/Attach")
 
 
 async def _parse(call: Call, deserialize: Callable[[bytes], object] | None, data: bytes) -> object:

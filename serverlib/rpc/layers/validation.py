@@ -7,6 +7,7 @@ from google.protobuf.message import Message
 
 from intertie.errors import Reason, error, invalid
 from intertie.identity.spiffe import Role
+from intertie.wire.strictness import check_known
 from serverlib.rpc.call import Call
 
 BOUNDED_ROLES = frozenset({Role.PROJECT, Role.ANONYMOUS})
@@ -14,15 +15,20 @@ MAX_CHARS = 128 << 10
 MAX_ENTRIES = 16_000
 
 
-def check_no_nul(request: object) -> None:
+def check_request(request: object) -> None:
+    """Raise UNKNOWN_FIELD for an unknown part that is strict, or INVALID_FIELD for a NUL."""
+    if isinstance(request, Message):
+        check_known(request)
+        _check_no_nul(request)
+
+
+def _check_no_nul(request: Message) -> None:
     """Raise INVALID_FIELD if a top-level string field of a request contains NUL.
 
     Such fields become row keys, query parameters and stop reasons. The stores and the supervisor
     reject NUL there. Handlers validate nested messages, so that one item of a batch can fail alone.
     Protocol Buffers already rejects unpaired surrogates.
     """
-    if not isinstance(request, Message):
-        return
     for field, value in request.ListFields():
         if field.type == field.TYPE_STRING and "\0" in (
             value if isinstance(value, str) else "".join(value)

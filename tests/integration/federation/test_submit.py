@@ -118,7 +118,7 @@ async def test_spec_can_be_sent_as_canonical_bytes(tasks: TaskServiceStub) -> No
     assert one.spec == (await tasks.CreateTask(plain)).spec
     assert [error_of(refused.status).fields[0].field for refused in (both, newer)] == [
         "canonical_spec",
-        "spec",
+        "spec.newer",
     ]
 
 
@@ -216,7 +216,7 @@ async def test_unknown_enum_value_is_rejected(tasks: TaskServiceStub) -> None:
     raw = request.spec.SerializeToString() + bytes([0x28, 0x63])  # kind = 99
     request.spec.CopyFrom(task_spec_pb2.TaskSpec.FromString(raw))
     refused = await refusal_of(tasks.CreateTask(request))
-    assert refused.reason is Reason.INVALID_FIELD
+    assert (refused.reason, refused.fields[0].field) == (Reason.UNKNOWN_FIELD, "spec.kind")
 
 
 # --- cancel ---------------------------------------------------------------------------------------

@@ -62,7 +62,7 @@ def test_the_order_of_a_mapping_does_not_change_the_digest() -> None:
     ids=["empty", "no run", "utf8", "deep", "tail", "type", "a default", "newer", "twice"],
 )
 def test_bytes_that_are_not_canonical_are_refused(data: bytes) -> None:
-    with pytest.raises(CallerError, match="spec: is not a canonical spec"):
+    with pytest.raises(CallerError, match=r"^spec.*: is (not a canonical spec|an unknown field)"):
         decode_spec(data)
 
 
@@ -77,7 +77,9 @@ def test_read_spec_accepts_explicit_defaults_and_rejects_unknown_fields() -> Non
         b'{"budget":{"total":{"currency":"eur","units":1}},"run":{"command":["a"]}}',
         b'{"kind":"%s","run":{"command":["a"]}}' % (b"x" * 100_000),
     ):
-        with pytest.raises(CallerError, match="spec: is not a canonical spec"):
+        with pytest.raises(
+            CallerError, match=r"^spec.*: is (not a canonical spec|an unknown field)"
+        ):
             read_spec(data)
 
 

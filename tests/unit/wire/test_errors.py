@@ -84,14 +84,6 @@ def test_invalid_duration_is_rejected_with_its_path(duration: Duration, text: st
     assert text in description
 
 
-def test_unknown_enum_value_is_rejected_with_its_path() -> None:
-    message = task_spec_pb2.TaskSpec(run=task_spec_pb2.RunSpec())
-    message.tolerance.on_disconnect = 77  # type: ignore[assignment]  # what a newer peer may send
-    field, description = refused(message)
-    assert field == "tolerance.on_disconnect"
-    assert "77" in description
-
-
 def test_required_enum_cannot_be_unspecified() -> None:
     with pytest.raises(CallerError, match="after: is required"):
         event_from_pb(task_pb2.TaskEvent(task="t"))

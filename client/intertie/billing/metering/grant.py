@@ -215,11 +215,13 @@ def parse_grant(data: bytes) -> Grant:
         if "terms" in fields:
             fields["terms"] = msgspec.convert(fields["terms"], RateTerms)
         fields["price_minutes"] = msgspec.convert(fields.get("price_minutes", ()), tuple[int, ...])
+        if unknown := fields.keys() - Grant.__annotations__.keys():
+            raise _invalid(f"{min(unknown)!r:.80} is an unknown field; upgrade this side")
         grant = Grant(**fields)
         if type(grant.nodes) is not int or grant.nodes < 1:
             raise _invalid(f"grant: nodes: expected a count, got {grant.nodes!r}")
         if grant.encode() != data:
-            raise _invalid("grant: meters are not sorted")
+            raise _invalid("meters are not sorted, or terms have a field that needs an upgrade")
     except (IntertieError, KeyError, TypeError, ValueError, msgspec.ValidationError) as exc:
         raise _invalid(f"grant: {exc}") from None
     return grant

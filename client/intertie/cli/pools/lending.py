@@ -9,6 +9,7 @@ import typer
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn
 
+from intertie.base.partial import check_complete
 from intertie.base.values import changed
 from intertie.cli.clients import (
     call_api,
@@ -208,6 +209,7 @@ def lend(
     async def call() -> Lending:
         async with open_pool(ctx) as client:
             current = await client.get_lending_policy()
+            check_complete(type(current))  # A file would replace a setting that was never shown.
             policy = load_lending(file, home_projects=current.home_projects) if file else current
             policy = _with_homes(policy, add_home, remove_home)
             nodes = [node.capability async for node in client.list_nodes()]

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -109,8 +110,9 @@ async def _show_own_tasks(client: Client, output: Format) -> None:
     """List the user's unfinished tasks, workspaces and services, and the newest finished ones."""
     own = f"user = {quoted(client.connection.user)} AND finished = "
     try:
-        active = [task async for task in client.list_tasks(f"{own}false", limit=_MAX_ACTIVE + 1)]
-        ended = [task async for task in client.list_tasks(f"{own}true", limit=_MAX_FINISHED)]
+        list_tasks = partial(client.list_tasks, skip_unreadable=True)
+        active = [task async for task in list_tasks(f"{own}false", limit=_MAX_ACTIVE + 1)]
+        ended = [task async for task in list_tasks(f"{own}true", limit=_MAX_FINISHED)]
     except IntertieError as exc:  # The conditions that follow can explain it.
         print_notice(f"warning: cannot list your tasks: {exc.message}")
         return

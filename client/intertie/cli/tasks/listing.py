@@ -141,7 +141,8 @@ async def _list_and_count(
     filter_ = " AND ".join(comparisons)
     counting = asyncio.create_task(client.count_tasks(filter_)) if limit else None
     try:
-        items = [task async for task in client.list_tasks(filter_, limit=limit)]
+        tasks = client.list_tasks(filter_, limit=limit, skip_unreadable=True)
+        items = [task async for task in tasks]
         return items, await counting if counting and len(items) == limit else len(items)
     finally:
         await cancel_and_wait(counting)

@@ -45,6 +45,7 @@ def _check(lists: _Lists) -> None:
 def _outer_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
     run = spec.run
     yield "labels", spec.labels, limits.MAX_LABELS
+    yield "annotations", spec.annotations, limits.MAX_ANNOTATIONS
     yield "matrix", spec.matrix, MAX_LIST
     yield "depends_on", spec.depends_on, MAX_LIST
     yield "connect", spec.connect, MAX_LINKS

@@ -1,7 +1,7 @@
 """Validation of names, labels, tolerance, checkpoint, budget and estimate."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
 from intertie.model.names import DISPLAY_NAME, LABEL_KEY, PROJECT, TASK_ID
@@ -35,7 +35,8 @@ def check_task(spec: TaskSpec, violations: Violations) -> None:
                 "starting with a letter"
             ),
         )
-    _check_labels(spec, violations)
+    _check_pairs("label", spec.labels, limits.MAX_LABEL_BYTES, violations)
+    _check_pairs("annotation", spec.annotations, limits.MAX_ANNOTATION_BYTES, violations)
     if spec.tolerance is not _DEFAULT:
         _check_tolerance(spec.tolerance, violations)
         _check_max_memory(spec, violations)
@@ -77,24 +78,25 @@ def _check_estimate(estimate: Estimate, timeout: int, violations: Violations) ->
         )
 
 
-def _check_labels(spec: TaskSpec, violations: Violations) -> None:
-    for key, value in spec.labels.items():
+def _check_pairs(
+    kind: str, pairs: Mapping[str, str], max_bytes: int, violations: Violations
+) -> None:
+    for key, value in pairs.items():
         if len(key) > limits.MAX_LABEL_KEY_CHARS or not _is_label(key):
             violations.add(
-                "labels",
+                f"{kind}s",
                 (
-                    f"{key[:80]!r} is not a valid label key: use up to 63 letters, digits and _.-, "
-                    "starting with a letter or digit, after an optional prefix such as example.com/"
+                    f"{key[:80]!r} is not a valid {kind} key: use up to 63 letters, digits and "
+                    "_.-, starting with a letter or digit, after an optional prefix such as "
+                    "example.com/"
                 ),
             )
-        elif value.isascii() and value.isprintable() and len(value) <= limits.MAX_LABEL_BYTES:
+        elif value.isascii() and value.isprintable() and len(value) <= max_bytes:
             continue  # fast path for most values
         elif _CONTROL.search(value) or text_error(value):
-            violations.add(f"labels.{key[:80]}", "must be text without control characters")
-        elif len(value.encode()) > limits.MAX_LABEL_BYTES:
-            violations.too_large(
-                f"labels.{key[:80]}", f"is longer than {limits.MAX_LABEL_BYTES} bytes"
-            )
+            violations.add(f"{kind}s.{key[:80]}", "must be text without control characters")
+        elif len(value.encode()) > max_bytes:
+            violations.too_large(f"{kind}s.{key[:80]}", f"is longer than {max_bytes} bytes")
 
 
 @lru_cache(maxsize=4_096)

@@ -50,7 +50,8 @@ def decode_policy(data: bytes) -> Policy:
     try:
         policy = _Parser(Violations(limit=1)).parse(json.loads(data))
     except (ValueError, RecursionError, IntertieError) as exc:
-        raise invalid("policy", f"is not a valid policy: {exc}") from None
+        remedy = "If a newer version wrote it, upgrade the side that refused it."
+        raise invalid("policy", f"is not a valid policy: {exc}", remedy=remedy) from None
     if policy.canonical != data:
         raise invalid("policy", "is not in its canonical form")
     return policy

@@ -11,6 +11,7 @@ from functools import cache
 from itertools import chain, repeat
 from typing import Any, TypeVar
 
+from intertie.base.partial import complete_class
 from intertie.base.values import changed, fallback, fields
 from intertie.model.dependencies import split_task_uri, task_uri
 from intertie.model.inputs import BLOB, REMOTE, VOLUME, class_of, items_of
@@ -91,7 +92,7 @@ METADATA: Mapping[type, Sequence[str]] = {
 """The fields that the federation receives. Values of other classes are metadata as a whole."""
 
 PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
-    TaskSpec: {"outputs": None, "matrix": None},
+    TaskSpec: {"outputs": None, "matrix": None, "annotations": None},
     RunSpec: {
         **dict.fromkeys(("shell", "entrypoint", "setup", "workdir", "cwd", "user", "env")),
         "caches": None,
@@ -150,7 +151,7 @@ def _payload_defaults(cls: type[Any]) -> Mapping[str, object]:
 
 
 def _strip(value: T) -> T:
-    cls: type = type(value)
+    cls: type = complete_class(type(value))
     if isinstance(value, tuple):
         return tuple(map(_strip, value))  # type: ignore[return-value] # T is a tuple
     if cls not in METADATA:
@@ -163,7 +164,7 @@ def _strip(value: T) -> T:
 
 
 def _merge(metadata: T, complete: object) -> T:
-    cls: type = type(metadata)
+    cls: type = complete_class(type(metadata))
     if isinstance(metadata, tuple) and isinstance(complete, tuple):
         pairs = zip(metadata, chain(complete, repeat(None)), strict=False)
         return tuple(_merge(*pair) for pair in pairs)  # type: ignore[return-value] # T is a tuple

@@ -22,7 +22,7 @@ from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import PAYLOAD_COPIES, Scope
 from intertie.model.listings import check_listing, listing_digest
 from intertie.model.report_limits import bounded_conditions, bounded_progress
-from intertie.model.run_record import without_git_commit
+from intertie.model.run_record import without_annotations
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.task import Run, Task
 from intertie.model.validate import with_defaults
@@ -291,7 +291,7 @@ async def check_repeated(
     if task.spec is None or task.spec.payload in (None, sent.payload):
         return
     try:
-        stored = without_git_commit(await read_spec(connection, task))
+        stored = without_annotations(await read_spec(connection, task))
     except IntertieError as exc:
         _log.warning(
             "The request ID already created %s. Cannot check that it has the same command and "
@@ -300,7 +300,7 @@ async def check_repeated(
             exc.message,
         )
         return
-    spec = without_git_commit(spec)
+    spec = without_annotations(spec)
     repeated = with_payload(task.spec, changed(with_defaults(spec), payload=stored.payload))
     if repeated is None or changed(repeated, payload=stored.payload) != stored:
         raise error(

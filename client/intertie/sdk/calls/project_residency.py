@@ -8,6 +8,7 @@ from intertie.api.federation.v1.project_service_pb2_grpc import ProjectServiceSt
 from intertie.api.federation.v1.task_service_pb2 import CheckResidencyRequest
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.interfaces import NS_PER_S
+from intertie.base.partial import check_complete
 from intertie.model.spec import Residency, RunSpec, TaskSpec
 from intertie.rules.residency import Policy, constraints_of
 from intertie.rules.residency.inheritance import with_run_residency
@@ -47,6 +48,7 @@ class ProjectResidency:
             trust = PROJECT_TRUST.from_pb(
                 await connection.unary(ProjectServiceStub, "GetProjectTrust", request)
             )
+            check_complete(type(trust))  # An unknown setting may restrict where files may go.
             if trust.has_residency:
                 return partial(with_project_residency, trust=trust, policy=await self._get_policy())
             self._unrestricted_until_ns = now_ns + _CACHE_NS
@@ -57,6 +59,7 @@ class ProjectResidency:
         request = CheckResidencyRequest(parent=parent, spec=spec_to_pb(TaskSpec(run=RunSpec())))
         response = await self._connection.unary(TaskServiceStub, "CheckResidency", request)
         residency = RESIDENCY.from_pb(response.residency)
+        check_complete(type(residency))
         if residency == Residency():
             return None
         return partial(with_run_residency, run=residency, policy=await self._get_policy())

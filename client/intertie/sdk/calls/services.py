@@ -36,7 +36,7 @@ class ServiceCalls(ServiceClient):
         """Return the project's services, ordered by name."""
         request = pb.ListServicesRequest(parent=self._parent)
         response = await self.connection.unary(ServingServiceStub, "ListServices", request)
-        return [SERVICE.from_pb(service) for service in response.services]
+        return SERVICE.readable(response.services)
 
     async def wait_for_service(
         self, name: str, task_id: str, on_poll: Callable[[Service], None] = lambda _: None

@@ -148,8 +148,7 @@ def test_a_node_cannot_write_for_others_or_without_limit() -> None:
         with pytest.raises(IntertieError, match="conditions"):
             check_message(run.message(conditions=conditions))
     unknown = agent_message_to_pb(run.message(evidence={"other": "1"}))
-    with pytest.raises(IntertieError, match="evidence"):
-        agent_message_from_pb(unknown)
+    assert agent_message_from_pb(unknown) == run.message(evidence={})
     run.report(0, conditions=(changed(FAILING, detail="x" * 10**6, rank=1, port=5),))
     assert run.kinds() == {(K.CHECKPOINT_FAILING, 0, 0)}
     assert len(repr(run.ranks[0].conditions)) < 3_000
