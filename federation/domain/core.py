@@ -910,6 +910,8 @@ class FederationCore:
         self._runs.on_update(region, update)
         if not is_current:
             self.copies.on_stale_update(region, update)
+        elif not self._runs.is_current(region, update):
+            self.copies.on_run_end(region, update)
 
     def _dispatch_message(self, event: events.MessageReceived) -> None:  # noqa: C901 - one case per type
         if not self._sessions.accept_message(event):

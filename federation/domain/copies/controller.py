@@ -17,6 +17,7 @@ from federation.domain.copies.inputs import TaskInputs
 from federation.domain.copies.item_copies import ItemCopies
 from federation.domain.copies.items import with_item
 from federation.domain.copies.losses import (
+    record_forgotten_checkpoint,
     record_late_saves,
     record_loss,
     record_replaced_checkpoint,
@@ -197,6 +198,11 @@ class CopyController:
         if task is not None:
             record_loss(self.catalog, self.regions, task, loss, self._effects.now.utc_ms)
         self._effects.reply(loss.correlation_id, task is not None)
+
+    def on_run_end(self, region: str, update: RunUpdate) -> None:
+        """Check that a region still knows the newest snapshot of a run that has just ended."""
+        if (task := self.catalog.get(TaskName.parse(update.task).id)) is not None:
+            record_forgotten_checkpoint(self.catalog, self.regions, task, region, update)
 
     def on_stale_update(self, region: str, update: RunUpdate) -> None:
         """Check which snapshots a region still has of a run that its task has given up."""

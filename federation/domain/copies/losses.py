@@ -91,6 +91,29 @@ def record_replaced_checkpoint(
     catalog.save(task, without_lost_snapshots(with_item(task, item), regions), "COPY_LOST", message)
 
 
+def record_forgotten_checkpoint(
+    catalog: DataCatalog, regions: CopyRegions, task: Task, region: str, end: RunUpdate
+) -> None:
+    """Prefer a copy of a run's snapshot if the run has ended without that snapshot.
+
+    Its region was then restored from an older backup. The files may still be there, so an only
+    location stays in use.
+    """
+    ref, item = task.checkpoint, find_item(task, ItemKind.CHECKPOINT)
+    if ref is None or item is None or ref.token.epoch != end.token.epoch:
+        return
+    kept = end.checkpoint
+    if kept is not None and (kept.token, kept.step) >= (ref.token, ref.step):
+        return
+    others = (other for other in item.intact_regions if other != region)
+    if region not in item.intact_regions or not any(map(regions.stays, others)):
+        return
+    item = item.with_location(region, LocationState.ORIGINAL, is_damaged=True)
+    after = without_lost_snapshots(with_item(task, item), regions)
+    message = f"{region} was restored from a backup, and may lack snapshot {ref.step}"
+    catalog.save(task, after, "DATA_DAMAGED", message)
+
+
 def record_replaced_disk(catalog: DataCatalog, task: Task, region: str, update: RunUpdate) -> None:
     """Stop counting a last disk that its run has replaced after the task went on without it."""
     epoch = update.token.epoch

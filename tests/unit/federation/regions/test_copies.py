@@ -263,6 +263,27 @@ def test_saved_home_is_replaced_by_an_older_copy_only_when_its_region_is_removed
     assert present(scene.current.checkpoint).step == 1
 
 
+@pytest.mark.parametrize("outcome", [Outcome.EVICTED, Outcome.CANCELLED])
+@pytest.mark.parametrize(("known_step", "primary"), [(0, "us"), (1, "us"), (2, "eu")])
+def test_copy_replaces_a_snapshot_that_a_restored_region_has_forgotten(
+    outcome: Outcome, known_step: int, primary: str
+) -> None:
+    scene = Scene("us")
+    refs: list[CheckpointRef | None] = [None]
+    for step in (1, 2):
+        scene.save(step)
+        scene.answer()
+        refs.append(scene.current.checkpoint)
+    if outcome is Outcome.CANCELLED:
+        scene.harness.cancel(scene.task)
+    scene.harness.end(scene.task, outcome, checkpoint=refs[known_step])
+
+    assert present(scene.shown.checkpoint).step == 2
+    assert present(scene.shown.checkpoint_origin).region == primary
+    repairs = [region for region, request in scene.requests() if request.snapshots]
+    assert repairs == (["eu"] if primary == "us" else [])
+
+
 def replaced_for_an_outage() -> Scene:
     """A waiting task uses the copy in `us`, because `eu`, which wrote the snapshot, is away."""
     scene = Scene("us")

@@ -209,7 +209,8 @@ def test_a_copy_does_not_hide_the_writer_of_a_discarded_snapshot() -> None:
         harness.disconnect(holder)
 
     def move_to(region: str) -> None:
-        harness.end(task, Outcome.EVICTED, region=harness.task(task).region)
+        current = harness.task(task)
+        harness.end(task, Outcome.EVICTED, region=current.region, checkpoint=current.checkpoint)
         harness.connect(region)
 
     save(harness, task, 1)
