@@ -1,11 +1,13 @@
 """Simulates a plan in three phases: fault injection, healing, and liveness."""
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from unittest.mock import patch
 
 from intertie.base.garbage_collection import reduced_frequency
+from intertie.model.spec import IfUnavailable
+from intertie.model.states import TaskState
 from intertie.model.task import Task
 from tests.simulator.checkers.all import all_checkers
 from tests.simulator.checkers.base import CheckerSet, Violation
@@ -17,7 +19,7 @@ from tests.simulator.checkers.projects.budgets import BudgetChecker
 from tests.simulator.checkers.transitions import Transition, TransitionCoverage
 from tests.simulator.engine.history import ClusterHealed, Entry
 from tests.simulator.engine.loop import MS
-from tests.simulator.services.federation import FEDERATION
+from tests.simulator.services.federation import FEDERATION, read_task
 from tests.simulator.swarm.clients import Clients
 from tests.simulator.swarm.cluster import KILL_MS, Cluster
 from tests.simulator.swarm.faults import KINDS, Injector
@@ -31,6 +33,8 @@ CATALOG_PAGE = 3
 TAIL = 60
 POLL_MS = 2_000
 STUCK_MS = 75_000
+RESTART_MS = 620_000
+"""Longer than the default wait of `if_unavailable: restart`."""
 REPAIR_MS = 450_000
 """Time for a transfer to count as stalled, and for the backoff before the next one."""
 QUIET_MS = 14_000
@@ -167,9 +171,25 @@ def _run_liveness_phase(cluster: Cluster, clients: Clients) -> None:
         is_done = not versions and not clients.pending and loop.now_ms > last_request_ms
         # A slow commit can outlast its fault.
         is_committing = any(host.is_writing for host in cluster.hosts.values())
-        if (is_done and not is_committing) or loop.now_ms - since_ms > STUCK_MS:
+        idle_ms = loop.now_ms - since_ms
+        is_stuck = idle_ms > STUCK_MS and idle_ms > _restart_wait_ms(cluster, versions)
+        if (is_done and not is_committing) or is_stuck:
             loop.run_until(min(end_ns, loop.now_ns + QUIET_MS * MS))
             return
+
+
+def _restart_wait_ms(cluster: Cluster, task_ids: Iterable[str]) -> int:
+    """Return how long tasks may wait for a checkpoint before `if_unavailable: restart` applies."""
+    for task_id in task_ids:
+        task = read_task(cluster.hosts[FEDERATION].disk, task_id)
+        if task is None or task.spec is None or task.checkpoint is None:
+            continue
+        settings = task.spec.checkpoint
+        may_restart = settings is not None and settings.if_unavailable is IfUnavailable.RESTART
+        is_default = task.spec.tolerance.move_after is None
+        if may_restart and is_default and task.state is TaskState.PENDING:
+            return RESTART_MS
+    return 0
 
 
 def _wait_for_copies(cluster: Cluster, checker: CopyChecker) -> None:

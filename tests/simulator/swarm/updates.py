@@ -28,6 +28,8 @@ def add_updates(plan: Plan) -> Plan:
             update = _settings(rng, spec)
             if request.project in BYSTANDERS and _may_exclude_every_region(spec, update):
                 continue
+            if _may_exceed_hourly_budget(spec, update):
+                continue
             updates.append(ClientRequest(kind="update", at_ms=at_ms, n=number, update=update))
     return replace(plan, requests=(*plan.requests, *updates))
 
@@ -44,6 +46,12 @@ def _may_exclude_every_region(spec: TaskSpec, update: UpdateSettings) -> bool:
     old = spec.budget.total if spec.budget else None
     new = update.budget.total if update.budget else None
     return old is not None and new is not None and new.total_nanos < old.total_nanos
+
+
+def _may_exceed_hourly_budget(spec: TaskSpec, update: UpdateSettings) -> bool:
+    """A plan's `per_hour` suits the CPUs of the submission. With more, a task may wait for ever."""
+    has_limit = spec.budget is not None and spec.budget.per_hour is not None
+    return has_limit and update.resources is not None and update.resources.cpu > spec.resources.cpu
 
 
 def _settings(rng: random.Random, spec: TaskSpec) -> UpdateSettings:

@@ -109,7 +109,11 @@ class CopyChecker(DataChecker):
 
     def _may_postpone(self, item: ListedItem, shown: StoredItem) -> bool:
         """The time of the next attempt is in UTC, so a clock that is set back delays it too."""
-        was_dropped = any(not loss.is_damaged for loss in self._losses_of(item))
+        losses = self._losses_of(item)
+        if item.kind is ItemKind.CHECKPOINT:  # The dropped copy may have had an older snapshot.
+            of_task = (loss for loss in self._losses if loss.task == str(item.task.name))
+            losses = [loss for loss in of_task if loss.item.kind is ItemKind.CHECKPOINT]
+        was_dropped = any(not loss.is_damaged for loss in losses)
         return bool(shown.retry_ms) and (was_dropped or self._has_clock_step)
 
     def _destinations(self, item: ListedItem) -> set[str]:

@@ -72,7 +72,9 @@ def listed_items(task: Task) -> Iterator[ListedItem]:
     for run in task.runs:
         if run.state is not RunState.ENDED:
             continue
-        if run.started_ms or run.logs or run.outputs:
+        # `started_ms` is that of the last placement, and needs all ranks.
+        may_have_log = run.started_ms or run.placements > 1 or len(run.nodes) > 1
+        if may_have_log or run.logs or run.outputs:
             wanted = min(copies, DEFAULT_COPIES) if run in copied_runs else 1
             name = results_item(run.n)
             yield ListedItem(task, ItemKind.RESULTS, run.n, name, wanted, (run.stored_at,))

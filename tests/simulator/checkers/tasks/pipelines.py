@@ -6,9 +6,11 @@ from typing import Any
 
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
-from intertie.model.task import Task
+from intertie.model.task import Task, TaskEvent
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, StoreRestored
+
+_REASONS = ("ASSIGNED", "UPDATED", "UPDATE_PENDING")
 
 
 class PipelineChecker(Checker):
@@ -39,6 +41,12 @@ class PipelineChecker(Checker):
         written = {key: row for _, key, row in entry.rows if isinstance(row, Task)}
         before = {key: self._tasks.get(key) for key in written}
         self._tasks |= written
+        # A commit can hold an assignment, and then the update that lowers the limit.
+        last_reason = {
+            event.task.rpartition("/")[2]: event.reason
+            for event in entry.events
+            if isinstance(event, TaskEvent) and event.reason in _REASONS
+        }
         for task in written.values():
             spec = task.spec or self._specs[task.spec_ref]
             for id_ in spec.depends_on if task.runs else ():
@@ -49,6 +57,7 @@ class PipelineChecker(Checker):
                 old = before[task.id]
                 # After an update has lowered the limit, members may finish but not be assigned.
                 is_exempt = array.update is not None and task.epoch == (old or array).epoch
+                is_exempt |= last_reason.get(task.id, "ASSIGNED") != "ASSIGNED"
                 self._check_array(entry.at_ms, array, 0 if is_exempt else spec.max_parallel)
 
     def _check_array(self, at_ms: int, array: Task, max_parallel: int) -> None:
