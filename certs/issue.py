@@ -21,6 +21,7 @@ from intertie.identity.ca_files import load_authority, write_authority
 from intertie.identity.issue import issue
 from intertie.identity.load import write_identity
 from intertie.identity.spiffe import parse
+from intertie.identity.sudo import call_as_owner
 from intertie.model.units import HOUR_MS
 
 PROFILES = Path(__file__).with_name("profiles.toml")
@@ -52,23 +53,25 @@ def parser() -> argparse.ArgumentParser:
 def make_root(arguments: argparse.Namespace) -> str:
     """Create a root CA and return the message to print."""
     root = create_root(arguments.trust_domain, SystemClock().now())
-    write_authority(arguments.ca, root)
+    call_as_owner(arguments.ca, write_authority, arguments.ca, root)
     return f"root of {arguments.trust_domain} in {arguments.ca}; pin sha256:{root_pin(root.cert)}"
 
 
 def make_region(arguments: argparse.Namespace) -> str:
     """Create a region's CA and return the message to print."""
-    root = load_authority(arguments.ca, arguments.trust_domain)
+    root = call_as_owner(arguments.ca, load_authority, arguments.ca, arguments.trust_domain)
     regional = create_regional(
         root, arguments.region, SystemClock().now(), hosts=tuple(arguments.hosts)
     )
-    write_authority(arguments.out, regional)
+    call_as_owner(arguments.out, write_authority, arguments.out, regional)
     return f"CA of {regional.trust_domain} in {arguments.out}"
 
 
 def make_leaf(arguments: argparse.Namespace) -> str:
     """Create an identity directory and return the message to print."""
-    authority = load_authority(arguments.ca, arguments.trust_domain, arguments.region)
+    authority = call_as_owner(
+        arguments.ca, load_authority, arguments.ca, arguments.trust_domain, arguments.region
+    )
     spiffe_id = parse(arguments.spiffe_id, arguments.trust_domain)
     key = new_key()
     hours: int = tomllib.loads(PROFILES.read_text(encoding="utf-8"))["leaf_hours"][spiffe_id.role]
@@ -80,7 +83,7 @@ def make_leaf(arguments: argparse.Namespace) -> str:
         hosts=tuple(arguments.hosts),
         ttl_ms=hours * HOUR_MS,
     )
-    write_identity(arguments.out, key, issued)
+    call_as_owner(arguments.out, write_identity, arguments.out, key, issued)
     return f"{spiffe_id} in {arguments.out}; valid for {hours} h"
 
 

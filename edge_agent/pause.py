@@ -4,14 +4,15 @@ The pause is a file that the agent watches, so it needs neither the region nor a
 """
 
 import argparse
-import os
 import sys
 from pathlib import Path
 
 from edge_agent.config import Config
 from edge_agent.run_files.directories import PAUSE_FILE
 from intertie.errors import IntertieError
+from intertie.identity.sudo import ServerUser, read_as_owner
 from serverlib.config import load
+from serverlib.store.durable import set_marker
 
 
 def main() -> None:
@@ -20,17 +21,14 @@ def main() -> None:
     parser.add_argument("action", choices=("pause", "resume"))
     parser.add_argument("--config", type=Path, required=True, help="the agent's configuration")
     options = parser.parse_args()
-    settings = load(Config, file=options.config).as_settings()
+    settings = load(Config, file=options.config, read=read_as_owner).as_settings()
+    is_paused = options.action == "pause"
     path = Path(settings.state_dir, PAUSE_FILE)
-    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-    if options.action == "pause":
-        # With sudo, this must not follow a link that the agent's user has placed.
-        os.close(os.open(path, os.O_CREAT | os.O_NOFOLLOW, 0o644))
+    with ServerUser(options.config, path.parent) as user:
+        user.call(set_marker, path, is_present=is_paused)
+    result = "is resumed"
+    if is_paused:
         result = "is paused until you resume it. Its agent stops the guests, with their notice"
-    else:
-        path.unlink(missing_ok=True)
-        result = "is resumed"
-    os.fsync(directory)
     sys.stdout.write(f"Lending of {settings.node} {result}.\n")
 
 

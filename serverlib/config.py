@@ -10,7 +10,7 @@ import os
 import re
 import ssl
 import tomllib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Self, TypeVar
@@ -497,6 +497,7 @@ def load(
     flags: Sequence[str] = (),
     environment: Mapping[str, str] | None = None,
     defaults: Mapping[str, Any] | None = None,
+    read: Callable[[Path], bytes] = Path.read_bytes,
 ) -> S:
     """Load and validate a configuration.
 
@@ -506,6 +507,7 @@ def load(
         flags: Overrides in the form `key=value` or `section.key=value`.
         environment: Defaults to `os.environ`.
         defaults: Values that replace the defaults of the class, in the form of the file.
+        read: Returns the content of the file.
 
     Raises:
         IntertieError: CONFIG_INVALID, listing every error.
@@ -514,7 +516,7 @@ def load(
     prefix = str(settings.model_config.get("env_prefix", ""))
     _refuse_unknown_variables(settings, prefix, environment)
     merged = dict(defaults or {})
-    text, values = _read_toml(file) if file is not None else ("", {})
+    text, values = _read_toml(file, read) if file is not None else ("", {})
     _merge(merged, values)
     _merge(merged, _from_environment(settings, environment))
     for flag in flags:
@@ -549,9 +551,9 @@ def _from_environment(settings: type[Settings], environment: Mapping[str, str]) 
     return source()
 
 
-def _read_toml(file: Path) -> tuple[str, dict[str, Any]]:
+def _read_toml(file: Path, read: Callable[[Path], bytes]) -> tuple[str, dict[str, Any]]:
     try:
-        text = file.read_text(encoding="utf-8")
+        text = read(file).decode()
         return text, tomllib.loads(text)
     except OSError as exc:
         raise _invalid(f"{file} cannot be read: {exc.strerror}.", "Check the path.") from None

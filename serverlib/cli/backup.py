@@ -235,6 +235,7 @@ def _refuse_other_server(backup: str, key: Path | None, config: Path) -> None:
 
 def _add_context(directory: Path, manifest: BackupManifest) -> list[str]:
     """Add the context that `init` or `join` had added, unless this host has a working one."""
+    from intertie.identity.sudo import owner_of_path
     from intertie.sdk.contexts import RegionAccess, load_contexts
     from intertie.sdk.membership.federation_setup import ADMIN
     from intertie.sdk.membership.identity_files import write_context
@@ -244,6 +245,9 @@ def _add_context(directory: Path, manifest: BackupManifest) -> list[str]:
 
     owner = manifest.owner
     identity = (directory / USER_IDENTITIES[owner.service]).absolute()
+    if user := owner_of_path(directory):
+        # Each command of root would read and renew the identity in that directory.
+        return [f"added no context for root, because the user with ID {user[0]} has {identity}"]
     config = tomllib.loads((directory / CONFIG).read_text(encoding="utf-8"))
     endpoints = config.get("enrollment", {}).get("endpoints")
     if not (identity.exists() and endpoints):

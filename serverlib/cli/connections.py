@@ -44,6 +44,7 @@ def connections(
 
     Example: intertie server agent connections 203.0.113.7 --config config.toml --since 2d
     """
+    from intertie.identity.sudo import ServerUser
     from intertie.sdk.membership.config_file import read_config
 
     try:
@@ -61,17 +62,18 @@ def connections(
     found = []
     gaps = []
     previous_ms = 0
-    for record in read_connections(state_dir):
-        if not previous_ms and record.utc_ms > since_ms:
-            print_notice(f"The log begins at {format_time(record.utc_ms)}.")
-        elif record.gap and previous_ms <= until_ms and record.utc_ms >= since_ms:
-            gaps.append(record)
-            cause = _GAPS[record.gap].format(run=record.run)
-            print_notice(f"warning: {format_time(record.utc_ms)}: {cause}")
-        previous_ms = record.utc_ms
-        is_in_time = since_ms <= record.utc_ms <= until_ms
-        if is_in_time and record.address and IPv4Address(record.address) in network:
-            found.append(record)
+    with ServerUser(config, state_dir) as user:
+        for record in user.iterate(read_connections, state_dir):
+            if not previous_ms and record.utc_ms > since_ms:
+                print_notice(f"The log begins at {format_time(record.utc_ms)}.")
+            elif record.gap and previous_ms <= until_ms and record.utc_ms >= since_ms:
+                gaps.append(record)
+                cause = _GAPS[record.gap].format(run=record.run)
+                print_notice(f"warning: {format_time(record.utc_ms)}: {cause}")
+            previous_ms = record.utc_ms
+            is_in_time = since_ms <= record.utc_ms <= until_ms
+            if is_in_time and record.address and IPv4Address(record.address) in network:
+                found.append(record)
     extra = {"gaps": msgspec.to_builtins(gaps)}
     view = View("connections", _COLUMNS, lambda each: each.run, msgspec.to_builtins, extra)
     view.print_list(found, output)

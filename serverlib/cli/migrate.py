@@ -10,7 +10,7 @@ from intertie.base.clock import SystemClock, SystemIds
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_notice, print_result
 from intertie.errors import invalid
-from intertie.identity.sudo import acting_as, service_user
+from intertie.identity.sudo import DATABASE_IDLE_LIMIT_S, ServerUser, call_as_owner, writer_path
 from serverlib.cli.server_files import ConfigFile, explain_failures, load_server
 
 _PROGRESS_NS = 5_000_000_000
@@ -30,7 +30,6 @@ def migrate(
     Example: intertie server federation migrate --config fed/config.toml --to postgresql://db/fed
     """
     # The other commands of this group exec a service, and must not wait for these imports.
-    from serverlib.store.move import move_to_postgres
     from serverlib.store.open import is_postgres, sqlite_path
 
     if not is_postgres(url):
@@ -41,6 +40,24 @@ def migrate(
         raise invalid("--config", "this server's store is not in SQLite")
     if not os.access(config.resolve().parent, os.W_OK):
         raise invalid("--config", f"{config} cannot be replaced, so `store` cannot be set")
+    count = 0
+    with explain_failures():
+        if source:
+            paths = (config, settings.state_dir, source)
+            with ServerUser(*paths, idle_limit_s=DATABASE_IDLE_LIMIT_S) as user:
+                count = user.call(_move, source, url)
+        call_as_owner(writer_path(config), _set_store, config, url)
+    lines = [
+        f"copied {count} rows" if count else "the rows were already copied",
+        f"the store is in PostgreSQL now, and {config} names it",
+        f"next: intertie server federation serve --config {config}",
+    ]
+    print_result({"config": str(config), "rows": count}, output, lines)
+
+
+def _move(source: Path, url: str) -> int:
+    from serverlib.store.move import move_to_postgres
+
     clock = SystemClock()
     reported_ns = clock.now().boot_ns - _PROGRESS_NS
 
@@ -50,16 +67,7 @@ def migrate(
             reported_ns = clock.now().boot_ns
             print_notice(f"copying the table {table}; {count} rows so far")
 
-    with explain_failures():
-        with acting_as(service_user(settings.state_dir)):
-            count = move_to_postgres(source, url, SystemIds(), report) if source else 0
-        _set_store(config.resolve(), url)
-    lines = [
-        f"copied {count} rows" if count else "the rows were already copied",
-        f"the store is in PostgreSQL now, and {config} names it",
-        f"next: intertie server federation serve --config {config}",
-    ]
-    print_result({"config": str(config), "rows": count}, output, lines)
+    return move_to_postgres(source, url, SystemIds(), report)
 
 
 def _set_store(config: Path, url: str) -> None:
@@ -68,5 +76,6 @@ def _set_store(config: Path, url: str) -> None:
     from intertie.identity.files import write_private
     from serverlib.store.durable import sync_directory
 
+    config = config.resolve()
     write_private(config, edit_toml(config.read_text(encoding="utf-8"), {"store": url}).encode())
     sync_directory(config.parent)

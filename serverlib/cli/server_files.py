@@ -30,16 +30,17 @@ def load_server(file: Path) -> "ServiceSettings":
     Raises:
         IntertieError: CONFIG_INVALID; INVALID_FIELD for the configuration of an agent.
     """
+    from intertie.identity.sudo import read_as_owner
     from serverlib.config import load
 
     values = {}
     with suppress(OSError, ValueError):  # `load` explains these.
-        values = tomllib.loads(file.read_text(encoding="utf-8"))
+        values = tomllib.loads(read_as_owner(file).decode())
     if "node" in values:
         raise invalid("--config", f"{file} configures an agent, which has no store and no backup")
     # The services are above this package, so their settings are found by name, like commands.
     module = import_module("regional.config" if "region" in values else "federation.config")
-    config: ServiceSettings = load(module.Config, file=file)
+    config: ServiceSettings = load(module.Config, file=file, read=read_as_owner)
     return config
 
 

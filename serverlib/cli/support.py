@@ -42,7 +42,7 @@ def support_bundle(
     if "region" in settings:
         service = "agent" if "node" in settings else "regional"
         name = settings.get("node", settings["region"])
-    bundle = SupportBundle(settings)
+    bundle = SupportBundle(settings, config)
     bundle.add_host()
     bundle.add_log(log, f"intertie-{service}-{name}.service")
     bundle.add_metrics()

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from collections.abc import Callable, Coroutine
 from importlib import import_module
 from pathlib import Path
 from typing import Annotated
@@ -11,11 +12,12 @@ import typer
 from intertie.cli.options import Format, Output, Yes, confirm
 from intertie.cli.printing import print_notice, print_result
 from intertie.errors import IntertieError, Reason, error
+from intertie.identity.sudo import ServerUser, read_as_owner
 from intertie.model.shutdown import DRAIN_SIGNAL
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import read_config
 from serverlib.cli.server_files import ConfigFile, explain_failures, load_server
-from serverlib.store.lock import StateDirLock
+from serverlib.store.lock import check_unlocked
 
 Discard = Annotated[
     bool, typer.Option("--discard-usage", help="Continue although some usage is not reported.")
@@ -41,7 +43,7 @@ def uninstall(
     is_agent = "node" in values
     # The services are above this package, so their modules are found by name, like commands.
     if is_agent:
-        settings = load(import_module("edge_agent.config").Config, file=config)
+        settings = load(import_module("edge_agent.config").Config, file=config, read=read_as_owner)
         _check_owner(config, settings.state_dir, settings.identity_dir)
         confirm(f"Stop node {settings.node}, and delete {settings.state_dir} and its key?", yes=yes)
     else:
@@ -51,10 +53,11 @@ def uninstall(
     for unit in units:
         print_notice(f"Stopping {unit.name}.")
         systemd.stop_unit(unit)
-    if "region" in values:
-        _check_usage(settings, is_agent=is_agent, discard=discard_usage)
-    else:
-        StateDirLock(settings.state_dir).release()
+    with ServerUser(config, settings.state_dir) as user:
+        if "region" in values:
+            _check_usage(user, settings, is_agent=is_agent, discard=discard_usage)
+        else:
+            user.call(check_unlocked, settings.state_dir)
     for unit in units:
         systemd.remove_unit(unit)
     if units and is_agent:
@@ -84,20 +87,24 @@ def _check_owner(*paths: Path) -> None:
             raise error(Reason.PERMISSION_DENIED, message, remedy=remedy)
 
 
-def _check_usage(settings: object, *, is_agent: bool, discard: bool) -> None:
+def _count(count_unsent: Callable[[object], Coroutine[None, None, int]], settings: object) -> int:
+    return asyncio.run(count_unsent(settings))
+
+
+def _check_usage(user: ServerUser, settings: object, *, is_agent: bool, discard: bool) -> None:
     """Refuse if the service runs, or, unless `discard`, if it may have unreported usage."""
     service = import_module("edge_agent.uninstall" if is_agent else "regional.uninstall")
     upstream = "region" if is_agent else "federation"
     try:
         with explain_failures():
-            count = asyncio.run(service.count_unsent(settings))
+            count = user.call(_count, service.count_unsent, settings)
         if not count:
             return
         problem = f"The {upstream} has not acknowledged {count} of the runs and usage records here."
     except IntertieError as exc:
         if exc.reason is Reason.STATE_DIR_IN_USE:
             name = DRAIN_SIGNAL.removeprefix("SIG") if is_agent else "TERM"
-            remedy = f"Stop it with kill -{name} {exc.metadata['pid']}, and repeat the command."
+            remedy = f"Stop it with kill -{name} {exc.metadata.get('pid')}, and repeat the command."
             raise error(exc.reason, "The service is still running.", remedy=remedy) from None
         problem = f"The usage records cannot be read: {exc.message}"
     if not discard:

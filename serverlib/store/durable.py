@@ -26,3 +26,12 @@ def database_reserve_bytes(disk_bytes: int) -> int:
     The database is usually on the same disk, and must be able to record that blobs are deleted.
     """
     return min(max(disk_bytes // 20, 48 << 20), disk_bytes // 2, 1 << 30)
+
+
+def set_marker(path: Path, *, is_present: bool) -> None:
+    """Durably create or remove an empty file. Raises OSError."""
+    if is_present:
+        path.touch(0o644)
+    else:
+        path.unlink(missing_ok=True)
+    sync_directory(path.parent)

@@ -10,6 +10,11 @@ from intertie.identity.files import make_private_directory, open_lock_file
 LOCK_NAME = "lock"
 
 
+def check_unlocked(directory: Path) -> None:
+    """Raise STATE_DIR_IN_USE if a process has the lock of a directory."""
+    StateDirLock(directory).release()
+
+
 class StateDirLock:
     """Holds flock(2) on `<directory>/lock` from construction until `release`.
 
@@ -27,7 +32,8 @@ class StateDirLock:
         try:
             fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as exc:
-            holder = os.pread(self._fd, 32, 0).decode("ascii", "replace").strip() or "unknown"
+            content = os.pread(self._fd, 32, 0).strip()
+            holder = content.decode() if content.isdigit() else "unknown"  # It ends up in commands.
             self.release()
             raise error(
                 Reason.STATE_DIR_IN_USE,

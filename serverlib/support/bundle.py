@@ -21,7 +21,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from intertie.base.programs import find_program
 from intertie.errors import IntertieError, invalid
-from intertie.identity.files import write_private
+from intertie.identity.files import read_public, write_private
+from intertie.identity.sudo import ServerUser, call_as_owner
 from intertie.model.condition import ServiceStatus
 from serverlib.support.allowed import OMITTED, SourceVocabulary, filter_settings, is_identifier
 
@@ -37,12 +38,14 @@ class SupportBundle:
 
     Args:
         settings: The service's configuration, with dotted names.
+        config: Its file.
     """
 
-    def __init__(self, settings: Mapping[str, Any]) -> None:
+    def __init__(self, settings: Mapping[str, Any], config: Path) -> None:
         self.files: dict[str, str] = {}
         self.notes: list[str] = []
         self._settings = settings
+        self._config = config
         self._state = Path(str(settings.get("state_dir", "")))
         self._vocabulary = _read_vocabulary()
         self._metrics_port = settings.get("metrics_port", 0)
@@ -64,8 +67,10 @@ class SupportBundle:
         self._add("config.json", filter_settings(self._settings))
         identity = Path(self._settings.get("identity_dir") or self._state / "identity")
         try:
-            certs = x509.load_pem_x509_certificates((identity / "cert.pem").read_bytes())
-        except (OSError, ValueError) as exc:
+            with ServerUser(self._config, identity) as user:
+                pem = user.call(read_public, identity / "cert.pem")
+            certs = x509.load_pem_x509_certificates(pem)
+        except (IntertieError, ValueError) as exc:
             self._skip("the certificate", exc)
         else:
             self._add("certificates.json", [_describe_certificate(cert) for cert in certs])
@@ -73,7 +78,7 @@ class SupportBundle:
     def add_log(self, path: Path | None, unit: str) -> None:
         """Add the service's log from a file, or else from the journal of a systemd unit."""
         try:
-            lines = _read_tail(path) if path else _read_journal(unit)
+            lines = call_as_owner(path, _read_tail, path) if path else _read_journal(unit)
         except OSError as exc:
             if path:
                 raise invalid("--log", f"cannot read {path}: {exc.strerror}.") from None
@@ -84,7 +89,11 @@ class SupportBundle:
             self.notes.append(f"no log was found for {path or unit}; pass --log FILE")
         supervisor = self._state / "supervisor" / "supervisor.log"
         if os.access(supervisor, os.R_OK):
-            self._add_records("supervisor.log", _read_tail(supervisor))
+            try:
+                with ServerUser(self._config, self._state) as user:
+                    self._add_records("supervisor.log", user.call(_read_tail, supervisor))
+            except (IntertieError, OSError) as exc:
+                self._skip("the supervisor's log", exc)
 
     def add_metrics(self) -> None:
         """Add the current metrics. Call it after `add_log`, which finds a port that changes."""

@@ -1,17 +1,25 @@
 """A service's user cannot direct a command that runs with sudo at other files."""
 
 import os
+import shutil
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
+from intertie.cli.app import app
 from intertie.errors import IntertieError
 from intertie.identity.files import make_private_directory
+from intertie.identity.sudo import ServerUser, owner_of_path
 from serverlib.cli.uninstall import uninstall
+from serverlib.store.backup.record import read_record
 from serverlib.store.backup.restore import restore
 from serverlib.store.lock import LOCK_NAME, StateDirLock
+from tests.support import server_user as children
 from tests.support.server_files import ServerFiles
+from tests.support.server_user import forbid_root_in_directories_of
 
 USER = 4321
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")
@@ -69,8 +77,11 @@ def test_a_swapped_parent_does_not_give_a_directory_away(
 
 @needs_root
 @pytest.mark.parametrize("name", ["config.toml", "state"])
-def test_root_does_not_uninstall_another_users_node(config: Path, victim: Path, name: str) -> None:
-    os.lchown(config.with_name(name), USER, USER)
+def test_root_does_not_uninstall_another_users_node(
+    config: Path, victim: Path, host: Path, name: str
+) -> None:
+    config = Path(shutil.copy(config, host))
+    os.lchown(config if name == "config.toml" else victim.parents[2] / "n1" / name, USER, USER)
     with pytest.raises(IntertieError, match=f"user with ID {USER}"):
         uninstall(config, yes=True)
     assert victim.exists()
@@ -103,3 +114,144 @@ def test_a_restore_writes_only_where_the_directorys_owner_can(tmp_path: Path) ->
         restore(backup, home / "fed")  # Only root can read the backup.
         assert (home / "fed" / "config.toml").exists()
         assert {path.lstat().st_uid for path in home.rglob("*")} == {USER}
+
+
+@pytest.fixture
+def host() -> Iterator[Path]:
+    """Return a directory of root that the server's user can enter."""
+    with tempfile.TemporaryDirectory() as directory:
+        Path(directory).chmod(0o755)
+        yield Path(directory)
+
+
+@pytest.fixture
+def state(host: Path) -> Path:
+    path = host / "state"
+    path.mkdir()
+    _give_away(path)
+    return path
+
+
+def _give_away(*trees: Path) -> None:
+    for tree in trees:
+        for path in (tree, *tree.rglob("*")):
+            os.lchown(path, USER, USER)
+
+
+def _federation(host: Path, *, is_confined: bool) -> ServerFiles:
+    """The user owns the whole server, or, as in a lab, only its state and its identity."""
+    files = ServerFiles.create(host / "fed")
+    files.put({"a": b"1"})
+    if not is_confined:
+        _give_away(files.directory)
+        return files
+    files.directory.chmod(0o755)
+    _give_away(files.directory / "state", files.directory / "identity")
+    return files
+
+
+@needs_root
+@pytest.mark.parametrize("is_confined", [True, pytest.param(False, marks=pytest.mark.heavy)])
+def test_no_command_works_there_as_root(host: Path, is_confined: bool) -> None:
+    """Add each command that uses a server's files."""
+    files = _federation(host, is_confined=is_confined)
+    directory = files.directory
+    (host / "contexts.toml").unlink()  # Root's context is older than the handover.
+    replica = "spiffe://intertie.example/federation/fed-1"
+    (host / "restored").mkdir()
+    _give_away(host / "restored")
+    with forbid_root_in_directories_of(USER):
+        backup = files.save(host / "fed.tar")["location"]
+        ServerFiles(host / "restored").restore(backup)
+        files.cli("support-bundle", "--config", files.file, "--out", host / "support.tar.gz")
+        for words in (
+            ("admin", "ca", "issue", directory / "ca", directory / "identity", replica),
+            ("admin", "ca", "rotate", directory / "root"),
+            ("auth", "set-address", "localhost", "b.net", "--dir", directory),
+        ):
+            environment = {"INTERTIE_CONFIG": str(host / "none.toml")}
+            result = CliRunner().invoke(app, list(map(str, words)), env=environment)
+            assert result.exit_code == 0, result.output
+        files.cli("uninstall", "--config", files.file, "--yes")
+    for tree in (directory / "state", directory / "identity", host / "restored"):
+        assert {path.lstat().st_uid for path in tree.rglob("*")} == {USER}
+    assert read_record(directory / "state").location == backup
+    assert ServerFiles(host / "restored").rows() == {"a": b"1"}
+
+
+@needs_root
+def test_the_watch_notices_root(state: Path) -> None:
+    with pytest.raises(AssertionError, match="lock"), forbid_root_in_directories_of(USER):
+        StateDirLock(state).release()
+
+
+@needs_root
+def test_a_backup_gets_nothing_that_the_server_cannot_read(host: Path) -> None:
+    files = _federation(host, is_confined=True)
+    secret = files.directory / "keys" / "grant.key"
+    planted = files.directory / "state" / "planted"
+    command = ("backup", "save", host / "fed.tar", "--config", files.file)
+    for plant in (planted.symlink_to, planted.hardlink_to):
+        plant(secret)
+        assert f"user with ID {USER}" in files.cli(*command, fails=True)
+        planted.unlink()
+    planted.touch()
+    os.truncate(planted, shutil.disk_usage(host).total + 1)
+    assert "No space left" in files.cli(*command, fails=True)
+    assert not (host / "fed.tar").exists()
+
+
+@needs_root
+@pytest.mark.parametrize("is_confined", [True, pytest.param(False, marks=pytest.mark.heavy)])
+def test_only_the_owner_of_a_whole_server_gets_its_backup(state: Path, is_confined: bool) -> None:
+    files = _federation(state.parent, is_confined=is_confined)
+    files.cli("backup", "save", state, "--config", files.file, fails=is_confined)
+    assert [path.stat().st_uid for path in state.iterdir()] == ([] if is_confined else [USER])
+
+
+@needs_root
+def test_uninstall_creates_nothing_through_a_link(host: Path, state: Path) -> None:
+    (host / "etc").mkdir()
+    (state / "store.sqlite").symlink_to(host / "etc" / "nologin")
+    config = host / "config.toml"
+    config.write_text(f"""
+        region = "eu"
+        jurisdiction = "DE"
+        trust_domain = "example.org"
+        state_dir = "{state}"
+    """)
+    with pytest.raises(IntertieError, match="cannot be read"):
+        uninstall(config, yes=True)
+    assert not list((host / "etc").iterdir())
+    (state / "store.sqlite").unlink()
+    uninstall(config, yes=True)
+
+
+@needs_root
+def test_a_link_of_root_does_not_hide_the_user_who_can_move_it(state: Path) -> None:
+    (state / "keys").symlink_to("/etc")
+    assert owner_of_path(state / "keys" / "ssl") == (USER, USER)
+    (state.parent / "link").symlink_to(state)
+    assert owner_of_path(state.parent / "link" / "missing") == (USER, USER)
+    assert owner_of_path(state.parent) is None
+
+
+@needs_root
+@pytest.mark.alone
+def test_only_a_child_without_progress_is_killed(state: Path) -> None:
+    os.mkfifo(state / "fifo", 0o644)
+    with ServerUser(state, idle_limit_s=children.IDLE_LIMIT_S) as user:
+        assert user.call(children.work_for_long) == [USER] * 3
+        with pytest.raises(OSError, match="Not a regular file"):
+            user.open(state / "fifo", state.parent)
+        with pytest.raises(IntertieError, match="no progress"):
+            user.call(children.stop_itself)
+
+
+@needs_root
+def test_root_accepts_only_the_declared_plain_data(state: Path) -> None:
+    with ServerUser(state) as user:
+        assert user.call(children.echo_name, "a/b.pem") == "a/b.pem"
+        for name in ("a/../../b", "/etc/passwd", 1):
+            with pytest.raises(IntertieError, match="invalid answer"):
+                user.call(children.echo_name, name)

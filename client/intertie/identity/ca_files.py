@@ -38,7 +38,7 @@ def write_authority(path: Path, authority: Authority) -> None:
         write_authority(path / REGION_ISSUER, authority.region_issuer)
 
 
-def replace_authority(path: Path, authority: Authority, suffix: str) -> Path:
+def replace_authority(path: Path, authority: Authority, suffix: str) -> str:
     """Replace a CA directory as a whole. Return the backup, whose name ends in `suffix`."""
     path = path.resolve()
     staged, backup = (path.with_name(f"{path.name}.{age}-{suffix}") for age in ("new", "old"))
@@ -46,7 +46,7 @@ def replace_authority(path: Path, authority: Authority, suffix: str) -> Path:
     write_authority(staged, authority)
     path.rename(backup)
     staged.rename(path)
-    return backup
+    return str(backup)
 
 
 def write_certificates(path: Path, authority: Authority) -> None:

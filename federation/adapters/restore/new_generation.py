@@ -110,6 +110,11 @@ async def _read_etcd(config: Config, clock: Clock) -> tuple[HighWater | None, li
         await client.close()
 
 
+def run_restore(config: Config, reason: str) -> int:
+    """Run `restore`, and return the number of the new generation. Blocks."""
+    return asyncio.run(restore(config, reason)).number
+
+
 async def restore(config: Config, reason: str) -> Generation:
     """Start a new generation in the configured store, and record it in the audit log."""
     store = open_store(config.store_url, shared=config.is_shared)

@@ -16,7 +16,7 @@ from intertie.base.removal import delete_tree
 from intertie.cli.printing import print_notice
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.files import file_error, make_private_directory
-from intertie.identity.sudo import acting_as, service_user
+from intertie.identity.sudo import ServerUser
 from intertie.model.units import HOUR_MS
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import edit_config, read_config, write_config
@@ -27,8 +27,8 @@ from serverlib.config import ServiceSettings
 from serverlib.store.backup.archive import LAB, BackupManifest
 from serverlib.store.backup.encryption import create_key, encrypt, recipient_of
 from serverlib.store.backup.locations import BackupDirectory, backup_name
-from serverlib.store.backup.record import BackupRecord, read_record, write_record
-from serverlib.store.backup.save import collect, copy_keys, describe_files, write_tar
+from serverlib.store.backup.record import BackupRecord, record_failure, write_record
+from serverlib.store.backup.save import check_target, collect, copy_keys, describe_files, write_tar
 from serverlib.store.backup.source import (
     BLOBS_NOTE,
     ROOT_CA_NOTE,
@@ -176,8 +176,8 @@ def _disk_error(plan: BackupPlan, cause: Exception) -> IntertieError:
 def _record_failure(lab: LabSettings, failure: str) -> None:
     for state in map(lab.state, lab.parts):
         # If this disk is full too, the record's age shows the failure.
-        with suppress(OSError), acting_as(service_user(state)):
-            write_record(state, replace(read_record(state), failure=failure))
+        with suppress(IntertieError, OSError):
+            record_failure(state, failure)
 
 
 def _end_separate_backups(lab: LabSettings, directory: str) -> None:
@@ -199,6 +199,8 @@ def _save(lab: LabSettings, plan: BackupPlan, *, may_be_first: bool) -> tuple[st
             f"{directory.url} no longer has the backups of this lab.",
             remedy=f"Mount its disk, or start again: intertie server backup save {directory.url}",
         )
+    for config in configs.values():
+        check_target(find_source(config), Path(directory.url))
     make_private_directory(Path(directory.url))
     mirror = FileMirror(Path(directory.url), owner.series, plan.recipients)
     mirrored = {
@@ -246,8 +248,12 @@ def _collect(
         left_out += [each for each in manifest.left_out if not each.startswith(included)]
     for pattern in _OWN_FILES:
         for path in lab.directory.glob(pattern):
-            copy = copy_keys if path.is_dir() else shutil.copyfile
-            copy(path, root / path.relative_to(lab.directory))
+            target = root / path.relative_to(lab.directory)
+            if path.is_dir():
+                with ServerUser(path) as user:
+                    copy_keys(user, path, target)
+            else:
+                shutil.copyfile(path, target)
     if lab.config("node").exists():
         left_out.append("the head's own worker, which --worker adds again")
     return replace(manifest, settings=settings, left_out=tuple(left_out))

@@ -93,7 +93,10 @@ def confine(lab: LabSettings, part: str) -> None:
         return
     lab.stop(part)
     owner = f"{user.pw_uid}:{user.pw_gid}"
-    _run("chown", "-RP", "--no-dereference", owner, f"{paths.identity}/", f"{paths.state}/")
+    for directory in (paths.identity, paths.state):
+        # Once the server has a directory, any file there could be a hard link to one of root.
+        if directory.stat().st_uid != user.pw_uid:
+            _run("chown", "-RP", "--no-dereference", owner, f"{directory}/")
     systemd.write_unit_file(drop_in, text)
 
 

@@ -51,7 +51,7 @@ def follow(config: Path) -> str:
         IntertieError: REGION_UNREACHABLE or STATE_DIR_IN_USE, after which the next call tries
             again; PERMISSION_DENIED for a forged release; WRONG_STATE if the upgrade has failed.
     """
-    settings = read_config(config)
+    settings = read_config(config.resolve())
     if "node" not in settings:
         raise invalid("--config", f"{config} does not configure a worker.")
     pin_file = Path(settings["identity_dir"], PIN_FILE)

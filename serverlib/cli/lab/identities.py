@@ -12,6 +12,7 @@ from intertie.identity.issue import issue
 from intertie.identity.load import JOIN_ENDPOINTS, load, write_identity
 from intertie.identity.local_issuer import ISSUER_FILE
 from intertie.identity.spiffe import parse
+from intertie.identity.sudo import call_as_owner
 from intertie.sdk.contexts import Context, RegionAccess, load_contexts
 from intertie.sdk.membership.config_file import read_config
 from intertie.sdk.membership.federation_setup import ADMIN
@@ -60,7 +61,7 @@ def issue_identity(
     key = new_key()
     now = SystemClock().now()
     issued = issue(ca, subject, key.public_key(), now, location=location, hosts=hosts)
-    write_identity(directory, key, issued)
+    call_as_owner(directory, write_identity, directory, key, issued)
 
 
 def _own_endpoint(lab: LabSettings, part: str) -> str:

@@ -16,6 +16,7 @@ from intertie.cli.clients import run
 from intertie.cli.printing import print_lines, print_notice
 from intertie.errors import IntertieError, Reason, invalid
 from intertie.identity.files import make_private_directory
+from intertie.identity.sudo import call_as_owner
 from intertie.sdk.contexts import VARIABLE, config_path
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import edit_config, read_config
@@ -127,10 +128,14 @@ def _start(lab: LabSettings, part: str) -> None:
 def _link_installers(lab: LabSettings) -> None:
     """The region serves the installers from its state, but must not be able to change them."""
     lab.installers.mkdir(exist_ok=True)
-    link = lab.state("region") / INSTALLERS_DIRECTORY
-    if not (link.is_symlink() and link.readlink() == lab.installers):
+    state = lab.state("region")
+    call_as_owner(state, _replace_with_link, state / INSTALLERS_DIRECTORY, lab.installers)
+
+
+def _replace_with_link(link: Path, target: Path) -> None:
+    if not (link.is_symlink() and link.readlink() == target):
         delete_tree(link)
-        link.symlink_to(lab.installers)
+        link.symlink_to(target)
 
 
 def _keep_owner_signed_in(lab: LabSettings) -> None:

@@ -15,7 +15,7 @@ from intertie.cli.printing import print_notice
 from intertie.errors import invalid
 from intertie.formats.text import format_time
 from intertie.identity.files import write_private
-from intertie.identity.sudo import acting_as, service_user
+from intertie.identity.sudo import call_as_owner
 from intertie.sdk.membership.config_file import edit_config, read_config
 from intertie.sdk.membership.features import host_of, port_of
 from intertie.transport.versions import release_number, software
@@ -96,8 +96,7 @@ def mark_joint_restore(lab: LabSettings) -> None:
         return
     marker = lab.state("federation") / RESTORED
     if marker.exists() and (lab.state("region") / RESTORED).exists():
-        with acting_as(service_user(marker.parent)):
-            write_private(marker, WITH_REGION)
+        call_as_owner(marker.parent, write_private, marker, WITH_REGION)
 
 
 def finish(lab: LabSettings) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from intertie.errors import IntertieError
 from intertie.identity.files import make_private_directory
-from intertie.identity.sudo import acting_as, service_user
+from intertie.identity.sudo import RelativeName, ServerUser
 from serverlib.config import ServiceSettings
 from serverlib.store.backup.archive import corrupt_backup_error
 from serverlib.store.backup.encryption import decrypt, encrypt_stream
@@ -23,6 +23,13 @@ from serverlib.store.durable import sync_directory
 from serverlib.store.ownership import OWNER_FILE
 
 _BLOB = re.compile(r"projects/[^./][^/]*/[0-9a-f]{2}/[0-9a-f]{64}")
+
+
+def _list_blobs(root: Path) -> Iterator[RelativeName]:
+    (root / OWNER_FILE).stat()  # An unmounted disk must not empty the mirror.
+    yield OWNER_FILE
+    found = (str(path.relative_to(root)) for path in root.glob("projects/*/*/*"))
+    yield from filter(_BLOB.fullmatch, found)
 
 
 class FileMirror:
@@ -42,21 +49,17 @@ class FileMirror:
         """Copy the blobs that are missing. They are read with the rights of their server."""
         for part, config in servers.items():
             root = Path(config.blobs_url)
-            user = service_user(config.state_dir)
-            with acting_as(user):
-                (root / OWNER_FILE).stat()  # An unmounted disk must not empty the mirror.
-                found = [str(path.relative_to(root)) for path in root.glob("projects/*/*/*")]
-            for path in (OWNER_FILE, *filter(_BLOB.fullmatch, found)):
-                name = self._name(part, path)
-                if not (self.directory / name).exists():
-                    try:
-                        with acting_as(user):
-                            blob = (root / path).open("rb")
-                    except FileNotFoundError:  # The server has just collected it.
-                        continue
-                    with blob:
-                        self._add(blob, self.directory / name)
-                self.index.setdefault(part, {})[path] = name
+            with ServerUser(config.state_dir, root) as user:
+                for path in list(user.iterate(_list_blobs, root)):
+                    name = self._name(part, path)
+                    if not (self.directory / name).exists():
+                        try:
+                            blob = user.open(root / path, self.directory.parent)
+                        except FileNotFoundError:  # The server has just collected it.
+                            continue
+                        with blob:
+                            self._add(blob, self.directory / name)
+                    self.index.setdefault(part, {})[path] = name
         for directory in {path.parent for path in self._added}:
             sync_directory(directory)
 

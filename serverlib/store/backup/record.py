@@ -1,11 +1,12 @@
 """The record of a server's last backup, for `intertie status` and the schedule."""
 
 import json
-import os
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-from intertie.identity.files import write_private
+from intertie.errors import IntertieError
+from intertie.identity.files import read_public, write_private
+from intertie.identity.sudo import call_as_owner
 
 LAST_BACKUP = "last-backup.json"
 
@@ -25,17 +26,27 @@ class BackupRecord:
 
 
 def read_record(state: Path) -> BackupRecord:
-    """Return the record in a state directory."""
+    """Return the record in the state directory of this server."""
     try:
-        return BackupRecord(**json.loads((state / LAST_BACKUP).read_bytes()))
-    except (OSError, ValueError, TypeError):
+        return BackupRecord(**json.loads(read_public(state / LAST_BACKUP)))
+    except (IntertieError, ValueError, TypeError):
         return BackupRecord()
 
 
 def write_record(state: Path, record: BackupRecord) -> None:
-    """Replace the record. The server can read it even if root made the backup."""
-    if not state.exists():
-        return  # The server keeps nothing on this host.
-    write_private(state / LAST_BACKUP, json.dumps(asdict(record)).encode())
-    if os.geteuid() == 0:
-        os.chown(state / LAST_BACKUP, state.stat().st_uid, -1, follow_symlinks=False)
+    """Replace the record."""
+    call_as_owner(state, _write, state, record)
+
+
+def record_failure(state: Path, failure: str) -> None:
+    """Add to the record why a later backup has failed."""
+    call_as_owner(state, _add_failure, state, failure)
+
+
+def _add_failure(state: Path, failure: str) -> None:
+    _write(state, replace(read_record(state), failure=failure))
+
+
+def _write(state: Path, record: BackupRecord) -> None:
+    if state.exists():  # Otherwise the server keeps nothing on this host.
+        write_private(state / LAST_BACKUP, json.dumps(asdict(record)).encode())

@@ -6,12 +6,13 @@ import tempfile
 import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from io import BufferedReader
 from pathlib import Path
 
 from intertie.errors import Reason, error, invalid
 from intertie.formats.toml_edit import edit_toml, nest_settings
 from intertie.identity.files import PRIVATE, make_private_directory, write_private
-from intertie.identity.sudo import acting_as, service_user
+from intertie.identity.sudo import DATABASE_IDLE_LIMIT_S, ServerUser
 from serverlib.store.backup.archive import (
     CONFIG,
     LAB,
@@ -123,36 +124,48 @@ def restore(
             remedy="Choose a new directory, or stop the server and move the existing one away.",
         )
     directory = directory.absolute()
-    user = service_user(directory)
     existed = directory.exists()
-    with acting_as(user):
-        make_private_directory(directory)
-    # Only root may be able to read the backup and its key, so it opens them in its own directory.
-    scratch = Path(tempfile.gettempdir()) if user else directory
-    try:
-        with (
-            open_backup(backup, key_file, scratch, on_step) as (location, tar),
-            tar.open("rb") as opened,
-            acting_as(user),
-            workspace(directory) as work,
-        ):
-            root = work / "files"
-            manifest = read_backup(opened, location, lambda *each: write_file(root, *each))
-            if manifest.owner.service == LAB:
-                remedy = f"Run: intertie server init --restore {location} --key {key_file}"
-                raise invalid("BACKUP", "has a whole lab.", remedy=remedy)
-            url = configure(root, directory, manifest, store)
-            if keep_store and not url:
-                raise invalid("--keep-store", "needs a store in PostgreSQL")
-            if url and not keep_store:
-                on_step("loading the store into PostgreSQL")
-            _install(root, directory, manifest, url, keep_store=keep_store)
-    except BaseException:
-        if not existed:
-            with acting_as(user), suppress(OSError):
-                directory.rmdir()
-        raise
+    with ServerUser(directory, idle_limit_s=DATABASE_IDLE_LIMIT_S) as user:
+        user.call(_prepare, directory)
+        # Only root may be able to read the backup and its key, so it opens them on its own side.
+        scratch = Path(tempfile.gettempdir()) if user.owner else directory
+        try:
+            with (
+                open_backup(backup, key_file, scratch, on_step) as (location, tar),
+                tar.open("rb") as opened,
+            ):
+                manifest = peek_manifest(tar, location)
+                if manifest.owner.service == LAB:
+                    remedy = f"Run: intertie server init --restore {location} --key {key_file}"
+                    raise invalid("BACKUP", "has a whole lab.", remedy=remedy)
+                on_step("extracting the files and the store")
+                user.call(_extract, opened, location, directory, store, keep_store=keep_store)
+        except BaseException:
+            if not existed:
+                with suppress(OSError):
+                    user.call(_remove_empty, directory)
+            raise
     return location, manifest
+
+
+def _prepare(directory: Path) -> None:
+    make_private_directory(directory)
+
+
+def _remove_empty(directory: Path) -> None:
+    directory.rmdir()
+
+
+def _extract(
+    tar: BufferedReader, location: str, directory: Path, store: str, *, keep_store: bool
+) -> None:
+    with workspace(directory) as work:
+        root = work / "files"
+        manifest = read_backup(tar, location, lambda *each: write_file(root, *each))
+        url = configure(root, directory, manifest, store)
+        if keep_store and not url:
+            raise invalid("--keep-store", "needs a store in PostgreSQL")
+        _install(root, directory, manifest, url, keep_store=keep_store)
 
 
 def configure(root: Path, directory: Path, manifest: BackupManifest, store: str) -> str:

@@ -1,16 +1,18 @@
 """Back up a server, which may be running."""
 
+import hashlib
 import io
 import shutil
 import tarfile
-from collections.abc import Collection, Iterator
+import tempfile
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from intertie.base.removal import delete_tree
 from intertie.errors import Reason, error, invalid
-from intertie.identity.files import PRIVATE, make_private_directory
-from intertie.identity.sudo import FileOwner, acting_as
+from intertie.identity.files import PRIVATE, file_error, make_private_directory
+from intertie.identity.sudo import RelativeName, ServerUser, owner_of_path, read_chunks
 from intertie.transport.versions import software
 from serverlib.store.backup.archive import (
     CONFIG,
@@ -24,7 +26,7 @@ from serverlib.store.backup.archive import (
     digest,
 )
 from serverlib.store.backup.encryption import encrypt
-from serverlib.store.backup.locations import backup_name, split_location
+from serverlib.store.backup.locations import BackupDirectory, backup_name, split_location
 from serverlib.store.backup.progress import OnStep, ignore_step, size_of
 from serverlib.store.backup.record import LAST_BACKUP, BackupRecord, write_record
 from serverlib.store.backup.snapshot import snapshot_store
@@ -38,6 +40,8 @@ from serverlib.store.ownership import LAST_ROOT
 _NOT_SAVED = frozenset(
     {LOCK_NAME, LAST_BACKUP, LAST_ROOT, RESTORED, "incarnations.json", "log.jsonl"}
 )
+_MAX_KEY_COPIES = 20
+_MAX_KEY_BYTES = 64 << 20
 
 
 def save(
@@ -65,9 +69,12 @@ def save(
     location = f"{directory.url}/{name}"
     if name in directory.names():
         raise error(Reason.ALREADY_EXISTS, f"{location} exists.", remedy="Choose a new file name.")
-    # Plain text must not touch a destination that gets an encrypted backup.
     state = source.paths[STATE]
-    scratch = Path(directory.url) if directory.is_local and not recipients else source.scratch
+    is_in_servers_directory = directory.is_local and _is_servers(source, Path(directory.url))
+    scratch = _scratch(source)
+    # Plain text must not touch a destination that gets an encrypted backup.
+    if directory.is_local and not (recipients or is_in_servers_directory):
+        scratch = Path(directory.url)
     make_private_directory(scratch)
     with workspace(scratch) as work:
         on_step("copying the store and the keys")
@@ -81,10 +88,51 @@ def save(
             encrypt(file, work / "backup.age", recipients)
             file = work / "backup.age"
         on_step(f"writing {size_of(file)} to {directory.url}")
-        directory.put(file, name)
+        if is_in_servers_directory:
+            with source.user_of(state) as user, file.open("rb") as backup:
+                user.call(_put, backup, directory, name)
+        else:
+            directory.put(file, name)
     if manifest.store is not None:
         write_record(state, BackupRecord(now_ms, location))
     return location, manifest
+
+
+def check_target(source: BackupSource, directory: Path) -> None:
+    """Raise INVALID_FIELD if root would write a backup where the server's user could change it."""
+    owner = owner_of_path(directory)
+    server = source.user_of(source.paths[STATE]).owner
+    if owner and server and owner[0] == server[0]:
+        remedy = "Name a new directory that belongs to root."
+        raise invalid("TARGET", f"{directory} belongs to the user of a server.", remedy=remedy)
+
+
+def _is_servers(source: BackupSource, directory: Path) -> bool:
+    """A backup has more than the state. So only a user who has the whole server may get it."""
+    server = source.config_file and owner_of_path(source.config_file)
+    owner = owner_of_path(directory)
+    if owner and server and owner[0] == server[0]:
+        return True
+    check_target(source, directory)
+    return False
+
+
+def _scratch(source: BackupSource) -> Path:
+    """Return a directory for temporary files, in which no other user can interfere."""
+    state = source.paths[STATE]
+    if source.user_of(state).owner is None:
+        return state
+    if source.config_file and source.user_of(source.config_file.parent).owner is None:
+        return source.config_file.parent
+    return Path(tempfile.gettempdir())
+
+
+def _put(backup: io.BufferedReader, directory: BackupDirectory, name: str) -> None:
+    make_private_directory(Path(directory.url))
+    with workspace(Path(directory.url)) as work:
+        with (work / name).open("wb") as copy:
+            shutil.copyfileobj(backup, copy)
+        directory.put(work / name, name)
 
 
 def collect(source: BackupSource, root: Path, now_ms: int) -> BackupManifest:
@@ -92,21 +140,15 @@ def collect(source: BackupSource, root: Path, now_ms: int) -> BackupManifest:
     (root / STATE).mkdir(parents=True)
     # The store comes first: a key that is newer than the store is harmless, unlike an older one.
     schema, shards = _snapshot(source, root / STATE / STORE)
-    database = sqlite_path(source.store_url)
-    live = {Path(f"{database.resolve()}{end}") for end in ("", "-wal", "-shm") if database}
-    own = (source.paths[STATE], source.paths["identity"])
     for name, path in source.paths.items():
-        # A confined server can link to any file, so root reads its files with the server's rights.
-        user = source.confined_as if any(map(path.is_relative_to, own)) else None
-        if name == STATE:
-            # After a move to PostgreSQL, the old file must not replace the snapshot.
-            stale = (f"{STORE}{end}" for end in ("", "-wal", "-shm"))
-            skipped = {(path / each).resolve() for each in (*_NOT_SAVED, *stale)}
-            _copy_tree(path, root / name, user, source.pruned | live | skipped)
-        elif path.is_dir():
-            copy_keys(path, root / name, user)
-        else:
-            _copy_file(path, root / name, user)
+        own = [source.paths[each] for each in (STATE, "identity")]
+        with source.user_of(*filter(path.is_relative_to, own), path) as user:
+            if name == STATE:
+                _copy_tree(user, path, root / name, user.iterate(_state_files, source))
+            elif path.is_dir():
+                copy_keys(user, path, root / name)
+            else:
+                _copy_file(user, path, root / name)
     (root / CONFIG).write_text(source.config_text, encoding="utf-8")
     no_store = () if schema else ("a store, because the server has never started",)
     return BackupManifest(
@@ -131,17 +173,41 @@ def describe_files(root: Path) -> tuple[File, ...]:
 
 
 def _snapshot(source: BackupSource, target: Path) -> tuple[int, tuple[Shard, ...]]:
-    if source.confined_as is None:
-        return snapshot_store(source, target)
-    with (
-        target.open("wb") as copy,
-        acting_as(source.confined_as),
-        workspace(source.paths[STATE]) as work,
-    ):
-        result = snapshot_store(source, work / STORE)
-        with (work / STORE).open("rb") as snapshot:
-            shutil.copyfileobj(snapshot, copy)
-    return result
+    database = sqlite_path(source.store_url)
+    with source.user_of(source.paths[STATE], *filter(None, [database])) as user:
+        if user.owner is None:
+            return snapshot_store(source, target)
+        result: tuple[int, tuple[Shard, ...]] = (0, ())
+        for item in user.iterate(_read_snapshot, source, shutil.disk_usage(target.parent).free):
+            if isinstance(item, bytes):
+                with target.open("ab") as copy:
+                    copy.write(item)
+            else:
+                result = item
+        return result
+
+
+def _read_snapshot(
+    source: BackupSource, max_bytes: int
+) -> Iterator[bytes | tuple[int, tuple[Shard, ...]]]:
+    """Yield the result of `snapshot_store`, and then the content of the snapshot."""
+    make_private_directory(source.paths[STATE])
+    with workspace(source.paths[STATE]) as work:
+        yield snapshot_store(source, work / STORE)
+        if (work / STORE).exists():
+            yield from read_chunks(work / STORE, max_bytes)
+
+
+def _state_files(source: BackupSource) -> Iterator[RelativeName]:
+    state = source.paths[STATE]
+    database = sqlite_path(source.store_url)
+    live = {Path(f"{database.resolve()}{end}") for end in ("", "-wal", "-shm") if database}
+    # After a move to PostgreSQL, the old file must not replace the snapshot.
+    stale = (f"{STORE}{end}" for end in ("", "-wal", "-shm"))
+    skipped = {(state / each).resolve() for each in (*_NOT_SAVED, *stale)}
+    # Links can form endless paths. A complete list keeps those from counting as progress.
+    for path in list(_files_below(state, source.pruned | live | skipped)):
+        yield str(path.relative_to(state))
 
 
 def _files_below(directory: Path, skipped: Collection[Path] = ()) -> Iterator[Path]:
@@ -155,39 +221,36 @@ def _files_below(directory: Path, skipped: Collection[Path] = ()) -> Iterator[Pa
             yield path
 
 
-def _copy_tree(
-    directory: Path, target: Path, user: FileOwner | None, skipped: Collection[Path] = ()
-) -> None:
-    with acting_as(user):
-        paths = list(_files_below(directory, skipped))
-    for path in paths:
+def _copy_tree(user: ServerUser, directory: Path, target: Path, names: Iterable[str]) -> None:
+    for name in list(names):
         with suppress(FileNotFoundError):  # The server has just deleted it.
-            _copy_file(path, target / path.relative_to(directory), user)
+            _copy_file(user, directory / name, target / name)
 
 
-def _copy_file(path: Path, target: Path, user: FileOwner | None) -> None:
+def _copy_file(user: ServerUser, path: Path, target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
-    with acting_as(user):
-        original = path.open("rb")
-    with original, target.open("wb") as copy:
+    with user.open(path, target.parent) as original, target.open("wb") as copy:
         shutil.copyfileobj(original, copy)
 
 
-def copy_keys(directory: Path, target: Path, user: FileOwner | None = None) -> None:
+def copy_keys(user: ServerUser, directory: Path, target: Path) -> None:
     """Copy until the copy equals the directory, so that a renewal cannot split a key pair."""
-
-    def read(root: Path) -> dict[Path, bytes]:
-        return {path.relative_to(root): path.read_bytes() for path in _files_below(root)}
-
-    while True:
-        _copy_tree(directory, target, user)
+    for _ in range(_MAX_KEY_COPIES):
         with suppress(FileNotFoundError):
-            with acting_as(user):
-                current = read(directory)
-            if current == read(target):
+            _copy_tree(user, directory, target, user.call(_key_digests, directory))
+            if user.call(_key_digests, directory) == _key_digests(target):
                 return
         with suppress(OSError):
             delete_tree(target)
+    raise file_error(directory, "changes all the time", "Check its server, and repeat the backup.")
+
+
+def _key_digests(directory: Path) -> dict[RelativeName, bytes]:
+    digests = {}
+    for path in _files_below(directory):
+        content = b"".join(read_chunks(path, _MAX_KEY_BYTES))
+        digests[str(path.relative_to(directory))] = hashlib.sha256(content).digest()
+    return digests
 
 
 def write_tar(path: Path, manifest: BackupManifest, root: Path) -> None:

@@ -42,6 +42,7 @@ def snapshot_store(source: BackupSource, target: Path) -> tuple[int, tuple[Shard
                 closing(sqlite3.connect(uri, uri=True)) as live,
                 closing(sqlite3.connect(target)) as copy,
             ):
+                copy.execute("PRAGMA synchronous=OFF")  # Only the finished backup must be durable.
                 live.backup(copy)  # one step reads one snapshot and does not block the writer
         if not target.exists():
             if not any(source.paths[STATE].glob("[!.]*")):
@@ -68,7 +69,7 @@ def _check_space(directory: Path, store_bytes: int) -> None:
     if free < needed:
         raise error(
             Reason.STORE_UNAVAILABLE,
-            f"The backup needs {format_size(needed)} in {directory.parents[2]}, but "
+            f"The backup needs {format_size(needed)} in {directory}, but "
             f"{format_size(free)} are free.",
             remedy="Free space there. It needs twice the size of the store while it is written.",
         )

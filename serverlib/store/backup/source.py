@@ -10,7 +10,7 @@ from pydantic import BaseModel
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.formats.toml_edit import edit_toml
 from intertie.identity.files import file_error, read_private
-from intertie.identity.sudo import FileOwner, service_user
+from intertie.identity.sudo import ServerUser
 from serverlib.config import INSTALLERS_DIRECTORY, BackupSection, EtcdSection, ServiceSettings
 from serverlib.store.backup.archive import CONFIG, STATE, BackupOwner
 
@@ -35,8 +35,7 @@ class BackupSource:
         settings: For each setting that names one of them, that path.
         pruned: Directories below the state directory that are not saved.
         left_out: What the server uses but the backup lacks, as phrases for the operator.
-        confined_as: If root backs up a server of a lab, the user who controls its state.
-        scratch: A private directory for temporary files.
+        config_file: Its configuration. Whoever controls this file has chosen all other paths.
     """
 
     owner: BackupOwner
@@ -48,8 +47,11 @@ class BackupSource:
     settings: Mapping[str, str]
     pruned: frozenset[Path]
     left_out: tuple[str, ...]
-    confined_as: FileOwner | None
-    scratch: Path
+    config_file: Path | None
+
+    def user_of(self, *paths: Path) -> ServerUser:
+        """Return the user with whose rights the server's `paths` are read."""
+        return ServerUser(self.config_file or paths[0], *paths)
 
 
 def find_source(config: ServiceSettings) -> BackupSource:
@@ -85,9 +87,6 @@ def find_source(config: ServiceSettings) -> BackupSource:
     elsewhere = (config.blobs_url, config.uploads_path, config.backup.url, archive or "")
     pruned = {state / name for name in ("blobs", "proxy", INSTALLERS_DIRECTORY)}
     pruned |= {Path(each) for each in elsewhere if each}
-    # The server can change the group and the mode of its state, so neither may decide this.
-    is_confined = home and home.stat().st_uid == 0 and home.stat().st_gid != 0
-    confined_as = service_user(state) if is_confined else None
     return BackupSource(
         owner=owner,
         config_text=edit_toml(config.loaded_from.text, config.loaded_from.values),
@@ -98,8 +97,7 @@ def find_source(config: ServiceSettings) -> BackupSource:
         settings=settings,
         pruned=frozenset(path.resolve() for path in (*pruned, *paths.values())),
         left_out=tuple(left_out),
-        confined_as=confined_as,
-        scratch=home if home and confined_as else state,
+        config_file=config.loaded_from.file,
     )
 
 
@@ -111,7 +109,9 @@ def owner_of(config: ServiceSettings) -> BackupOwner:
         return BackupOwner("regional", settings.region, settings.trust_domain, grant_key[:8])
     path = settings.keys / "grant.key"
     try:
-        signer = StatementSigner.from_seed(bytes.fromhex(read_private(path).decode()))
+        with ServerUser(config.loaded_from.file or path.parent, path.parent) as user:
+            seed = bytes.fromhex(user.call(read_private, path).decode())
+        signer = StatementSigner.from_seed(seed)
     except ValueError:
         raise file_error(path, "holds no key", "Restore it from a backup.") from None
     grant_key = signer.key.public.hex()

@@ -96,7 +96,7 @@ def test_a_server_stays_confined_if_it_changes_its_group(lab: steps.LabSettings,
     os.chown(state.parent, 0, 4321)
     os.chown(state, 4321, gid)
     source = find_source(load_server(lab.config("federation")))
-    assert (source.confined_as, source.scratch) == ((4321, gid), state.parent)
+    assert source.user_of(state).owner == (4321, gid)
 
 
 @pytest.mark.parametrize("command", [";id", "$(id)", "`id`", "\nid", "\n", " --dir=x", ">x"])

@@ -18,6 +18,7 @@ from intertie.cli.printing import print_lines, print_notice, print_result, progr
 from intertie.cli.setup.extras import require_server
 from intertie.errors import invalid
 from intertie.identity.join_string import Purpose, parse_join_string
+from intertie.identity.sudo import owner_of_path
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.sdk.membership import systemd as units
 from intertie.sdk.membership import upgrade_pin
@@ -236,6 +237,9 @@ def _check_before_joining(purpose: Purpose, request: _Request) -> None:
     current = read_config(config) if request.directory and config.exists() else {}
     if purpose is Purpose.REGION:
         region = request.region
+        if region.directory.exists() and (owner := owner_of_path(config)):
+            problem = f"{region.directory} belongs to the user with ID {owner[0]}."
+            raise invalid("--dir", problem, remedy="Run this as that user, or name a new one.")
         request.terms.check(required=region.wait and not request.is_dry_run)
         check_endpoint(region.listen, "--listen")
         check_endpoint(region.join_listen, "--join-listen")

@@ -18,7 +18,7 @@ from intertie.identity.issue import create_csr
 from intertie.identity.proof import prove
 from intertie.identity.public_keys import key_digest
 from intertie.identity.rotation import check_retirable
-from intertie.identity.sudo import acting_as, service_user
+from intertie.identity.sudo import call_as_owner
 from intertie.sdk.membership.config_file import read_config
 from intertie.sdk.membership.identity_files import load_or_create_ca_key, write_ca
 from intertie.sdk.membership.join_client import JoinClient
@@ -51,21 +51,29 @@ def rejoin(
 
     Example: intertie server rejoin --endpoint fed.example.net:7444 --dir ./region
     """
-    user = service_user(directory)
-    with acting_as(user):
-        config = _config(directory / "config.toml")
-        region = str(config["region"])
-        host_names = tuple(hosts or current_hosts(directory, config.get("trust_domain", "")))
-        root = x509.load_pem_x509_certificate(read_public(directory / "ca" / ROOT_CERT))
-        seed = _seed(Path(str(config["state_dir"])))
-        if (
-            not force
-            and (anchors := directory / "ca" / OLD_ANCHORS).exists()
-            and read_public(anchors)
-        ):
-            rotated = x509.load_pem_x509_certificate(read_public(directory / "ca" / CA_CERT))
-            check_retirable(rotated, SystemClock().now())
-        key, _ = load_or_create_ca_key(directory / "ca")
+    region = call_as_owner(directory, _rejoin, endpoint, directory, hosts or [], force=force)
+    print_result(
+        {"region": region, "directory": str(directory)},
+        output,
+        [
+            (f"region {region} has a new CA certificate and new scheduler and operator identities"),
+            "unless it is running: "
+            f"intertie server region serve --config {directory / 'config.toml'}",
+        ],
+    )
+
+
+def _rejoin(endpoint: str, directory: Path, hosts: list[str], *, force: bool) -> str:
+    """Replace the certificates, and return the region's ID."""
+    config = _config(directory / "config.toml")
+    region = str(config["region"])
+    host_names = tuple(hosts or current_hosts(directory, config.get("trust_domain", "")))
+    root = x509.load_pem_x509_certificate(read_public(directory / "ca" / ROOT_CERT))
+    seed = _seed(Path(str(config["state_dir"])))
+    if not force and (anchors := directory / "ca" / OLD_ANCHORS).exists() and read_public(anchors):
+        rotated = x509.load_pem_x509_certificate(read_public(directory / "ca" / CA_CERT))
+        check_retirable(rotated, SystemClock().now())
+    key, _ = load_or_create_ca_key(directory / "ca")
 
     async def call() -> None:
         async with await JoinClient.open_pinned(endpoint, root_pin(root)) as joiner:
@@ -81,20 +89,11 @@ def rejoin(
                     Reason.INTERNAL,
                     "The federation accepted the proof but returned no certificate.",
                 )
-            with acting_as(user):
-                ca = write_ca(directory / "ca", key, join.credentials, joiner, region)
-                issue_identities(directory, ca, host_names)
+            ca = write_ca(directory / "ca", key, join.credentials, joiner, region)
+            issue_identities(directory, ca, host_names)
 
     run(call())
-    print_result(
-        {"region": region, "directory": str(directory)},
-        output,
-        [
-            (f"region {region} has a new CA certificate and new scheduler and operator identities"),
-            "unless it is running: "
-            f"intertie server region serve --config {directory / 'config.toml'}",
-        ],
-    )
+    return region
 
 
 def _config(path: Path) -> dict[str, Any]:
@@ -110,9 +109,7 @@ def _config(path: Path) -> dict[str, Any]:
 def _seed(state: Path) -> bytes:
     path = state / "keys" / "log.key"
     try:
-        # In a lab, root owns the region's directory, but the server can put links into its state.
-        with acting_as(service_user(state)):
-            return bytes.fromhex(read_private(path).decode())
+        return bytes.fromhex(call_as_owner(state, read_private, path).decode())
     except ValueError:
         raise file_error(
             path, "does not contain a 32-byte key in hex", "Restore it from a backup."

@@ -29,6 +29,7 @@ from intertie.identity.load import write_identity
 from intertie.identity.location import check_location
 from intertie.identity.rotation import check_retirable, retire_roots, rotate_region, rotate_root
 from intertie.identity.spiffe import parse
+from intertie.identity.sudo import call_as_owner
 from intertie.model.units import parse_millis
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN
 
@@ -73,22 +74,22 @@ def init(
             "use --root together with exactly one of --region and --intermediate"
         )
     if intermediate and root is not None:
-        signer = create_intermediate(load_authority(root, trust_domain), now)
-        write_authority(ca, signer)
+        signer = create_intermediate(_load(root, trust_domain), now)
+        call_as_owner(ca, write_authority, ca, signer)
         print_result(
             _fields(ca, signer), output, [f"wrote an intermediate CA of {trust_domain} to {ca}"]
         )
         return
     if root is None:
         authority = create_root(trust_domain, now)
-        write_authority(ca, authority)
+        call_as_owner(ca, write_authority, ca, authority)
         fields = _fields(ca, authority)
         lines = [f"wrote the root CA of {trust_domain} to {ca}", f"pin {fields['pin']}"]
         print_result(fields, output, lines)
         return
-    root_ca = load_authority(root, trust_domain)
+    root_ca = _load(root, trust_domain)
     regional = create_regional(root_ca, region, now, hosts=tuple(hosts or ()))
-    write_authority(ca, regional)
+    call_as_owner(ca, write_authority, ca, regional)
     print_result(
         _fields(ca, regional), output, [f"wrote the CA of {regional.trust_domain} to {ca}"]
     )
@@ -119,7 +120,7 @@ def issue(
 
     Example: intertie admin ca issue ./ca ./ann spiffe://intertie.example/project/vision/ann
     """
-    authority = load_authority(ca, trust_domain, region or None)
+    authority = _load(ca, trust_domain, region or None)
     identity = parse(spiffe_id, trust_domain)
     check_location(location, identity.role, "--location")
     key = new_key()
@@ -132,7 +133,9 @@ def issue(
         ttl_ms=parse_millis(ttl, "--ttl") if ttl else None,
         location=location,
     )
-    write_identity(out, key, replace(issued, join_endpoints=tuple(join_endpoints or ())))
+    call_as_owner(
+        out, write_identity, out, key, replace(issued, join_endpoints=tuple(join_endpoints or ()))
+    )
     expiry = format_time(issued.not_after_ms)
     fields = {"directory": str(out), "subject": str(identity), "expire_time": expiry}
     print_result(fields, output, [f"wrote {identity} to {out}; it expires at {expiry}"])
@@ -149,7 +152,7 @@ def show(
 
     Example: intertie admin ca show ./ca
     """
-    authority = load_authority(ca, trust_domain, region or None)
+    authority = _load(ca, trust_domain, region or None)
     old = (*authority.old_roots, *authority.old_anchors)
     print_result(
         _fields(ca, authority),
@@ -176,7 +179,10 @@ def rotate(
 
     Example: intertie admin ca rotate signer --root root
     """
-    old, now = load_authority(ca, trust_domain, region or None), SystemClock().now()
+    old, now = (
+        _load(ca, trust_domain, region or None),
+        SystemClock().now(),
+    )
     if (root is not None) != (not region and old.cert != old.root):
         raise invalid("--root", "must be given for an intermediate CA, and only then.")
     if root is not None:
@@ -226,17 +232,23 @@ def _fields(path: Path, authority: Authority) -> dict[str, object]:
     }
 
 
+def _load(path: Path, trust_domain: str, region: str | None = None) -> Authority:
+    return call_as_owner(path, load_authority, path, trust_domain, region)
+
+
 def _load_root(path: Path, trust_domain: str) -> Authority:
-    root = load_authority(path, trust_domain)
+    root = _load(path, trust_domain)
     if root.cert != root.root:
         raise invalid("CA", f"{path} is an intermediate CA, not the root.")
     return root
 
 
 def _replace(path: Path, authority: Authority, next_step: str, output: Format) -> None:
-    backup = replace_authority(path, authority, str(SystemClock().now().utc_ms))
+    backup = call_as_owner(
+        path, replace_authority, path, authority, str(SystemClock().now().utc_ms)
+    )
     print_result(
-        _fields(path, authority) | {"backup": str(backup)},
+        _fields(path, authority) | {"backup": backup},
         output,
         [f"wrote {path}; delete its old files in {backup}", f"next: {next_step}"],
     )

@@ -10,7 +10,7 @@ from intertie.errors import invalid
 from intertie.identity.authority import is_address
 from intertie.identity.hosts import check_host_syntax
 from intertie.identity.load import JOIN_ENDPOINTS, read_join_endpoints
-from intertie.identity.sudo import acting_as, service_user
+from intertie.identity.sudo import ServerUser
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.config_file import (
     describe_changes,
@@ -78,8 +78,8 @@ class AddressChange:
         current = read_config(config)
         lines = describe_changes(config, edit_config(config, self._settings(current)))
         if identity := current.get("identity_dir"):
-            with acting_as(service_user(Path(identity))):
-                lines += self._in_identity(Path(identity))
+            with ServerUser(config, Path(identity)) as user:
+                lines += user.call(self._in_identity, Path(identity))
         return lines
 
     def _settings(self, current: Mapping[str, Any]) -> dict[str, object]:

@@ -11,6 +11,7 @@ from tomlkit.exceptions import TOMLKitError
 
 from intertie.formats.toml_edit import edit_toml, nest_settings
 from intertie.identity.files import file_error, read_public, write_private
+from intertie.identity.sudo import call_as_owner, writer_path
 
 CONFIG_FILE = "config.toml"
 
@@ -48,6 +49,10 @@ def edit_config(path: Path, settings: Mapping[str, object]) -> dict[str, object]
 
 def rewrite_file(path: Path, text: str) -> None:
     """Atomically replace the content of a file, and keep its owner, its mode and links to it."""
+    call_as_owner(writer_path(path), _rewrite, path, text)
+
+
+def _rewrite(path: Path, text: str) -> None:
     path = path.resolve()
     old = path.stat()
     try:
@@ -70,7 +75,7 @@ def describe_changes(path: Path, changes: Mapping[str, object]) -> list[str]:
 
 def _parse(path: Path) -> tomlkit.TOMLDocument:
     try:
-        return tomlkit.parse(read_public(path).decode())
+        return tomlkit.parse(call_as_owner(path, read_public, path).decode())
     except (UnicodeDecodeError, TOMLKitError) as exc:
         raise file_error(path, f"is not valid TOML: {exc}", "Fix that line.") from None
 

@@ -19,11 +19,12 @@ from pathlib import Path
 from intertie.base.clock import SystemClock
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.authority import Authority, new_key
-from intertie.identity.files import write_private
+from intertie.identity.files import read_public, write_private
 from intertie.identity.issue import create_csr, issue
 from intertie.identity.load import CERT, JOIN_ENDPOINTS, write_identity
 from intertie.identity.requests import JoinState
 from intertie.identity.spiffe import SERVING_ROLES, parse
+from intertie.identity.sudo import call_as_owner
 from intertie.sdk.contexts import RegionAccess
 from intertie.sdk.membership.config_file import write_config
 from intertie.sdk.membership.identity_files import load_or_create_ca_key, write_ca, write_context
@@ -216,15 +217,18 @@ def issue_identities(directory: Path, ca: Authority, hosts: Sequence[str]) -> No
         advertised = tuple(hosts) if spiffe_id.role in SERVING_ROLES else ()
         now = SystemClock().now()
         issued = issue(ca, spiffe_id, key.public_key(), now, hosts=advertised)
-        write_identity(directory / subdirectory, key, issued)
+        identity = directory / subdirectory
+        call_as_owner(identity, write_identity, identity, key, issued)
 
 
 def current_hosts(directory: Path, trust_domain: str) -> list[str]:
     """Return the hosts in the scheduler's certificate, or none if it is lost."""
     cert = directory / "identity" / CERT
+    if not cert.exists():
+        return []
     try:
-        hosts = hosts_of(cert.read_bytes())
-    except (FileNotFoundError, ValueError):
+        hosts = hosts_of(call_as_owner(cert.parent, read_public, cert))
+    except ValueError:
         return []
     return [host for host in hosts if not host.endswith(f".{trust_domain}")]
 
