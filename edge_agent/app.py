@@ -510,6 +510,12 @@ class Application:
             pilot_grace_ms=settings.pilot_grace_ms,
         )
 
+    async def _open_run_files(self) -> RunTrees:
+        trees = self._trees = RunTrees(self.directories, has_quotas=not self.support.disk_quotas)
+        trees.start()
+        await asyncio.to_thread(self._chunk_cache.load)
+        return trees
+
     async def _build(
         self, store: JournalStore, capability: NodeCapability, identity: IdentityDirectory
     ) -> None:
@@ -520,9 +526,7 @@ class Application:
         connection = self._connect(identity)
         self.session = self._make_session(connection, commit_loop.post)
         site, blobs = await self._open_site(connection, self.session)
-        trees = self._trees = RunTrees(directories, has_quotas=not self.support.disk_quotas)
-        trees.start()
-        await asyncio.to_thread(self._chunk_cache.load)
+        trees = await self._open_run_files()
         task_settings = self._task_settings(capability)
         assert self.sandbox is not None, "not started"
         self.session.on_purge = partial(self._purge, store, self._chunk_cache)
@@ -548,6 +552,7 @@ class Application:
             partial(await_ranks, connection),
             commit_loop.post,
             self._pinned,
+            driver.warn,
         )
         self.session.on_keep_snapshots = checkpoints.on_keep_snapshots
         self._dispatcher = EffectDispatcher(

@@ -17,6 +17,7 @@ from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.shared import shared_entries, sharing_status
 from edge_agent.staging.bulkhead import Bulkhead
+from edge_agent.supervisor.container.sharing import shared_devices
 from edge_agent.supervisor.container.sockets import init_pid
 from edge_agent.supervisor.machine import procfs
 from intertie.errors import IntertieError
@@ -25,8 +26,6 @@ from intertie.model.run_conditions import ConditionKind
 
 _INTERVAL_S = 2
 _REST_FACTOR = 100
-_WRITABLE_FUSE = re.compile(rb"^\d+ \d+ (\d+):(\d+) .* - fuse fuse rw,", re.MULTILINE)
-"""A line of mountinfo (proc(5)) for a shared directory. Mounted buckets are read-only."""
 
 
 @dataclass(eq=False)
@@ -53,29 +52,25 @@ class SharedFileMonitor:
 
     async def _check(self, key: RunKey, command: StartRun) -> None:
         directories = self.directories.for_run(key)
+        status = await asyncio.to_thread(sharing_status, directories)
         if command.rank == 0:
-            status = await asyncio.to_thread(sharing_status, directories)
-            self._report(key, ConditionKind.SHARED_OVERWRITE, status.overwritten)
             if status.outlives_command:
                 remedy = "to stop them when rank 0 ends, set gang.end_with_rank0"
                 self._report(key, ConditionKind.ONLY_SERVING, remedy)
             return
         reply = await self.supervisor.call("processes", translate.run_fields(key, command.run))
-        use = await asyncio.to_thread(self._find_local_use, directories.sandbox, reply["pids"])
-        self._report(key, ConditionKind.SHARED_LOCK, use)
+        use = await asyncio.to_thread(self._find_mapping, directories.sandbox, reply["pids"])
+        self._report(key, ConditionKind.SHARED_LOCK, status.warning or use)
 
     def _report(self, key: RunKey, kind: ConditionKind, detail: str) -> None:
         if detail:
             self.post(ConditionChanged(key=key, kind=kind, detail=detail))
 
-    def _find_local_use(self, sandbox: str, pids: Sequence[int]) -> str:
-        """Describe a lock or a writable mapping on the rank's mounts, or return "". Blocks."""
+    def _find_mapping(self, sandbox: str, pids: Sequence[int]) -> str:
+        """Describe a writable mapping on the rank's mounts, or return "". Blocks."""
         started_s = time.thread_time()
-        mounts = _WRITABLE_FUSE.findall(Path(f"/proc/{init_pid(sandbox)}/mountinfo").read_bytes())
-        devices = b"|".join(b"%02x:%02x" % (int(major), int(minor)) for major, minor in mounts)
+        devices = shared_devices(init_pid(sandbox))
         use = ""
-        if devices and re.search(rb" (%b):\d+ " % devices, Path("/proc/locks").read_bytes()):
-            use = "it has locked a file; use a barrier, or a volume"
         for pid in pids if devices else ():
             with suppress(OSError), procfs.inspecting(pid):
                 maps = Path(f"/proc/{pid}/maps").read_bytes()

@@ -279,6 +279,7 @@ class SavedCheckpoint(Value, frozen=True, kw_only=True):
     """Outputs of a successful run that an earlier run has left cut."""
     starts_clean: bool = False
     own_saves_checksum: int = 0
+    has_shared_save: bool = False
     old_saves_bytes: int = 0
     final_save_ms: int = 0
     write_ms: int = 0
@@ -578,6 +579,7 @@ def checkpoint_offer(
         is_partial=saved.is_partial,
         starts_clean=saved.starts_clean,
         own_saves_checksum=saved.own_saves_checksum,
+        has_shared_save=saved.has_shared_save,
         old_saves_bytes=saved.old_saves_bytes,
         final_save_ms=saved.final_save_ms,
         write_ms=saved.write_ms,

@@ -66,7 +66,6 @@ def with_sharing(
         program=os.path.realpath(program("sftp-server" if is_server else "sshfs")),
         identity_pem=gang_identity(command.gang_key, command.master),
         owner=spec.uid or 0,
-        reports_overwrites=not command.sharing.is_explicit,
     )
     is_root = has_range(container.config) and container.config["process"]["user"]["uid"] == 0
     helper = sandbox.describe_file_helper(

@@ -1,15 +1,16 @@
 """Where the shared directories of a gang are on a rank's disk, and what their helper reports."""
 
 import asyncio
+import heapq
 import os
-import re
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import closing, suppress
 from pathlib import Path
 
 import msgspec
 
+from edge_agent.domain.save_names import ZIP_START, is_save
 from edge_agent.domain.snapshot import ChangedFile
 from edge_agent.domain.snapshot_paths import prefix_of
 from edge_agent.run_files.directories import RunDirectories
@@ -19,14 +20,11 @@ from edge_agent.supervisor.launch import short_address
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
 from intertie.model.sharing import CHECKPOINT_DIRECTORY, OUTPUT_DIRECTORY
+from intertie.model.spec import FileRef
+from intertie.tree.reader import RefusedError, TreeReader
 
 _DRAIN_TIMEOUT_S = 3
-_SAVE = re.compile(
-    r"\.(pth?|pth\.tar|ckpt|safetensors|distcp|keras|h5|npz|pkl|pickle|joblib|msgpack|pdparams)$"
-    r"|\.(npy|hdf5|onnx|gguf|eqx|ubj|cbm)$"
-    r"|(model|optimizer)[^/]*\.bin$|ckpt|checkpoint|(state|snapshot)[^/]*$"
-)
-_NO_SAVE = re.compile(r"(^|/)(\.|__pycache__/|site-packages/|wandb/)|\.(py|log|tmp|lock)$")
+_MAX_EXAMINED = 100
 
 
 def shared_entries(command: StartRun) -> tuple[str, ...]:
@@ -59,13 +57,29 @@ def own_saves_checksum(command: StartRun, files: Mapping[str, ChangedFile]) -> i
     """
     if command.sharing is None or command.sharing.is_explicit:
         return 0
-    saves = []
-    for path, file in files.items():
-        name = path.removeprefix(prefix_of(path))
-        is_save = (file.is_zip or _SAVE.search(name)) and not _NO_SAVE.search(name)
-        if is_save and file.entry.is_file and not is_shared(command, path):
-            saves.append(path)
+    saves = [
+        path
+        for path, file in files.items()
+        if is_save(file.entry, is_zip=file.is_zip) and not is_shared(command, path)
+    ]
     return zlib.crc32("\0".join(sorted(saves)).encode())
+
+
+def has_shared_save(command: StartRun, entries: Iterable[FileRef], disk: TreeReader) -> bool:
+    """Return `CheckpointOffer.has_shared_save` for all entries of a rank's disk. Blocks.
+
+    A restored save counts too, because a resumed gang may first write its other files.
+    """
+    if command.rank or command.sharing is None or command.sharing.is_explicit:
+        return False
+    files = [entry for entry in entries if entry.size and is_shared(command, entry.path)]
+    if any(map(is_save, files)):
+        return True
+    for entry in heapq.nlargest(_MAX_EXAMINED, files, key=lambda entry: entry.size):
+        with suppress(OSError, RefusedError):  # The program has replaced it.
+            if is_save(entry, is_zip=disk.read(entry, 0, len(ZIP_START)) == ZIP_START):
+                return True
+    return False
 
 
 def sharing_status(directories: RunDirectories) -> SharingStatus:

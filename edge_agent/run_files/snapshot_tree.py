@@ -4,7 +4,10 @@ The checkpoint directory is at the top. The output directory is below `OUTPUTS_P
 work directory is below `WORK_PREFIX`.
 """
 
-from collections.abc import Mapping
+import fcntl
+import os
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 from edge_agent.domain.snapshot_paths import moved, prefix_of
@@ -17,6 +20,12 @@ from intertie.tree.reader import TreeReader
 def snapshot_places(work: tuple[str, str]) -> dict[str, tuple[str, str]]:
     """Return `SnapshotReader.places`, given that of the work directory."""
     return {"": ("checkpoint/", ""), OUTPUTS_PREFIX: ("out/", ""), WORK_PREFIX: work}
+
+
+def keep_access_time(fd: int) -> None:
+    """Keep reads through a descriptor from looking like the task's (`restore_use`)."""
+    with suppress(OSError):  # It needs the file's owner, or CAP_FOWNER.
+        fcntl.fcntl(fd, fcntl.F_SETFL, os.O_NOATIME | os.O_NONBLOCK)
 
 
 @dataclass(frozen=True)
@@ -38,6 +47,12 @@ class SnapshotReader(TreeReader):
     def is_hole(self, entry: FileRef, offset: int, size: int) -> bool:
         """See `TreeReader.is_hole`."""
         return super().is_hole(self.on_disk(entry), offset, size)
+
+    @contextmanager
+    def _open(self, parents: ParentCache, entry: FileRef) -> Iterator[int]:
+        with super()._open(parents, entry) as fd:
+            keep_access_time(fd)
+            yield fd
 
     def _is_unchanged(self, parents: ParentCache, entry: FileRef) -> bool:
         return super()._is_unchanged(parents, self.on_disk(entry))

@@ -14,6 +14,7 @@ import time
 from contextlib import suppress
 
 from edge_agent.sharing import relay
+from edge_agent.sharing.locks import LockDetector
 from edge_agent.sharing.open_files import MAX_WRITE_BYTES
 from edge_agent.sharing.settings import SharingSettings
 from edge_agent.supervisor.machine.linux import boot_ns
@@ -32,12 +33,15 @@ _ANY_LINK = "no_contain_symlinks"
 class MountedDirectory(relay.SftpObserver):
     """One mount. `error` says why its connection is lost, and is empty until then."""
 
-    def __init__(self, settings: SharingSettings, index: int, device_fd: int) -> None:
+    def __init__(
+        self, settings: SharingSettings, index: int, device_fd: int, locks: LockDetector
+    ) -> None:
         super().__init__()
         self.error = ""
         self.is_connected = False
         self._settings = settings
         self._index = index
+        self._locks = locks
         self._lock = threading.RLock()
         self._secured: ssl.SSLSocket | None = None
         self._written_ns = 0
@@ -94,7 +98,13 @@ class MountedDirectory(relay.SftpObserver):
                     return
             time.sleep(_RETRY_S)
 
-    def on_rewrite(self, path: bytes) -> None:  # noqa: ARG002 - any file counts
+    def on_request(self, packet: bytes) -> None:
+        """See `SftpObserver`."""
+        super().on_request(packet)
+        if self.handles:  # Only an open file can be locked.
+            self._locks.check()
+
+    def on_rewrite(self) -> None:
         """See `SftpObserver`."""
         self._written_ns = boot_ns()
 

@@ -35,13 +35,11 @@ _READ = 5
 _WRITE = 6
 _LSTAT = 7
 _SETSTAT = 9
-_REMOVE = 13
 _STATUS = 101
 _HANDLE = 102
 _EXTENDED = 200
 _RENAME = b"posix-rename@openssh.com"
 _OK = 0
-_FLAG_WRITE = 2
 _FLAG_APPEND = 4
 _FLAG_TRUNCATE = 16
 
@@ -64,35 +62,22 @@ class SftpObserver:
 
     Attributes:
         pending: The IDs of the requests that have no reply yet.
-        rewritten: The paths of the files that are being written from their start, by handle.
+        handles: Those of the open files and directories.
+        rewritten: The handles of the files that are being written from their start.
         on_lookup: Called before a path is looked up. The session waits until it returns.
         has_succeeded: Whether the session has ended with `SUCCEEDED`.
     """
 
     def __init__(self) -> None:
         self.pending: set[bytes] = set()
-        self.rewritten: dict[bytes, bytes] = {}
+        self.handles: set[bytes] = set()
+        self.rewritten: set[bytes] = set()
         self.on_lookup: Callable[[bytes], None] = lambda _path: None
         self.has_succeeded = False
-        self._writable: dict[bytes, bytes] = {}
-        self._opening: dict[bytes, tuple[bytes, bool]] = {}
-        self._completing: dict[bytes, bytes] = {}
-        self._rename_sources: dict[bytes, bytes] = {}
+        self._rewriting: set[bytes] = set()
 
-    def on_open(self, path: bytes) -> None:
-        """Called before a file is opened for writing, without being emptied."""
-
-    def on_rewrite(self, path: bytes) -> None:
+    def on_rewrite(self) -> None:
         """Called before a file is emptied, or another is renamed to its path."""
-
-    def on_remove(self, path: bytes) -> None:
-        """Called before a file is deleted, or renamed to another path."""
-
-    def on_completing(self, path: bytes) -> None:
-        """Called before a writable file is closed, or another is renamed to its path."""
-
-    def on_completed(self, path: bytes) -> None:
-        """Called after that."""
 
     def on_request(self, packet: bytes) -> None:
         """Take a packet before the server does. It lacks its length, and a long one its middle."""
@@ -104,55 +89,29 @@ class SftpObserver:
         if kind != _INIT:
             self.pending.add(request_id)
         first, rest = _split_string(packet[5:])
-        completed = None
         if kind == _OPEN:
             flags = int.from_bytes(rest[:4])
-            is_rewrite = bool(flags & _FLAG_TRUNCATE) and not flags & _FLAG_APPEND
-            if flags & _FLAG_WRITE:
-                self._opening[request_id] = (first, is_rewrite)
-            if is_rewrite:
-                self.on_rewrite(first)
-            elif flags & _FLAG_WRITE:
-                self.on_open(first)
+            if flags & _FLAG_TRUNCATE and not flags & _FLAG_APPEND:
+                self._rewriting.add(request_id)
+                self.on_rewrite()
         elif kind == _LSTAT:
             self.on_lookup(first)
-        elif kind == _REMOVE:
-            self.on_remove(first)
         elif kind == _CLOSE:
-            self.rewritten.pop(first, None)
-            completed = self._writable.pop(first, None)
+            self.handles.discard(first)
+            self.rewritten.discard(first)
         elif kind == _EXTENDED and first == _RENAME:
-            self._rename_sources[request_id], rest = _split_string(rest)
-            completed, _ = _split_string(rest)
-            self.on_remove(self._rename_sources[request_id])
-            self.on_rewrite(completed)
-        if completed is not None:
-            self._completing[request_id] = completed
-            self.on_completing(completed)
+            self.on_rewrite()
 
     def on_reply(self, packet: bytes) -> None:
         """Like `on_request`, for a packet of the server."""
-        kind = int.from_bytes(packet[:1])
         request_id = packet[1:5]
-        self.pending.discard(request_id)
-        if (opened := self._opening.pop(request_id, None)) and kind == _HANDLE:
+        if int.from_bytes(packet[:1]) == _HANDLE:
             handle, _ = _split_string(packet[5:])
-            name, is_rewrite = opened
-            self._writable[handle] = name
-            if is_rewrite:
-                self.rewritten[handle] = name
-        source = self._rename_sources.pop(request_id, None)
-        if (path := self._completing.pop(request_id, None)) and kind == _STATUS:
-            if source and int.from_bytes(packet[5:9]) == _OK:
-                # safetensors closes its temporary file only after it has renamed it.
-                renamed = [handle for handle, name in self._writable.items() if name == source]
-                self._writable |= dict.fromkeys(renamed, path)
-            self.on_completed(path)
-
-    def on_end(self) -> None:
-        """Note that the server is about to close the files that a killed rank has left open."""
-        for path in self._writable.values():
-            self.on_completing(path)
+            self.handles.add(handle)
+            if request_id in self._rewriting:
+                self.rewritten.add(handle)
+        self.pending.discard(request_id)
+        self._rewriting.discard(request_id)
 
 
 class OpenFileObserver(SftpObserver):

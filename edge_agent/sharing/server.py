@@ -11,12 +11,14 @@ from contextlib import nullcontext, suppress
 from functools import partial
 
 from edge_agent.sharing import relay
-from edge_agent.sharing.overwrites import OverwriteDetector, RankObserver
+from edge_agent.sharing.open_files import OpenFiles
 from edge_agent.sharing.settings import SETUP_ENDED, SharingSettings, SharingStatus
 
 _MAX_STRANGERS = 32
 _STOP_LINK_TIMEOUT_S = 10
 _POLL_S = 0.05
+_MAX_NAME_BYTES = 150
+"""One warning of each kind must fit into the status file."""
 
 
 class DirectoryServer:
@@ -28,7 +30,7 @@ class DirectoryServer:
         self._gate_fd = gate_fd
         self._is_restored = threading.Event()
         self._ranks_after_setup: set[int] = set()
-        self._detector = OverwriteDetector(reports_overwrites=settings.reports_overwrites)
+        self._warnings: dict[str, str] = {}
         self._has_unfinished_rank = False
         self._lock = threading.Lock()
         self._strangers: list[socket.socket] = []
@@ -41,9 +43,10 @@ class DirectoryServer:
         """Return the current status. The caller polls it."""
         self._check_restored()
         have_setups_ended = len(self._ranks_after_setup) == self._settings.nodes - 1
-        self._detector.poll()
+        with self._lock:
+            warning = "; ".join(self._warnings.values())
         return SharingStatus(
-            overwritten=self._detector.warning,
+            warning=warning,
             have_setups_ended=have_setups_ended,
             has_unfinished_rank=self._has_unfinished_rank,
         )
@@ -62,10 +65,14 @@ class DirectoryServer:
                     relay.set_link_timeout(connection, _STOP_LINK_TIMEOUT_S)
 
     def _check_restored(self) -> None:
-        if self._is_restored.is_set() or os.fstat(self._gate_fd).st_nlink:
-            return
-        self._detector.start(os.fstat(self._gate_fd).st_ctime_ns)
-        self._is_restored.set()
+        if not os.fstat(self._gate_fd).st_nlink:
+            self._is_restored.set()
+
+    def _warn(self, rank: int, template: str, path: bytes) -> None:
+        """Keep the first warning of each kind."""
+        name = repr(path[-_MAX_NAME_BYTES:].decode(errors="replace"))
+        with self._lock:
+            self._warnings.setdefault(template, template.format(rank=rank, name=name))
 
     def _on_lookup(self, rank: int, path: bytes) -> None:
         if path.endswith(SETUP_ENDED.encode()):
@@ -116,7 +123,7 @@ class DirectoryServer:
         return rank, index
 
     def _run_sftp_server(self, connection: socket.socket, rank: int) -> None:
-        observer = RankObserver(rank, self._detector)
+        observer = relay.OpenFileObserver(OpenFiles(partial(self._warn, rank)))
         observer.on_lookup = partial(self._on_lookup, rank)
         ours, theirs = relay.local_pair()
         with theirs:
@@ -132,6 +139,5 @@ class DirectoryServer:
             try:
                 relay.relay(connection, ours, observer, nullcontext(), relay.without_following_link)
             finally:
-                observer.on_end()
                 if not observer.has_succeeded:
                     self._has_unfinished_rank = True

@@ -26,7 +26,6 @@ class SharingSettings(NamedTuple):
     """The key and the certificate that all ranks of this placement have."""
     owner: int
     """The task's user and group, as the launcher that mounts the directories knows them."""
-    reports_overwrites: bool
 
 
 class SharingStatus(NamedTuple):
@@ -35,8 +34,8 @@ class SharingStatus(NamedTuple):
     is_saving: bool = False
     """Whether this rank is writing a shared file, other than by appending to it."""
     outlives_command: bool = False
-    overwritten: str = ""
-    """The warnings about files whose data two ranks have overwritten or mixed."""
+    warning: str = ""
+    """On rank 0, about files whose data ranks have mixed. On any other, about its locks."""
     is_cut_off: bool = False
     """Whether a request to rank 0 is lost, or has had no reply since the previous report."""
     have_setups_ended: bool = False

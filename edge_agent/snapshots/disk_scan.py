@@ -14,8 +14,10 @@ from itertools import islice
 import msgspec
 
 from edge_agent.domain.frameworks import END_MARKERS
+from edge_agent.domain.save_names import ZIP_START
 from edge_agent.domain.snapshot import ChangedFile
 from edge_agent.run_files.cpu_allowance import CpuAllowance
+from edge_agent.run_files.snapshot_tree import keep_access_time
 from edge_agent.run_files.tool_credentials import has_tool_credential
 from edge_agent.snapshots.disk import DiskEntry, TaskDisk
 from edge_agent.snapshots.file_times import TICK_MS, has_reliable_times
@@ -34,7 +36,6 @@ _MAX_HOME_CPU_S = 600
 _BATCH = 2_000
 _HEAD_BYTES = 4096
 _ARCHIVES = (".ckpt", ".keras", ".npz", ".pt", ".pth", ".pth.tar", ".safetensors", ".zip")
-_ZIP_START = b"PK\x03\x04"
 _ZIP_TAIL_BYTES = 22 + 65_535
 """The end-of-central-directory record and its longest comment (APPNOTE.TXT, 4.3.16)."""
 _SAFETENSORS = ".safetensors"
@@ -201,11 +202,12 @@ def _examine(
     with suppress(FileNotFoundError):
         fd = os.open(found.name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=found.parent)
         try:
+            keep_access_time(fd)
             head = os.pread(fd, _HEAD_BYTES, 0)
             was_zip = not head and before is not None and before.is_zip
             return changed(
                 file,
-                is_zip=was_zip or head.startswith(_ZIP_START),
+                is_zip=was_zip or head.startswith(ZIP_START),
                 loses_attributes=_loses_attributes(fd, status.st_mode),
                 is_open=writers.is_open(fd, found.name),
                 is_fresh=file.changed_ms > at_ms - TICK_MS,
@@ -232,7 +234,7 @@ def _is_truncated(fd: int, entry: FileRef, head: bytes, pace: Pace) -> bool:
         return not os.pread(fd, 2, max(0, entry.size - 2)).rstrip().endswith(b"}")
     if not head:  # The writer has emptied the file, and has not yet flushed its buffer.
         return entry.path.endswith(_ARCHIVES)
-    if head.startswith(_ZIP_START):
+    if head.startswith(ZIP_START):
         return b"PK\x05\x06" not in os.pread(
             fd, _ZIP_TAIL_BYTES, max(0, entry.size - _ZIP_TAIL_BYTES)
         )

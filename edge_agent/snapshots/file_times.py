@@ -1,4 +1,4 @@
-"""Test whether the times of files show their changes. All calls block."""
+"""Test whether the times of files show their changes and reads. All calls block."""
 
 import mmap
 import os
@@ -25,6 +25,18 @@ def has_reliable_times(directory: Path) -> bool:
         except OSError:  # The disk may be full for now.
             return False
     return _results[device]
+
+
+def has_access_times(directory: Path) -> bool:
+    """Return whether the first read of a file changes its access time. `noatime` prevents that."""
+    try:
+        with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+            file.write(b"a")
+            os.utime(file.fileno(), ns=(0, 0))
+            os.pread(file.fileno(), 1, 0)
+            return os.fstat(file.fileno()).st_atime_ns > 0
+    except OSError:
+        return False
 
 
 def _notices_mapped_write(directory: Path) -> bool:

@@ -14,6 +14,7 @@ from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.shared import is_shared, shared_entries, snapshot_prefix
 from edge_agent.snapshots.disk_rules import exceptions, fingerprint
+from edge_agent.snapshots.restore_use import files_to_watch
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error
@@ -48,6 +49,8 @@ class Restored(Value, frozen=True, kw_only=True):
     warnings: tuple[str, ...] = ()
     doubts: tuple[str, ...] = ()
     """See `DiskNotes`."""
+    watched: tuple[str, ...] = ()
+    """See `files_to_watch`. It is emptied when `warnings` has the result."""
     home_bytes: int = 0
     """The disk usage of a workspace's home, as the supervisor counts it."""
     bytes_per_s: int = 0
@@ -153,8 +156,7 @@ def plan_restore(
         others = []
     if collects_shared(start, ranks[0]):
         own = _with_shared(own, shared, warnings)
-    own_directories = [entry for entry in own_disk if entry.directory]
-    files = merge_trees([own_directories, own, *others, own_disk])
+    files = merge_trees([[entry for entry in own_disk if entry.directory], own, *others, own_disk])
     kept = set[str]()
     if start.checkpoint is not None and start.checkpoint.is_inherited:
         files, kept, replaced = _with_new_upload(files, upload, old_upload)
@@ -185,7 +187,16 @@ def plan_restore(
     borrowed = tuple(entry for entry in files if fingerprint(entry) not in own_versions)
     doubts = tuple(doubt for rank in ranks[:owned] for doubt in rank.disk.doubts)
     warnings += [f"in an earlier run, {doubt}" for doubt in doubts]
-    return plan, Restored(borrowed=borrowed, cut=cut, warnings=tuple(warnings), doubts=doubts)
+    restored = Restored(borrowed=borrowed, cut=cut, warnings=tuple(warnings), doubts=doubts)
+    return plan, changed(restored, watched=_watched(start, plan))
+
+
+def _watched(start: StartRun, plan: RestorePlan) -> tuple[str, ...]:
+    """Other ranks may get their state from rank 0, whose disk also has the shared directories."""
+    if start.rank:
+        return ()
+    uploaded = set(plan.uploaded)
+    return files_to_watch([entry for entry in plan.files if entry.path not in uploaded])
 
 
 def _without_removed(rank: Manifest) -> Manifest:

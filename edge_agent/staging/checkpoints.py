@@ -41,7 +41,12 @@ from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.image_users import run_tree
 from edge_agent.run_files.progress import report_blocked
 from edge_agent.run_files.results import FindWork
-from edge_agent.run_files.shared import own_saves_checksum, shared_entries, sharing_status
+from edge_agent.run_files.shared import (
+    has_shared_save,
+    own_saves_checksum,
+    shared_entries,
+    sharing_status,
+)
 from edge_agent.run_files.snapshot_tree import (
     SnapshotReader,
 )
@@ -51,6 +56,7 @@ from edge_agent.snapshots.disk_scan import MAX_FOLLOWED, DiskScan, DiskScanner
 from edge_agent.snapshots.disk_swap import remove_borrowed
 from edge_agent.snapshots.pinned_disks import PinnedDisks
 from edge_agent.snapshots.pins import PinnedFiles, Spool
+from edge_agent.snapshots.restore_use import RestoreObserver
 from edge_agent.snapshots.snapshot_capture import DiskCapture, Freeze, in_thread_to_end
 from edge_agent.snapshots.snapshot_restore import Restored
 from edge_agent.snapshots.snapshot_upload import SnapshotUploader
@@ -92,6 +98,8 @@ _ERRORS = (RefusedError, IntertieError, OSError)
 
 AwaitRanks = Callable[[RunKey, SnapshotStep, bool], Awaitable[int]]
 """See `edge_agent.adapters.region.saves.await_ranks`."""
+Warn = Callable[[RunKey, str], Awaitable[None]]
+"""See `ProcessDriver.warn`."""
 _FinalResult = tuple[SavedCheckpoint | None, list[str]]
 
 _log = logger(__name__)
@@ -123,8 +131,10 @@ class CheckpointUploader:
         await_ranks: AwaitRanks,
         post: EventSink,
         pinned: PinnedDisks,
+        warn: Warn,
     ) -> None:
         self._pinned = pinned
+        self._warn = warn
         self._bulkhead = bulkhead
         self._directories = directories
         self._transfers = transfers
@@ -155,6 +165,7 @@ class CheckpointUploader:
                 self._await_ranks,
                 self._post,
                 self._pinned,
+                self._warn,
             )
         return self._runs[request.key]
 
@@ -200,8 +211,10 @@ class Snapshotter:
         await_ranks: AwaitRanks,
         post: EventSink,
         pinned: PinnedDisks,
+        warn: Warn,
     ) -> None:
         self._pinned = pinned
+        self._warn = warn
         self._key = request.key
         self._command = command = request.command
         self._disk = disk
@@ -225,6 +238,7 @@ class Snapshotter:
         self._delete_error = ""
         self._scanner: DiskScanner | None = None
         self._capture: DiskCapture | None = None
+        self._restore_use: RestoreObserver | None = None
         self._watching: asyncio.Task[None] | None = None
         self._scanning = asyncio.Lock()
         self._following = threading.Lock()
@@ -249,7 +263,12 @@ class Snapshotter:
         return self._disk.has_checkpoint()
 
     def close(self) -> None:
-        """Stop watching."""
+        """Stop watching, and release the restored files."""
+        self._stop_watching()
+        if self._restore_use is not None:
+            self._restore_use.close()
+
+    def _stop_watching(self) -> None:
         if self._watching is not None:
             self._watching.cancel()
 
@@ -269,6 +288,10 @@ class Snapshotter:
             and (since_ns := started_ns(self._command, directories)) is not None
         ):
             restored = Restored.read(directories)
+            has_quota = ProjectQuota.of(directories.checkpoint) is not None
+            self._restore_use = RestoreObserver(
+                self._disk.reader, restored.watched, since_ns, has_quota=has_quota
+            )
             borrowed = {entry.path for entry in restored.borrowed}
             self._scanner = DiskScanner(
                 self._disk, since_ns, borrowed, self._clock, set(restored.cut)
@@ -303,6 +326,19 @@ class Snapshotter:
             scan.notes = changed(scan.notes, cut=tuple(sorted(cut | scan.still_cut)))
         return scan
 
+    def _check_restore_use(self, scan: DiskScan, *, has_ended: bool) -> str:
+        """Return a new warning about unused files, and keep it for the run's result. Blocks."""
+        if self._restore_use is None or self._disk.is_home:
+            return ""
+        may_warn = has_ended or bool(self.policy.completed_ms)
+        warning = self._restore_use.check(scan.files, may_warn=may_warn)
+        if warning:
+            restored = Restored.read(self._disk.directories)
+            restored = changed(restored, watched=(), warnings=(*restored.warnings, warning))
+            with suppress(OSError):  # A full disk must not cost the last snapshot.
+                restored.write(self._disk.directories)
+        return warning
+
     async def _watch(self) -> None:
         """Follow the program between snapshots, and store its first saves without waiting."""
         early_left = 0 if self._command.nodes > 1 else _EARLY_SNAPSHOTS
@@ -311,7 +347,8 @@ class Snapshotter:
                 await asyncio.sleep(max(POLL_S, self._rest_s * _IDLE_REST_FACTOR))
                 async with self._scanning:
                     try:
-                        await asyncio.to_thread(self._poll)
+                        if scan := await asyncio.to_thread(self._poll):
+                            await self._warn_of_unused_restore(scan)
                     except TooManyFilesError as exc:
                         self._post(SnapshotBlocked(key=self._key, reason=self._with_remedy(exc)))
                     except _ERRORS:
@@ -321,6 +358,10 @@ class Snapshotter:
                     early_left -= 1
                     self._is_requested = True
                     self._post(SnapshotWanted(self._key))
+
+    async def _warn_of_unused_restore(self, scan: DiskScan) -> None:
+        if warning := await in_thread_to_end(self._check_restore_use, scan, has_ended=False):
+            await self._warn(self._key, warning)
 
     # -- while the task runs -----------------------------------------------------------------------
 
@@ -514,7 +555,7 @@ class Snapshotter:
         is_evicted: bool = False,
     ) -> _FinalResult:
         """Upload the disk that an ended run left. Also returns warnings for the user."""
-        self.close()
+        self._stop_watching()
         self.policy.on_end(end)
         await self._pinned.wait_for_upload(self._command)
         self._uploader.fills_cache = not is_moving  # It would only slow the owner and the move.
@@ -565,6 +606,7 @@ class Snapshotter:
             scanner = self._open_scanner()
             scan = self._scan_what_fits(scanner or DiskScanner(self._disk, 0, (), self._clock))
             is_restorable = scanner is not None and self._disk.has_checkpoint()
+            self._check_restore_use(scan, has_ended=True)
             restored = Restored.read(self._disk.directories)
             warnings = [] if self._disk.is_home else list(restored.warnings)
             if end.is_success and restored.cut:
@@ -712,6 +754,9 @@ class Snapshotter:
     ) -> SavedCheckpoint:
         started_ns = self._clock.now().boot_ns
         scan.notes = changed(scan.notes, doubts=await asyncio.to_thread(self._doubts, scan))
+        entries = (listed.entry for listed in scan.listing())
+        is_shared = await asyncio.to_thread(has_shared_save, self._command, entries, files)
+        saved = changed(saved, has_shared_save=is_shared)
         announce = partial(self._announce, saved) if announces else None
         tree = await self._uploader.upload(scan, files, replace=replace, announce=announce)
         # After a torn snapshot, which may be another rank's, the next run restores the one before.
@@ -737,7 +782,7 @@ class Snapshotter:
     def _doubts(self, scan: DiskScan) -> tuple[str, ...]:
         """Return `DiskNotes.doubts`. Later saves build on doubtful ones, so they stay. Blocks."""
         directories = self._disk.directories
-        found = (*scan.notes.doubts, sharing_status(directories).overwritten)
+        found = (*scan.notes.doubts, sharing_status(directories).warning)
         doubts = dict.fromkeys(filter(None, (*Restored.read(directories).doubts, *found)))
         return tuple(doubts)[:_MAX_DOUBTS]
 

@@ -38,6 +38,7 @@ from edge_agent.run_files.outputs import (
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.shared import sharing_status
+from edge_agent.sharing.settings import SharingStatus
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.checkpoints import CheckpointUploader
 from edge_agent.staging.installed import installed_software
@@ -136,7 +137,9 @@ class Collector:
                 self._post(SnapshotTaken(key=key, saved=saved, is_final=True))
         with self._bulkhead.catch(key, "outputs", internal_errors.append):
             if request.command.nodes > 1:
-                warnings += await asyncio.to_thread(_sharing_warnings, request, directories)
+                sharing = await asyncio.to_thread(sharing_status, directories)
+                warnings += _sharing_warnings(request, sharing)
+                result = _with_lock_condition(result, request.command, sharing)
                 await asyncio.to_thread(self._checkpoints.for_run(request.snapshot).remove_borrowed)
             found = await self._link_results(request, directories, tree.uid)
             if cut := (result.saved or self._checkpoints.for_run(request.snapshot)).cut_outputs:
@@ -328,10 +331,17 @@ class Collector:
         return ()
 
 
-def _sharing_warnings(request: Collect, directories: RunDirectories) -> list[str]:
-    status = sharing_status(directories)
+def _with_lock_condition(result: Collected, command: StartRun, status: SharingStatus) -> Collected:
+    """A short run ends before `SharedFileMonitor` has looked at it."""
+    if command.rank == 0 or not status.warning:
+        return result
+    condition = RunCondition(kind=ConditionKind.SHARED_LOCK, detail=status.warning)
+    return changed(result, conditions=(*result.conditions, condition))
+
+
+def _sharing_warnings(request: Collect, status: SharingStatus) -> list[str]:
     sharing = request.command.sharing
-    warnings = [status.overwritten] if status.overwritten else []
+    warnings = [status.warning] if status.warning else []
     # Such a rank's exit code does not count, so nothing else would show its failed write.
     if status.is_cut_off and sharing and sharing.ends_with_rank0 and not request.is_evicted:
         warnings.append(

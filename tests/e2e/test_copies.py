@@ -340,7 +340,7 @@ async def test_user_continues_a_task_and_a_workspace_of_a_lost_region(tmp_path: 
         await wait_for_event(cluster, task, "intertie task fence")
         shown = " ".join((await cli(cluster, "task", "show", "train")).split())
         (fence,) = re.findall("`intertie (task fence [^`]+)`", shown)
-        assert "resumes from snapshot 1 in east" in shown
+        assert "gets snapshot 1 in east" in shown
         assert advice in await refused("task retry train")
         file = tmp_path / "task.yaml"
         file.write_text(format_spec(user.spec(SAVE_ONCE, name="again")))

@@ -64,9 +64,8 @@ async def test_a_training_has_the_same_weights_after_an_eviction_and_a_killed_no
     cluster.crash_supervisor(node)
     await asyncio.to_thread(cluster.heal)
     message = (await training.finish()).message
-    assert not any(text in message for text in ("gang.shared", "a mix of both", "appended to")), (
-        message
-    )
+    warnings = ("gang.shared", "a mix of both", "appended to", "was locked", "without reading")
+    assert not any(text in message for text in warnings), message
     for rank in (0, 1):
         assert f"from step 12, {expected}" in (await user.logs(task, rank=rank)).decode()
 

@@ -108,8 +108,8 @@ async def test_each_failure_gets_its_recovery(cluster: RealCluster, user: User) 
     assert [int(size) >> 30 for size in (await user.logs(task)).split()] == [40] * 4 + [79]
     events = await _cli(cluster, "task", "events", task.id)
     for step in (
-        r"HARDWARE on \S+ .*79.*from the device.*costs no attempt.*resumes from snapshot 1",
-        r"COMMUNICATION on .*other nodes.*attempt 1 of 9.*resumes from snapshot 2",
+        r"HARDWARE on \S+ .*79.*from the device.*costs no attempt.*gets the files of snapshot 1",
+        r"COMMUNICATION on .*other nodes.*attempt 1 of 9.*gets the files of snapshot 2",
         r"HARDWARE on .*ECC.*log only.*attempt 2 of 9",
         r"OOM_DEVICE on .*more device memory \(at least 44GiB\).*attempt 3 of 9",
         r"USER on .*KeyError: 'label'.*does not retry",
@@ -149,7 +149,9 @@ async def test_a_training_survives_four_faults(cluster: RealCluster, user: User)
     assert ended.state is TaskState.SUCCEEDED, events
     assert _classes(ended) == ["HARDWARE", "UNKNOWN", "HANG", "OOM_DEVICE"], events
     assert (ended.attempts, ended.free_attempts) == (4, 1)
-    assert len(re.findall(r"The evidence is from .* resumes from snapshot", events)) == 4, events
+    assert len(re.findall(r"The evidence is from .* gets the files of snapshot", events)) == 4, (
+        events
+    )
 
     undisturbed = await user.wait(await submit(0, 1), LONG_S)
     assert (undisturbed.state, undisturbed.attempts) == (TaskState.SUCCEEDED, 1)

@@ -128,21 +128,57 @@ async def test_a_shared_directory_is_restored_between_all_setups_and_all_command
     assert await outputs(user, task) == ["saved 0", "saved 1"]
 
 
-@pytest.mark.heavy
-@pytest.mark.parametrize(
-    "script",
-    [
-        "[ $rank = 0 ] || meet a; echo $rank > state.pt; [ $rank = 1 ] || meet a",
-        "[ $rank = 1 ] || meet a; echo $rank > $rank; mv $rank state.pt; [ $rank = 0 ] || meet a",
-        "[ $rank = 1 ] || await state.pt; { meet a; echo $rank; } > state.pt",
-        "[ $rank = 0 ] || meet a; rm -f state.pt; echo $rank > state.pt; [ $rank = 1 ] || meet a",
-        "[ $rank = 1 ] || meet a; rm -f state.pt; echo $rank > state.pt; [ $rank = 0 ] || meet a",
-    ],
-)
-async def test_ranks_that_overwrite_one_file_are_warned(user: User, script: str) -> None:
-    ended = await user.wait(await user.submit(f"{PRELUDE}cd $shared; {script}", gang=PAIR))
+async def test_a_gang_with_a_shared_save_resumes_whatever_else_it_writes(
+    cluster: RealCluster, user: User
+) -> None:
+    script = r"""
+    [ $run != 3 ] || exec ls $INTERTIE_OUTPUT_DIR
+    echo settings > $shared/config.yaml; meet a
+    [ $run$rank != 11 ] || printf 'PK\003\004PK\005\006' > $shared/latest
+    [ $run$rank != 21 ] || cat $shared/latest
+    [ $rank = 1 ] || echo weights > $INTERTIE_OUTPUT_DIR/best-$run.pt
+    meet b; echo ready$run; sleep 600
+    """
+    task = await user.submit(PRELUDE + script, gang=PAIR)
+    for run in (1, 2):
+        await user.wait_for_log(task, b"ready%d" % run)
+        await evict(cluster, task)
+    assert await outputs(user, task) == ["best-1.pt best-2.pt", ""]
+    assert not (await user.wait(task)).message
+
+
+@pytest.mark.parametrize("lock", ["flock", pytest.param("lockf", marks=pytest.mark.heavy)])
+async def test_one_short_lock_is_in_the_log_and_the_result(user: User, lock: str) -> None:
+    program = f"import fcntl; f = open('count', 'a+'); fcntl.{lock}(f, fcntl.LOCK_EX); f.write('1')"
+    script = f'cd $shared; python3 -c "{program}; f.close()"'
+    ended = await user.wait(await user.submit(PRELUDE + script, gang=PAIR))
     assert ended.state is TaskState.SUCCEEDED, ended.message
-    assert re.search(r"state\.pt.*`gang.shared: \[\]`", ended.message)
+    assert "a shared file was locked" in ended.message
+    assert find_condition(last_run(ended).conditions, ConditionKind.SHARED_LOCK)
+    log = await user.logs(ended, rank=1, stream="stderr")
+    assert log.count(b"warning: a shared file was locked") == 1
+
+
+@pytest.mark.heavy
+async def test_the_lock_of_the_guide_excludes_other_ranks(user: User) -> None:
+    guide = (Path(__file__).parents[2] / "docs/tasks/gangs.md").read_text()
+    (locked,) = re.findall(r"```python\n(@contextlib.*?)```", guide, re.DOTALL)
+    program = f"""import contextlib, fcntl, os, pathlib, time
+{locked}
+own = open("/tmp/own", "w")
+fcntl.flock(own, fcntl.LOCK_EX)
+count = pathlib.Path("count")
+for _ in range(150):
+    with locked("lock"):
+        count.write_text(str(int(count.read_text()) + 1))
+"""
+    script = f"""
+    cd $shared; [ $rank = 1 ] || echo 0 > count
+    meet a; python3 -c {shlex.quote(program)}; meet b; cat count
+    """
+    task = await user.submit(PRELUDE + script, gang=PAIR)
+    assert await outputs(user, task) == ["300", "300"]
+    assert not (await user.wait(task)).message
 
 
 @pytest.mark.heavy
@@ -167,9 +203,7 @@ async def test_a_rank_that_replaces_its_own_files_is_not_warned(user: User) -> N
 
 
 @pytest.mark.heavy
-async def test_mixed_data_is_reported_at_once_and_after_two_moves(
-    cluster: RealCluster, user: User
-) -> None:
+async def test_mixed_data_is_reported_after_two_moves(cluster: RealCluster, user: User) -> None:
     script = """
     cd $shared; [ $run != 3 ] || exit 0
     [ $run = 1 ] || { meet a; echo ready2; exec sleep 600; }
@@ -190,7 +224,6 @@ async def test_mixed_data_is_reported_at_once_and_after_two_moves(
     """
     gang = Gang(nodes=2, shared=("$INTERTIE_CHECKPOINT_DIR",))
     task = await user.submit(PRELUDE + script, gang=gang)
-    await wait_for_condition(user, task, ConditionKind.SHARED_OVERWRITE)
     for run in (1, 2):
         await user.wait_for_log(task, b"ready%d" % run)
         await evict(cluster, task)
@@ -211,11 +244,10 @@ async def test_a_gang_that_shares_nothing_gets_back_only_its_own_files(user: Use
 
 @pytest.mark.heavy
 @pytest.mark.parametrize("use", ["fcntl.flock(f, fcntl.LOCK_EX)", "m = mmap.mmap(f.fileno(), 0)"])
-async def test_a_running_task_shows_overwrites_locks_and_mappings(user: User, use: str) -> None:
+async def test_a_running_task_shows_locks_and_mappings(user: User, use: str) -> None:
     program = f"import fcntl, mmap, time; f = open('a', 'r+b'); {use}; time.sleep(600)"
     script = f'cd $shared; echo $rank > a; meet a; python3 -c "{program}"'
     task = await user.submit(PRELUDE + script, gang=PAIR)
-    await wait_for_condition(user, task, ConditionKind.SHARED_OVERWRITE)
     await wait_for_condition(user, task, ConditionKind.SHARED_LOCK)
 
 

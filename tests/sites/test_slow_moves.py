@@ -16,7 +16,7 @@ STALLED = 0.5e6
 """In bytes per second. An upload outlasts any step of a test."""
 SLOW = 8e6
 FAST = 30e6
-RESUMED = "resumes on n1 while its last snapshot uploads"
+RESUMED = "restarts on n1 with its files while its last snapshot uploads"
 
 
 @pytest.fixture(scope="module")

@@ -143,7 +143,7 @@ def _earlier_loss(task: Task, _: Translate) -> str:
             return _("run %(n)s") % {"n": run.n} + f": {format_condition(problem, _)}"
         for failure in run.failures:
             if failure.is_retried and failure.outcome is Outcome.LOST:
-                text = _("it was lost on %(node)s, and resumed from its last save")
+                text = _("it was lost on %(node)s, and its last save was restored")
                 return text % {"node": failure.location}
     return ""
 

@@ -176,8 +176,9 @@ class CheckpointOffer(Value, frozen=True, kw_only=True):
     is_partial: bool = False
     """Whether a part of the disk was left out, so that it is restored only on request."""
     starts_clean: bool = False
-    own_saves_checksum: int = 0
     """Whether the task has no checkpoint, so that this is only its last disk."""
+    own_saves_checksum: int = 0
+    has_shared_save: bool = False
     old_saves_bytes: int = 0
     """The part of `size` that looks like saves which a newer one has replaced."""
     final_save_ms: int = 0

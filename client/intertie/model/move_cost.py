@@ -32,9 +32,12 @@ class MoveCost(Value, frozen=True, kw_only=True):
 
 
 def format_move_cost(cost: MoveCost) -> str:
-    """Return a text such as `after run 1: paused 14s, repeats 2s of work, moved 1GiB`."""
+    """Return a text such as `after run 1: paused 14s, 2s of work unsaved, moved 1GiB`.
+
+    Only the program knows whether it uses its saves, so the text does not say what is repeated.
+    """
     text = f"after run {cost.from_run}: paused {_rounded(cost.pause_ms)}, "
-    text += f"repeats {_rounded(cost.repeated_ms)} of work, "
+    text += f"{_rounded(cost.repeated_ms)} of work unsaved, "
     if not cost.snapshot_bytes:
         return text + "restored no data"
     size = format_size(cost.snapshot_bytes)

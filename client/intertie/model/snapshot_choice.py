@@ -89,13 +89,13 @@ def older_copy_notice(task: Task) -> str:
 def resume_notice(source: Task) -> str:
     """Return a warning if a task that resumes from `source` gets an older copy, or ""."""
     notice = older_copy_notice(source)
-    return f"{notice} The new task resumes from that copy." if notice else ""
+    return f"{notice} The new task gets that copy." if notice else ""
 
 
 def retry_notice(task: Task) -> str:
     """Return a warning if a retry of `task` resumes from an older copy, or ""."""
     notice = older_copy_notice(task)
-    return f"{notice} The task resumes from that copy." if notice else ""
+    return f"{notice} The task gets that copy." if notice else ""
 
 
 def has_only_last_disk(task: Task, n: int) -> bool:
@@ -161,7 +161,7 @@ def _lost_work(run: Run) -> str:
     text = f"lost {format_millis(round(run.lost_ms, -3))} of work"
     if run.checkpoint is None:
         return f"{text}; the next run starts from the beginning"
-    return f"{text}; the next run resumes from snapshot {run.checkpoint.step}"
+    return f"{text}; the next run gets the files of snapshot {run.checkpoint.step}"
 
 
 def _torn_text(task: Task, run: Run) -> str:

@@ -143,16 +143,6 @@ def set_namespace(fd: int) -> None:
     _check(_LIBC.setns(fd, 0), "setns")
 
 
-def inotify() -> int:
-    """Return a new non-blocking inotify instance."""
-    return _check(_LIBC.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify_init1")
-
-
-def inotify_watch(fd: int, path: bytes, mask: int) -> int:
-    """Watch a path, and return the number that its events have."""
-    return _check(_LIBC.inotify_add_watch(fd, path, mask), "inotify_add_watch")
-
-
 def mount(kind: str, target: str, options: str, flags: int = 0) -> None:
     """Mount a new file system."""
     name = kind.encode()

@@ -51,7 +51,7 @@ def _warnings(spec: TaskSpec) -> tuple[str, ...]:
     if checkpoint.write_time > MAX_NOTICE_MS:
         warnings.append(
             f"checkpoint.write_time: an evicted run gets at most {format_millis(MAX_NOTICE_MS)} "
-            "to save, so it resumes from its last periodic snapshot"
+            "to save, so it gets back only its last periodic snapshot"
         )
     return tuple(warnings)
 

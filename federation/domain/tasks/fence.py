@@ -144,4 +144,4 @@ def fence_advice(task: Task) -> str:
     copy = best_location(task, lambda region: region != lost)
     if copy is None:
         return f"{advice}; no other region has the task's checkpoint"
-    return f"{advice}; the task then resumes from snapshot {copy.checkpoint.step} in {copy.region}"
+    return f"{advice}; the task then gets snapshot {copy.checkpoint.step} in {copy.region}"

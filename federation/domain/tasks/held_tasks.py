@@ -116,7 +116,7 @@ def cut_outputs_hold(task: Task, now_ms: int) -> Held | None:
     command = f"intertie task retry {task.id}"
     return Held(
         reason=f"an interruption has cut off {names}, and the program has ended without writing "
-        f"it again. `{command}` removes it and resumes the program; `{command} --accept-outputs` "
+        f"it again. `{command}` removes it and runs the task again; `{command} --accept-outputs` "
         "lets the task succeed as it is",
         remedy="check that the program writes a missing file again",
         since_ms=now_ms,

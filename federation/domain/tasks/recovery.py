@@ -107,7 +107,7 @@ def explain_fallback(task: Task, run: Run, update: RunUpdate) -> str:
         return ""
     if step != ref.previous.step or step in (ref.step, run.resumed_step):
         return ""
-    return f"snapshot {ref.step} is missing or damaged, so the run resumed from snapshot {step}"
+    return f"snapshot {ref.step} is missing or damaged, so snapshot {step} was restored"
 
 
 def explain_end(run: Run, update: RunUpdate, recovery: Recovery, after: Task) -> str:
@@ -171,5 +171,5 @@ def _retry(failure: Failure, recovery: Recovery, attempt: int, spec: TaskSpec, s
         ):
             cause = "This"
         cost = f"{cause} costs no attempt."
-    start = f"resumes from snapshot {step}" if step else "has no checkpoint and starts again"
+    start = f"gets the files of snapshot {step}" if step else "has no checkpoint and starts again"
     return f"Intertie {recovery.action}{detail}. {cost} The task {start}."

@@ -65,6 +65,8 @@ def choose_snapshot(
     # A rank that never saves does not notice that its gang has made progress.
     combine = max if is_torn else min
     save_times_ms = (max(offer.write_ms, offer.final_save_ms) for offer in offers)
+    has_shared_save = any(offer.has_shared_save for offer in offers)
+    own_saves_differ = len({offer.own_saves_checksum for offer in offers}) > 1
     new = CheckpointRef(
         step=step,
         manifest=manifests[0],
@@ -72,7 +74,7 @@ def choose_snapshot(
         size=sum(offer.size for offer in offers),
         token=run.token,
         committed_ms=now_ms,
-        has_uneven_saves=len({offer.own_saves_checksum for offer in offers}) > 1,
+        has_uneven_saves=own_saves_differ and not has_shared_save,
         is_torn=is_torn and not (starts_clean or is_partial),
         is_on_trial=is_on_trial,
         going_back_ms=min(combine(offer.going_back_ms for offer in offers), now_ms),

@@ -14,6 +14,7 @@ from intertie.model.outputs import missing_outputs
 from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
 from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.task import manifests_of
+from intertie.model.texts import abbreviated
 from regional.domain.runs.checkpoints import last_disk_of, newest_checkpoint
 from regional.domain.runs.classify import Cause
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
@@ -183,10 +184,21 @@ def _message(ranks: Sequence[RegionRank], first: RegionRank) -> str:
             f"rank 0 has succeeded, and rank {running[0]} still runs; to stop the others when "
             "rank 0 ends, set gang.end_with_rank0"
         )
+    if all(run.result.outcome is Outcome.SUCCEEDED for run in ranks):
+        # The warning of one rank must not hide a different one of another.
+        warned: dict[str, RegionRank] = {}
+        for run in ranks:
+            if run.message:
+                warned.setdefault(run.message, run)
+        return abbreviated([_rank_message(run) for run in warned.values()])
     source = first if first.message else next((run for run in ranks if run.message), first)
-    if not source.message or not source.node:
-        return source.message
-    return f"rank {source.rank} on {source.node}: {source.message}"
+    return _rank_message(source)
+
+
+def _rank_message(run: RegionRank) -> str:
+    if not run.message or not run.node:
+        return run.message
+    return f"rank {run.rank} on {run.node}: {run.message}"
 
 
 def _conditions(ranks: Sequence[RegionRank]) -> tuple[RunCondition, ...]:

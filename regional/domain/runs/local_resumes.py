@@ -52,7 +52,7 @@ def resumed(placed: RegionRank, pinned: PinnedSnapshot, reason: str) -> RegionRa
     """Give a new placement its snapshot. `reason` says why the run was interrupted."""
     attempts = placed.attempts
     run = placed.with_attempts(count=attempts.count - 1, resumes=attempts.resumes + 1)
-    text = f"{reason}; it resumes on {run.node} while its last snapshot uploads"
+    text = f"{reason}; it restarts on {run.node} with its files while its last snapshot uploads"
     return changed(run.with_placement(pinned=pinned), message=text, redacted_message=text)
 
 

@@ -29,7 +29,7 @@ def gets_sftp(address: tuple[str, int], context: ssl.SSLContext) -> bool:
 
 
 def test_strangers_get_nothing_and_keep_no_rank_out() -> None:
-    settings = SharingSettings(0, 2, ["/"], program("sftp-server"), IDENTITY, 0, False)
+    settings = SharingSettings(0, 2, ["/"], program("sftp-server"), IDENTITY, 0)
     others = (gang_identity("other", "10.0.0.1:30000"), gang_identity("key", "10.0.0.1:30001"))
     with ExitStack() as stack:
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))

@@ -85,6 +85,7 @@ def snapshotter_of(request: TakeSnapshot, directories: RunDirectories) -> Snapsh
         Mock(),
         Mock(),
         AsyncMock(),
+        AsyncMock(),
     )
 
 

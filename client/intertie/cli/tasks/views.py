@@ -272,7 +272,7 @@ RUNS: View[Run] = View(
         Column("STAGING", _staging),
         Column("USEFUL", lambda run: format_duration(run.useful_ms)),
         Column("LOST", lambda run: format_duration(run.lost_ms)),
-        Column("RESUMED", lambda run: f"snapshot {run.resumed_step}" if run.resumed_step else ""),
+        Column("RESTORED", lambda run: f"snapshot {run.resumed_step}" if run.resumed_step else ""),
         Column("REASON", lambda run: _run_reason(run), brief=True),
         Column("ROLE", _role, wide=True),
         Column("TOKEN", lambda run: str(run.token), wide=True),

@@ -184,4 +184,4 @@ def test_resuming_from_the_previous_snapshot_is_an_event() -> None:
     move_to_east(harness, task)
     for _ in range(2):
         harness.update(task, RunState.RUNNING, "east", resumed_step=6)
-    assert "resumed from snapshot 6" in event(harness, task, "CHECKPOINT_FALLBACK")
+    assert "snapshot 6 was restored" in event(harness, task, "CHECKPOINT_FALLBACK")

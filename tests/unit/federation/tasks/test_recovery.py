@@ -238,7 +238,8 @@ def test_retries_of_the_region_are_explained_once_and_counted(harness: CoreHarne
             harness.update(task, state, failures=failures)
     assert [e.message for e in harness.events(task) if e.reason == "RECOVERY"] == [
         "HARDWARE on eu/n1: it broke. The evidence is from the device. Intertie retries without "
-        "the faulty hardware. A hardware fault costs no attempt. The task resumes from snapshot 3.",
+        "the faulty hardware. A hardware fault costs no attempt. "
+        "The task gets the files of snapshot 3.",
         "COMMUNICATION on eu/n2: it broke. The evidence is from the task's log only. Intertie "
         "retries on other nodes, if any are free. This used attempt 1 of 3. The task has no "
         "checkpoint and starts again.",

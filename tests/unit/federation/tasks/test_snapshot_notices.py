@@ -128,4 +128,4 @@ def test_the_cost_of_a_move_is_reported_once(node: str, old_gib: int, ending: st
     for at_ms in (started_ms + 3_000, started_ms + 9_000):
         harness.update(task, RunState.RUNNING, node=node, started_ms=at_ms, resumed_step=1)
     messages = [event.message for event in harness.events(task) if event.reason == "MOVE_COST"]
-    assert messages == [f"after run 1: paused 2s, repeats 1s of work, {ending}"]
+    assert messages == [f"after run 1: paused 2s, 1s of work unsaved, {ending}"]

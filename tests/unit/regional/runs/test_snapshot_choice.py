@@ -6,6 +6,7 @@ import pytest
 
 from intertie.model.agent_session import CheckpointOffer, StartRun
 from intertie.model.evidence import Evidence
+from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.task import OutputTree
@@ -79,6 +80,24 @@ def test_one_torn_rank_keeps_all_at_the_last_snapshot(region: Region, is_torn: b
     assert (run.checkpoint == before.checkpoint) == is_torn
     assert (run.last_disk is not None) == is_torn
     assert (run.placement.checkpointed_ms == before.placement.checkpointed_ms) == is_torn
+
+
+@pytest.mark.parametrize("has_shared_save", [False, True])
+def test_own_saves_may_differ_beside_a_shared_one(region: Region, has_shared_save: bool) -> None:
+    rank_0 = {"own_saves_checksum": 1, "has_shared_save": has_shared_save}
+    run = Job(region).offer(rank_0, own_saves_checksum=2)
+    assert present(run.checkpoint).has_uneven_saves != has_shared_save
+
+
+def test_the_result_of_a_gang_has_the_warnings_of_all_ranks(region: Region) -> None:
+    job = Job(region)
+    out = []
+    for node, start in job.starts.items():
+        evidence = {Evidence.OUTPUT_WARNING: f"warning-{start.rank}"}
+        out += region.report_ended(node, start, exit_code=0, evidence=evidence)
+    message = sent(out, RunUpdate)[-1].message
+    assert "warning-0" in message
+    assert "warning-1" in message
 
 
 def test_torn_checkpoints_keep_the_last_whole_snapshot(region: Region) -> None:

@@ -260,7 +260,7 @@ class UsageSample(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., interval: _Optional[int] = ..., start_ms: _Optional[int] = ..., end_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., cpu_used_ms: _Optional[int] = ..., memory_peak_bytes: _Optional[int] = ..., final: bool = ..., disk_bytes: _Optional[int] = ..., egress_total_bytes: _Optional[int] = ..., energy_mj: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., device_utilization: _Optional[float] = ..., device_memory_bytes: _Optional[int] = ...) -> None: ...
 
 class CheckpointOffer(_message.Message):
-    __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only", "instant_ms", "is_torn", "has_cut_save", "is_on_trial", "going_back_ms", "has_failed_early", "is_partial", "starts_clean", "write_ms", "upload_ms", "upload_bytes_per_s", "own_saves_checksum", "is_announcement", "is_pinned", "old_saves_bytes", "final_save_ms")
+    __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only", "instant_ms", "is_torn", "has_cut_save", "is_on_trial", "going_back_ms", "has_failed_early", "is_partial", "starts_clean", "write_ms", "upload_ms", "upload_bytes_per_s", "own_saves_checksum", "has_shared_save", "is_announcement", "is_pinned", "old_saves_bytes", "final_save_ms")
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
@@ -281,6 +281,7 @@ class CheckpointOffer(_message.Message):
     UPLOAD_MS_FIELD_NUMBER: _ClassVar[int]
     UPLOAD_BYTES_PER_S_FIELD_NUMBER: _ClassVar[int]
     OWN_SAVES_CHECKSUM_FIELD_NUMBER: _ClassVar[int]
+    HAS_SHARED_SAVE_FIELD_NUMBER: _ClassVar[int]
     IS_ANNOUNCEMENT_FIELD_NUMBER: _ClassVar[int]
     IS_PINNED_FIELD_NUMBER: _ClassVar[int]
     OLD_SAVES_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -305,11 +306,12 @@ class CheckpointOffer(_message.Message):
     upload_ms: int
     upload_bytes_per_s: int
     own_saves_checksum: int
+    has_shared_save: bool
     is_announcement: bool
     is_pinned: bool
     old_saves_bytes: int
     final_save_ms: int
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: bool = ..., logs_only: bool = ..., instant_ms: _Optional[int] = ..., is_torn: bool = ..., has_cut_save: bool = ..., is_on_trial: bool = ..., going_back_ms: _Optional[int] = ..., has_failed_early: bool = ..., is_partial: bool = ..., starts_clean: bool = ..., write_ms: _Optional[int] = ..., upload_ms: _Optional[int] = ..., upload_bytes_per_s: _Optional[int] = ..., own_saves_checksum: _Optional[int] = ..., is_announcement: bool = ..., is_pinned: bool = ..., old_saves_bytes: _Optional[int] = ..., final_save_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: bool = ..., logs_only: bool = ..., instant_ms: _Optional[int] = ..., is_torn: bool = ..., has_cut_save: bool = ..., is_on_trial: bool = ..., going_back_ms: _Optional[int] = ..., has_failed_early: bool = ..., is_partial: bool = ..., starts_clean: bool = ..., write_ms: _Optional[int] = ..., upload_ms: _Optional[int] = ..., upload_bytes_per_s: _Optional[int] = ..., own_saves_checksum: _Optional[int] = ..., has_shared_save: bool = ..., is_announcement: bool = ..., is_pinned: bool = ..., old_saves_bytes: _Optional[int] = ..., final_save_ms: _Optional[int] = ...) -> None: ...
 
 class DeviceError(_message.Message):
     __slots__ = ("id", "device", "code", "message", "fatal")
