@@ -5,17 +5,21 @@ damaged blob is quarantined and then counts as missing, so the next upload or pu
 """
 
 import asyncio
+import sqlite3
 from collections import defaultdict
+from contextlib import closing
 from functools import partial
 from itertools import islice
+from pathlib import Path
 
 from intertie.base.codec import decoder, encode_body
 from intertie.base.interfaces import Delete, Now, Put, StoreUnavailableError
 from intertie.base.logs import logger
+from intertie.base.sqlite_errors import translate_errors
 from intertie.base.timeouts import scaled
 from intertie.base.values import Value, changed
 from intertie.model.condition import Condition
-from serverlib.blobs.references import BATCH, BLOB, SHARD, References, StorageClass
+from serverlib.blobs.references import BATCH, BLOB, SHARD, References, StorageClass, StoredBlob
 from serverlib.blobs.store import BlobHealth, in_thread
 from serverlib.store.sweeper import Sweeper
 from serverlib.telemetry.metrics import BLOBS_DAMAGED, BLOBS_FOUND_DAMAGED, SCRUB_ENDED
@@ -49,6 +53,29 @@ class ScrubState(Value, frozen=True, kw_only=True):
 
 
 _decode = decoder(ScrubState)
+_decode_blob = decoder(StoredBlob)
+
+
+def read_needed_blobs(snapshot: Path) -> dict[str, bool]:
+    """Return the blobs that a server keeps, other than caches and transfers. Blocks.
+
+    Args:
+        snapshot: A copy of its database in SQLite.
+
+    Returns:
+        For each PROJECT/DIGEST, whether the lack of its file is known to be damage.
+    """
+    query = "SELECT key, body FROM rows WHERE shard = ? AND kind = ?"
+    needed = {}
+    with translate_errors(str(snapshot)), closing(sqlite3.connect(snapshot)) as database:
+        damaged = dict(database.execute(query, (SHARD, DAMAGED)))
+        for key, body in database.execute(query, (SHARD, BLOB)):
+            classes = _decode_blob(body).counts.keys()
+            if classes & _ALWAYS_STORED:
+                needed[key] = True
+            elif StorageClass.UPLOAD in classes:
+                needed[key] = key in damaged
+    return needed
 
 
 class Scrubber:

@@ -136,11 +136,19 @@ def inspect(backup: Backup, key: KeyFile = None, output: Output = Format.TABLE) 
 
 @app.command()
 def restore(
+    ctx: typer.Context,
     backup: Backup,
     directory: Annotated[
-        Path, typer.Option("--dir", metavar="DIR", help="New directory for the server.")
-    ],
+        Path | None,
+        typer.Option(
+            "--dir", metavar="DIR", help="New directory for the server, or that of the lab."
+        ),
+    ] = None,
     key: KeyFile = None,
+    missing_files: Annotated[
+        bool,
+        typer.Option("--missing-files", help="Only put back the stored files that a lab has lost."),
+    ] = False,
     store: Annotated[
         str,
         typer.Option(
@@ -155,11 +163,22 @@ def restore(
 ) -> None:
     """Recreate a server from a backup, on this host. Stop the old server first.
 
+    With --missing-files, the lab keeps running. It gets back the missing files that it still needs,
+    from any of its backups in the directory.
+
     Example: intertie server backup restore fed.tar --dir fed
+
+    Example: intertie server backup restore /mnt/backups --missing-files --key recovery.key
     """
     from intertie.sdk.membership import systemd as units
     from serverlib.store.backup.restore import restore as restore_backup
 
+    if missing_files:
+        reject_options(ctx, "--store", "--keep-store", "--systemd", why="with --missing-files")
+        _restore_missing_files(backup, directory, key, output)
+        return
+    if directory is None:
+        raise invalid("--dir", "is required.", remedy="Name a new directory for the server.")
     if systemd:
         units.require_systemd()
     with explain_failures():
@@ -181,6 +200,31 @@ def restore(
         lines = units.start_hint(service, config)
     for line in lines:
         print_notice(line)
+
+
+def _restore_missing_files(
+    backup: str, directory: Path | None, key: Path | None, output: Format
+) -> None:
+    from serverlib.cli.lab import missing_files, steps
+
+    lab = steps.load_lab(steps.find_directory(directory))
+    with explain_failures():
+        stores = missing_files.restore_missing_files(lab, backup, key)
+    results = []
+    lines = []
+    for store in stores:
+        missing = sorted(store.missing)
+        results.append({"server": store.server, "restored": store.restored, "missing": missing})
+        lines.append(
+            f"{store.server}: {len(store.restored)} put back, {len(missing)} still missing"
+        )
+    print_result({"stores": results}, output, lines)
+    if any(store.missing for store in stores):
+        raise error(
+            Reason.NOT_FOUND,
+            f"{backup} has no intact copy of some missing files.",
+            remedy="Try other backups. To list the files, add: -o json",
+        )
 
 
 @app.command()

@@ -174,6 +174,14 @@ def test_nightly_backups_are_small_encrypted_and_report_failures(lab: AgingLab) 
     assert "attempt failed" not in head.attempt("intertie status -o json").stdout
 
 
+def test_lost_files_return_while_the_lab_runs(lab: AgingLab) -> None:
+    head = lab.head
+    head.run(f"rm -r {STATE}/region/state/blobs/projects; systemctl start intertie-backup-lab")
+    assert "0 still missing" in head.run(f"cd /mnt; {block('Put back lost files')}")
+    assert not head.run(f"find {STATE}/region/state/blobs -user root").strip()
+    assert "canary-in-a-log" in lab.laptop.run(f"{CLIENT} task logs kept")
+
+
 def test_a_new_head_needs_only_the_backup_and_its_key(lab: AgingLab) -> None:
     task = lab.long_task()
     root_key = f"cat {STATE}/federation/root/ca-key.pem"

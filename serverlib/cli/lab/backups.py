@@ -5,8 +5,8 @@ The file has the format of a server's backup, and its paths are those of the lab
 
 import json
 import shutil
-from collections.abc import Container, Mapping
-from contextlib import suppress
+from collections.abc import Container, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
@@ -24,7 +24,7 @@ from serverlib.cli.lab.steps import LabSettings, read_table
 from serverlib.cli.lab.stored_files import FileMirror
 from serverlib.cli.server_files import load_server
 from serverlib.config import ServiceSettings
-from serverlib.store.backup.archive import LAB, BackupManifest
+from serverlib.store.backup.archive import LAB, BackupManifest, BackupOwner
 from serverlib.store.backup.encryption import create_key, encrypt, recipient_of
 from serverlib.store.backup.locations import BackupDirectory, backup_name
 from serverlib.store.backup.record import BackupRecord, record_failure, write_record
@@ -39,7 +39,7 @@ from serverlib.store.backup.workspace import workspace
 from serverlib.store.lock import StateDirLock
 
 FILE_INDEX = "stored-files.json"
-"""In a backup with stored files: for each server, the name in the mirror of each blob's path."""
+"""In a backup with stored files: its `FileIndex`."""
 _PLAN_FILE = "backup.toml"
 _RECOVERY_KEY = "recovery.key"
 _MAX_AGE_MS = 48 * HOUR_MS
@@ -102,6 +102,21 @@ def ensure_timer(lab: LabSettings) -> None:
     systemd.install_timer(name, command, ("OnCalendar=02:30", "Persistent=true"), ("Nice=10",))
 
 
+def owner_of_lab(configs: Mapping[str, ServiceSettings]) -> BackupOwner:
+    """Identify a lab in its backups, given the configurations of its servers."""
+    return replace(owner_of(configs["region"]), service=LAB)
+
+
+@contextmanager
+def lock_backups(lab: LabSettings) -> Iterator[None]:
+    """Keep other processes from writing or deleting the lab's backups. Raises STATE_DIR_IN_USE."""
+    lock = StateDirLock(lab.directory / ".backup")
+    try:
+        yield
+    finally:
+        lock.release()
+
+
 def back_up(
     lab: LabSettings,
     target: str = "",
@@ -137,16 +152,14 @@ def back_up(
         recipients=recipients or stored.recipients,
         with_files=with_files or (is_planned and stored.with_files),
     )
-    lock = StateDirLock(lab.directory / ".backup")
     try:
-        location, manifest = _save(lab, plan, may_be_first=bool(target))
+        with lock_backups(lab):
+            location, manifest = _save(lab, plan, may_be_first=bool(target), nightly=nightly)
     except (IntertieError, StoreUnavailableError, OSError) as exc:
         failure = exc if isinstance(exc, IntertieError) else _disk_error(plan, exc)
         if is_planned:
             _record_failure(lab, f"{failure.message} {failure.remedy}")
         raise failure from None
-    finally:
-        lock.release()
     if nightly:
         _write_plan(lab, plan)
         ensure_timer(lab)
@@ -189,9 +202,11 @@ def _end_separate_backups(lab: LabSettings, directory: str) -> None:
             print_notice(f"notice: cleared backup.url in {config}. Next, run: {lab.init_command}")
 
 
-def _save(lab: LabSettings, plan: BackupPlan, *, may_be_first: bool) -> tuple[str, BackupManifest]:
+def _save(
+    lab: LabSettings, plan: BackupPlan, *, may_be_first: bool, nightly: bool
+) -> tuple[str, BackupManifest]:
     configs = {part: load_server(lab.config(part)) for part in lab.parts}
-    owner = replace(owner_of(configs["region"]), service=LAB)
+    owner = owner_of_lab(configs)
     directory = BackupDirectory(plan.directory)
     if not may_be_first and not any(each.startswith(owner.series) for each in directory.names()):
         raise error(
@@ -213,7 +228,10 @@ def _save(lab: LabSettings, plan: BackupPlan, *, may_be_first: bool) -> tuple[st
         # The first pass can take hours. The second adds what the stores have named meanwhile.
         mirror.update(mirrored)
         manifest = _collect(lab, configs, mirrored, files)
+        if nightly:  # The lab itself gets the plan only after this backup has succeeded.
+            _write_plan(replace(lab, directory=files), plan)
         mirror.update(mirrored)
+        lost = sum(mirror.keep_lost(part, config) for part, config in mirrored.items())
         if mirrored:
             (files / FILE_INDEX).write_text(json.dumps(mirror.index))
         manifest = replace(manifest, owner=owner, files=describe_files(files))
@@ -221,10 +239,17 @@ def _save(lab: LabSettings, plan: BackupPlan, *, may_be_first: bool) -> tuple[st
         delete_tree(files)
         encrypt(work / "plain", work / "encrypted", plan.recipients)
         name = backup_name(owner, manifest.created_ms, is_encrypted=True)
+        mirror.write_list(name)
         directory.put(work / "encrypted", name)
     directory.prune(name, plan.keep)
-    if mirrored:
-        mirror.prune()
+    mirror.prune()
+    for path in sorted(mirror.damaged):
+        print_notice(f"warning: {path} is damaged, and was not copied.")
+    if lost:
+        print_notice(
+            f"warning: {lost} stored files are missing. To put them back: intertie server backup "
+            f"restore {directory.url} --missing-files --key FILE"
+        )
     return f"{directory.url}/{name}", manifest
 
 

@@ -34,6 +34,7 @@ from serverlib.store.backup.losses import restore_warning
 from serverlib.store.backup.restore import SQLITE, configure, open_backup, write_file
 from serverlib.store.backup.workspace import workspace
 from serverlib.store.durable import sync_directory
+from serverlib.store.open import is_postgres
 
 _COMMITTED = ".restored"
 _CONNECT_TIMEOUT_S = 5
@@ -73,6 +74,8 @@ def restore_lab(
                 for key, path in manifest.settings.items()
                 if key.startswith(f"{part}.")
             }
+            if is_postgres(read_config(staged.config(part)).get("store", "")):
+                print_notice(f"notice: the {part} now uses SQLite instead of PostgreSQL.")
             configure(files / part, directory, replace(manifest, settings=settings), SQLITE)
             write_private(files / part / STATE / RESTORED, b"")
         _extract_blobs(staged, FileMirror(Path(location).parent, manifest.owner.series), key_file)

@@ -62,6 +62,11 @@ class BackupDirectory:
             listing = open_bucket(self._bucket, os.environ).list_with_delimiter(self._prefix)
         return sorted(meta["path"].rpartition("/")[2] for meta in listing["objects"])
 
+    def of_series(self, series: str) -> list[str]:
+        """Return the names of one server's backups, newest first."""
+        matches = filter(None, map(_NAME.fullmatch, reversed(self.names())))
+        return [match[0] for match in matches if match["series"] == series]
+
     def newest(self, series: str = "") -> str:
         """Return the name of the newest backup.
 
@@ -109,9 +114,8 @@ class BackupDirectory:
     def prune(self, latest: str, keep: int) -> None:
         """Keep `keep` backups of the server that has just written `latest`, and delete the rest."""
         series = latest.rpartition("-")[0]
-        matches = filter(None, map(_NAME.fullmatch, self.names()))
-        others = [match[0] for match in matches if match["series"] == series and match[0] != latest]
-        for name in sorted(others, reverse=True)[keep - 1 :]:
+        others = [name for name in self.of_series(series) if name != latest]
+        for name in others[keep - 1 :]:
             if self.is_local:
                 Path(self.url, name).unlink(missing_ok=True)
                 continue

@@ -20,7 +20,9 @@ _LAB = (
     "within minutes. Retry or cancel each: intertie task list --state HELD",
     "Native tasks, which bypass the federation, are not held and can run again.",
     "Repeat removals of people and workers, and changes of sharing, secrets and budgets.",
+    "Tasks that were deleted since are back. Ask their users to delete them again.",
     "People who joined later need a new invitation.",
+    "Repeat --archive if workers have another architecture.",
 )
 
 

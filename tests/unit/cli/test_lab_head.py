@@ -25,13 +25,9 @@ from intertie.sdk.membership.config_file import edit_config, read_config
 from intertie.sdk.membership.values import TOKEN, JoinToken
 from serverlib.cli.lab import identities, steps
 from serverlib.cli.lab.release import LabRelease, ReleasedArchive, sign_release, verify_release
-from serverlib.cli.lab.stored_files import FileMirror
 from serverlib.cli.server_files import load_server
-from serverlib.config import ServiceSettings
 from serverlib.rpc.conditions.sources import expiry
-from serverlib.store.backup.encryption import create_key
 from serverlib.store.backup.source import find_source
-from serverlib.store.ownership import OWNER_FILE
 
 ARCHIVE = ReleasedArchive(build="0.10.0-aa", sha256="0" * 64, size_bytes=1)
 RELEASE = LabRelease(serial=7, archives={"x86_64": ARCHIVE}, nodes=("w1",))
@@ -135,28 +131,3 @@ def test_the_head_does_not_use_its_own_forwarded_port(
 def test_the_console_follows_a_new_address(lab: steps.LabSettings) -> None:
     AddressChange("a.net", "b.net").in_service(lab.config("federation"))
     assert read_config(lab.config("federation"))["console.url"] == "https://b.net:8443"
-
-
-def test_the_mirror_follows_the_blobs_and_counts_damage(tmp_path: Path) -> None:
-    root = tmp_path / "blobs"
-    kept, deleted, damaged = (f"projects/p/aa/{digit * 64}" for digit in "abc")
-    (root / kept).parent.mkdir(parents=True)
-    for path in (OWNER_FILE, kept, deleted, damaged):
-        (root / path).write_text(path)
-    recipient = create_key(tmp_path / "key")
-
-    def night() -> FileMirror:
-        mirror = FileMirror(tmp_path, "lab", [recipient])
-        mirror.update({"region": ServiceSettings(state_dir=tmp_path)})
-        mirror.prune()
-        return mirror
-
-    names = night().index["region"]
-    (root / deleted).unlink()
-    mirror = night()
-    os.truncate(mirror.directory / names[damaged], 200)
-    root.rename(tmp_path / "unmounted")
-    with pytest.raises(FileNotFoundError):
-        night()
-    assert mirror.extract(names, root, tmp_path / "key") == 2
-    assert [path.read_text() for path in root.glob("projects/*/*/*")] == [kept]
