@@ -21,6 +21,7 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.identity.check import PeerCheck
 from intertie.identity.clock_trust import ClockTrust
 from intertie.identity.identity import Identity
+from intertie.identity.issuers import TrustAnchors
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import Role
 from intertie.transport.channel import MAX_RESPONSE_BYTES, PERSISTENT_MS
@@ -104,14 +105,16 @@ class Server:
     ) -> None:
         self._identity = identity
         self._metrics = metrics
+        self._other_regions: Callable[[], bytes] = bytes
         self._clock = clock
         self.clock_trust = ClockTrust()
         self._server = grpc.aio.server(options=_channel_arguments(options, identity))
         self._authorization = AuthorizationLayer(methods, home_region=home_region)
         self.streams = OpenStreams(check, clock, metrics)
         self.shares = Shares(home_region)
+        identification = IdentityLayer(check, self._anchors, clock, self.clock_trust)
         self._chain = Chain(
-            [MetricsLayer(metrics, clock), IdentityLayer(check, clock, self.clock_trust)],
+            [MetricsLayer(metrics, clock), identification],
             self.shares,
             [
                 LoggingLayer(),
@@ -165,11 +168,13 @@ class Server:
         Args:
             address: `host:port`. Port 0 picks a free port.
             anonymous: Accept peers without a certificate, for joining.
-            client_roots: Returns further trust anchors for client certificates, as PEM.
+            client_roots: For a gateway, returns the anchors of the other regions, as PEM.
 
         Raises:
             IntertieError: PORT_IN_USE, or CONFIG_INVALID for an address that cannot be bound.
         """
+        if not anonymous:
+            self._other_regions = client_roots
         credentials = server_credentials(
             self._identity, self._metrics, anonymous=anonymous, client_roots=client_roots
         )
@@ -177,6 +182,17 @@ class Server:
             return self._server.add_secure_port(address, credentials)
         except RuntimeError as exc:
             raise _bind_error(address) from exc
+
+    def _anchors(self) -> TrustAnchors:
+        own = self._identity.current
+        region = own.identity.region
+        return TrustAnchors(
+            trust_domain=self._identity.federation,
+            federation=own.trust_pem,
+            region=region,
+            own_region=own.region_trust_pem if region else b"",
+            other_regions=self._other_regions() if region else own.region_trust_pem,
+        )
 
     async def start(self) -> None:
         """Add the health and reflection services, and start serving."""

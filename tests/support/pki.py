@@ -187,6 +187,9 @@ def _forged(
         .add_extension(usage, critical=True)
         .add_extension(x509.ExtendedKeyUsage(list(forgery.purposes)), critical=False)
     )
+    # Without it, TLS cannot choose between two CAs of one name.
+    key_id = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key())
+    builder = builder.add_extension(key_id, critical=False)
     if names:
         builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
     return builder.sign(authority.key, hashes.SHA256())

@@ -73,7 +73,7 @@ def verify_request(ca: Authority, cert_pem: bytes, csr_pem: bytes, signature: by
 def _issuers(ca: Authority, cert_pem: bytes) -> list[x509.Certificate]:
     """Return the CAs to accept. At the federation, as in TLS, these include earlier ones."""
     if ca.region is not None:
-        return [ca.cert, ca.root]
+        return [ca.cert]
     roots = (ca.root, *ca.old_roots)
     try:
         presented = x509.load_pem_x509_certificates(cert_pem)[1:2]

@@ -111,7 +111,7 @@ def _chain(host: str, port: int, timeout_s: float) -> list[x509.Certificate]:
         with _connect(host, port, proxy, timeout_s) as plain:
             step = "failed to connect to all addresses"
             with context.wrap_socket(plain) as secure:
-                return [x509.load_der_x509_certificate(der) for der in _unverified_chain(secure)]
+                return [x509.load_der_x509_certificate(der) for der in unverified_chain(secure)]
     except (OSError, ValueError) as exc:
         if proxy is not None:
             raise proxy.unreachable(f"{host}:{port}", str(exc)) from exc
@@ -128,14 +128,15 @@ def _connect(host: str, port: int, proxy: Proxy | None, timeout_s: float) -> soc
     return proxy.connect(host, port, timeout_s)
 
 
-def _unverified_chain(secure: ssl.SSLSocket) -> list[bytes]:
+def unverified_chain(secure: ssl.SSLSocket | ssl.SSLObject) -> list[bytes]:
+    """Return the certificates that the peer has sent, leaf first, as DER."""
     # This method is public since Python 3.13. Before that it is on the inner object, where pip and
     # truststore also use it.
     public: Any = getattr(secure, "get_unverified_chain", None)
     if public is not None:
         return cast(list[bytes], public())
-    inner: Any = secure._sslobj  # type: ignore[attr-defined]  # noqa: SLF001 - see above
-    return [cert.public_bytes(_DER) for cert in inner.get_unverified_chain()]
+    inner: Any = secure._sslobj  # type: ignore[union-attr]  # noqa: SLF001 - see above
+    return [cert.public_bytes(_DER) for cert in inner.get_unverified_chain() or ()]
 
 
 def _untrusted_error(target: str, why: str) -> IntertieError:

@@ -1,6 +1,7 @@
 """What a scheduler sends to its data server, as JSON."""
 
 from intertie.base.values import Value
+from intertie.identity.issuers import TrustAnchors
 from serverlib.blobs.http_client import BlobRoute
 
 
@@ -12,8 +13,7 @@ class WorkerSettings(Value, frozen=True, kw_only=True):
         uploads: The directory of unfinished uploads.
         url_key: Signs tickets.
         identity_pem: The scheduler's key and certificates.
-        trust_pem: The anchors for the certificates of nodes and other regions.
-        home: The trust domain of the region's own nodes.
+        anchors: The CAs of the region's own nodes and of other regions.
         listeners: Inherited TCP sockets.
         control: An inherited Unix socket, which takes one `FetchJob` for each connection.
     """
@@ -22,8 +22,7 @@ class WorkerSettings(Value, frozen=True, kw_only=True):
     uploads: str
     url_key: bytes
     identity_pem: bytes
-    trust_pem: str
-    home: str
+    anchors: TrustAnchors
     listeners: tuple[int, ...]
     control: int
 

@@ -17,6 +17,7 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.base.values import changed
+from intertie.identity.issuers import TrustAnchors
 from intertie.identity.load import IdentityDirectory
 from serverlib.blobs.data_server.messages import BlobTicket, FetchJob, WorkerSettings
 from serverlib.blobs.http_client import IDLE_TIMEOUT_S, BlobRequestError
@@ -129,14 +130,17 @@ class DataServer:
 
     def _current_settings(self) -> WorkerSettings:
         own = self._identity.current
-        assert own.identity.spiffe_id is not None, "a scheduler has an ID"
         return WorkerSettings(
             root=self._blobs.url,
             uploads=str(self._blobs.staging),
             url_key=self._key,
             identity_pem=own.key_pem + own.cert_pem,
-            trust_pem=own.region_trust_pem.decode() + self.regions_trust_pem,
-            home=own.identity.spiffe_id.trust_domain,
+            anchors=TrustAnchors(
+                trust_domain=self._identity.federation,
+                region=own.identity.region,
+                own_region=own.region_trust_pem,
+                other_regions=self.regions_trust_pem.encode(),
+            ),
             listeners=tuple(each.fileno() for each in self._listeners),
             control=self._control.fileno(),
         )

@@ -13,13 +13,13 @@ import re
 import resource
 import signal
 import socket
+import ssl
 import struct
 import sys
 from collections.abc import AsyncIterator
 from contextlib import aclosing, closing, suppress
 from http import HTTPStatus
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import msgspec
 import uvicorn
@@ -30,6 +30,9 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from intertie.base.garbage_collection import tune_allocator
 from intertie.errors import IntertieError
+from intertie.identity.check import read_leaf
+from intertie.identity.issuers import TrustAnchors
+from intertie.transport.pinning import unverified_chain
 from serverlib.blobs.data_server.messages import BlobTicket, FetchJob, WorkerSettings
 from serverlib.blobs.http_client import (
     IDLE_TIMEOUT_S,
@@ -62,17 +65,24 @@ class _WrongContentError(Exception):
 class _PeerConnection(H11Protocol):
     """Gives requests the caller's SPIFFE ID, and limits the connections of each caller."""
 
-    home = ""
+    anchors: TrustAnchors
     party = ""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as in uvicorn
         super().connection_made(transport)
-        names = dict(transport.get_extra_info("peercert").get("subjectAltName", ()))
-        peer = names.get("URI", "")
-        self.app_state = {"peer": peer}
-        # Another region can issue as many identities as it likes, also with a port or capitals.
-        domain = urlsplit(peer).hostname or ""
-        self.party = peer if domain == self.home else domain
+        chain = unverified_chain(transport.get_extra_info("ssl_object"))
+        chain_pem = "".join(map(ssl.DER_cert_to_PEM_cert, chain)).encode()
+        try:
+            peer = read_leaf(chain_pem, self.anchors.trust_domain)
+        except IntertieError:
+            peer = None
+        if peer is None or not self.anchors.accept(peer.region, chain_pem):
+            self.app_state = {"peer": ""}
+            transport.abort()
+            return
+        self.app_state = {"peer": str(peer)}
+        # Another region can issue as many identities as it likes.
+        self.party = str(peer if peer.region == self.anchors.region else peer.region)
         parties = [each.party for each in self.connections if isinstance(each, _PeerConnection)]
         if parties.count(self.party) > MAX_CONNECTIONS:
             transport.abort()
@@ -93,9 +103,10 @@ class _Worker(BoundedHttpServer):
             timeout_keep_alive=int(IDLE_TIMEOUT_S),
         )
         config.load()
-        config.ssl = mutual_tls(settings.identity_pem, settings.trust_pem, is_server=True)
+        trust_pem = settings.anchors.own_region + settings.anchors.other_regions
+        config.ssl = mutual_tls(settings.identity_pem, trust_pem.decode(), is_server=True)
         super().__init__(config)
-        _PeerConnection.home = settings.home
+        _PeerConnection.anchors = settings.anchors
         self._settings = settings
         self._scheduler_pid = scheduler_pid
         self._tokens = Tokens(settings.url_key)

@@ -2,7 +2,7 @@
 
 There are three checks, in order:
 1. The caller's role may call the method (`serverlib.rpc.methods`).
-2. On a region's server, a regional identity belongs to that region.
+2. On a region's own port, the peer belongs to that region. So no replica can forward a call to it.
 3. The resource in the request belongs to the caller's project or region.
 
 An error never reveals whether a resource exists.
@@ -22,8 +22,6 @@ OWNED_BY: Mapping[Role, str] = {
     Role.SCHEDULER: "regions",
 }
 """For each role, the resource collection in which it may access only its own member."""
-
-_REGIONAL = frozenset({Role.SCHEDULER, Role.OPERATOR, Role.NODE})
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,8 +68,8 @@ class AuthorizationLayer:
         """Reject an unauthorized call."""
         caller = call.identity
         self._rules[call.method].check(caller)
-        if self._home_region is not None and caller.role in _REGIONAL:
-            self._check_home(caller)
+        if self._home_region is not None and call.peer.role is not Role.ANONYMOUS:
+            self._check_home(call.peer)
         if caller.role in OWNED_BY and call.request is not None:
             for field in ("parent", "name"):
                 name = getattr(call.request, field, None)

@@ -5,14 +5,16 @@ the peer sends its time, the layer also checks for clock skew.
 """
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import lru_cache
 from typing import cast
 
 from intertie.base.interfaces import Clock
 from intertie.errors import Reason, error, invalid
-from intertie.identity.check import PeerCheck, clock_skew_error
+from intertie.identity.check import CACHED_LEAVES, PeerCheck, clock_skew_error
 from intertie.identity.clock_trust import ClockTrust
 from intertie.identity.identity import ANONYMOUS, Identity
+from intertie.identity.issuers import TrustAnchors
 from intertie.identity.profile import MAX_SKEW_MS
 from intertie.identity.spiffe import Role, parse
 from intertie.transport.metadata import CLOCK_KEY
@@ -50,8 +52,16 @@ JURISDICTION_KEY = "intertie-place"
 class IdentityLayer:
     """Sets `call.peer`, `call.identity` and `caller()`, and reports peer clocks to `ClockTrust`."""
 
-    def __init__(self, check: PeerCheck, clock: Clock, clock_trust: ClockTrust) -> None:
+    def __init__(
+        self,
+        check: PeerCheck,
+        anchors: Callable[[], TrustAnchors],
+        clock: Clock,
+        clock_trust: ClockTrust,
+    ) -> None:
         self._check = check
+        self._anchors = anchors
+        self._is_accepted = lru_cache(maxsize=CACHED_LEAVES)(TrustAnchors.accept)
         self._clock = clock
         self._clock_trust = clock_trust
 
@@ -85,10 +95,20 @@ class IdentityLayer:
         if isinstance(context, LocalContext):
             self._check.revalidate(context.identity, call.arrived)
             return context.identity
-        pem = _first(call.context.auth_context().get("x509_pem_cert"))
+        properties = call.context.auth_context()
+        pem = _first(properties.get("x509_pem_cert"))
         if pem is None:
             return ANONYMOUS
-        return self._check(pem, call.arrived)
+        peer = self._check(pem, call.arrived)
+        chain_pem = pem + (_first(properties.get("x509_pem_cert_chain")) or b"")
+        if not self._is_accepted(self._anchors(), peer.region, chain_pem):
+            owner = f"region {peer.region}" if peer.region else "the federation"
+            raise error(
+                Reason.IDENTITY_INVALID,
+                f"The certificate of {peer} was not issued by the CA of {owner}.",
+                remedy="Join again, or have that CA issue it (intertie admin ca issue).",
+            )
+        return peer
 
     def _check_client(self, call: Call, value: str) -> None:
         """Refuse a client with another protocol or a wrong clock."""

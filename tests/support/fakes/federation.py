@@ -71,6 +71,7 @@ class FakeFederation(Peer[FromRegion], pb_grpc.FederationSessionServiceServicer)
         self.session_error: IntertieError | None = None
         self.refused_sessions = 0
         self.shard_epoch = 1
+        self.regions_trust_pem = ""
         self.hellos: list[RegionHello] = []
         self.received: list[FromRegion] = []
         self.updates: dict[str, RunUpdate] = {}
@@ -204,6 +205,7 @@ class FakeFederation(Peer[FromRegion], pb_grpc.FederationSessionServiceServicer)
                 protocol=PROTOCOL_MAX,
                 generation=1,
                 shard_epoch=self.shard_epoch,
+                regions_trust_pem=self.regions_trust_pem,
             )
         )
         # A region can close its session at any time, so the real federation also resends these.
