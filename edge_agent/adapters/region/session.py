@@ -12,6 +12,7 @@ import grpc.aio
 
 from edge_agent.adapters.health import DeviceHealth
 from edge_agent.adapters.region.logs import LogReads
+from edge_agent.domain.command_paths import unsafe_path_error
 from edge_agent.domain.events import (
     EventSink,
     HeartbeatSent,
@@ -313,7 +314,11 @@ class SessionToRegion:
             message = FROM_SCHEDULER.receive(envelope, self._on_refused)
             if message is None:
                 continue
-            if isinstance(message, AgentRead):
+            command = message.command if isinstance(message, PrepareRun) else message
+            if isinstance(command, StartRun) and (problem := unsafe_path_error(command)):
+                _log.error("ALARM: the region has sent an unsafe command", error=problem)
+                self._on_refused(envelope, error(Reason.INVALID_FIELD, problem))
+            elif isinstance(message, AgentRead):
                 if self._reads is not None:
                     self._reads.read(message)
             elif isinstance(message, DialBack):
@@ -333,7 +338,7 @@ class SessionToRegion:
                 self._post(RegionMessage(session=self._number, message=message))
 
     def _on_refused(self, envelope: session_pb2.SchedulerMessage, exc: IntertieError) -> None:
-        """Answer a command that has an unknown strict part."""
+        """Answer a command that has an unknown strict part, or an unsafe path."""
         if envelope.HasField("stop_run"):
             # The region records its own outcome. An eviction stops the run and loses no work.
             envelope.stop_run.outcome = OUTCOME_EVICTED

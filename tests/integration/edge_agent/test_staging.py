@@ -65,14 +65,6 @@ async def test_missing_blob_ends_run_with_evidence(site: Site, agent: Agent) -> 
     assert end.boot_ms == 0
 
 
-async def test_path_traversal_is_rejected(site: Site, agent: Agent) -> None:
-    digest = await site.region.blobs.put(b"x")
-    command = site.command("/bin/true", **site.files(("../../x", digest, 1, 0o644)))
-    site.region.send("n1", command)
-    end = await site.region.ended(command)
-    assert "files[0].path" in end.evidence[Evidence.STAGING_USER]
-
-
 async def test_unusable_path_does_not_count_against_the_node(site: Site, agent: Agent) -> None:
     files = site.files(("data", await site.region.blobs.put(b"x"), 1, 0o644))
     tree = encode_manifest(Manifest(files=()))
