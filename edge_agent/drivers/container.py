@@ -45,6 +45,7 @@ from intertie.errors import invalid
 from intertie.model import inputs
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import WORK_PREFIX
+from intertie.model.run_record import CONSTRAINTS_FILE
 from intertie.tree.paths import local_name, portable_name
 
 SHM_BYTES = 1 << 30
@@ -83,7 +84,8 @@ def working_directory(command: StartRun, source: Image | None, work: str = INSID
             return own
     items = (*command.data, *command.model_weights)
     # The region adds each input that is a single uploaded file to `files`.
-    has_code = len(execution.files) > sum(map(inputs.is_file_blob, items))
+    uploads = sum(ref.path != CONSTRAINTS_FILE for ref in execution.files)
+    has_code = uploads > sum(map(inputs.is_file_blob, items))
     return work if has_code or (items and own == "/") else own
 
 

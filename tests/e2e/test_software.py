@@ -263,7 +263,7 @@ async def test_a_rerun_has_the_old_code_image_and_packages(
     assert await output(user, again) == f"{name} 1.0\nold new\n"
     spec = (await user.client.with_details(again)).spec
     assert spec is not None
-    pin = f"{name}==1.0  # pinned by rerun"
+    pin = "-c .intertie-constraints.txt"
     assert spec.run.python == PythonSpec(file="requirements.txt", requirements=(pin,))
 
 

@@ -33,7 +33,7 @@ async def test_a_task_that_ran_out_of_memory_explains_itself(
     task = await user.wait(await user.create(spec_from_dict(fields), base=tmp_path))
     shown = re.sub(" +", " ", printed(cluster, "task", "show", task.id))
     assert "command python3 grow.py https://***@host/x\n" in shown
-    assert f"git commit {commit} (clean)\n" in shown
+    assert f"git commit {commit}\n" in shown
     assert "resources 1 CPU, 64.0MiB memory" in shown
     assert float(re.findall(r"peak memory ([0-9.]+)MiB of 64.0MiB", shown)[0]) > 60
     assert float(re.findall(r"mean cpu use ([0-9.]+) of 1", shown)[0]) > 0

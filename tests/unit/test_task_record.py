@@ -110,19 +110,16 @@ def test_packages_have_no_credentials_and_no_files_of_the_host(tmp_path: Path) -
     assert len(flood.packages) == 5_000 - flood.omitted < 1_500
 
 
-def test_the_commit_describes_the_uploaded_directory(tmp_path: Path) -> None:
+def test_an_upload_records_only_the_id_of_its_commit(tmp_path: Path) -> None:
     def packed(workdir: str) -> TaskSpec:
         return pack(TaskSpec(run=RunSpec(command=("true",), workdir=workdir)), tmp_path).spec
 
-    for name in ("code", "ignored"):
-        (tmp_path / name).mkdir()
-        (tmp_path / name / "a.py").touch()
-    (tmp_path / ".gitignore").write_text("ignored\n")
+    (tmp_path / "code").mkdir()
+    (tmp_path / "code/a.py").touch()
     commit = commit_all(tmp_path)
     (tmp_path / "untracked.py").touch()
-    assert git_commit(packed("code")) == (commit, False)
-    assert git_commit(packed(".")) == git_commit(packed("ignored")) == (commit, True)
-    assert git_commit(packed("")) == git_commit(without_payload(packed("code"))) == ("", False)
+    assert git_commit(packed("code")) == git_commit(packed(".")) == commit
+    assert git_commit(packed("")) == git_commit(without_payload(packed("code"))) == ""
 
 
 @pytest.mark.parametrize(

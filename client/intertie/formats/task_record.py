@@ -4,7 +4,7 @@ import re
 import shlex
 
 from intertie.formats.text import format_accelerators, format_cores, format_size
-from intertie.model.run_record import DIRTY_SUFFIX, GIT_COMMIT_VARIABLE
+from intertie.model.run_record import GIT_COMMIT_VARIABLE
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from intertie.model.variants import with_variant
@@ -45,10 +45,9 @@ def format_resources(spec: TaskSpec) -> str:
     return ", ".join(parts) + (f", on each of {nodes} nodes" if nodes > 1 else "")
 
 
-def git_commit(spec: TaskSpec) -> tuple[str, bool]:
-    """Return the commit of the uploaded files or "", and whether they differed from it."""
-    value = spec.run.env.get(GIT_COMMIT_VARIABLE, "")
-    return value.removesuffix(DIRTY_SUFFIX), value.endswith(DIRTY_SUFFIX)
+def git_commit(spec: TaskSpec) -> str:
+    """Return the commit that was checked out when the task's files were uploaded, or ""."""
+    return spec.run.env.get(GIT_COMMIT_VARIABLE, "")
 
 
 def run_time_ms(task: Task, now_ms: int) -> int:

@@ -8,10 +8,12 @@ from enum import StrEnum
 
 from intertie.base.values import Value, changed
 from intertie.model.spec import TaskSpec
+from intertie.model.task import ArrayStatus, Task
 
 GIT_COMMIT_VARIABLE = "TASK_GIT_COMMIT"
-"""In `run.env`: the commit of the uploaded files, with `DIRTY_SUFFIX` if they differ from it."""
-DIRTY_SUFFIX = "-dirty"
+"""In `run.env`: the commit that was checked out. The uploaded files may differ from it."""
+CONSTRAINTS_FILE = ".intertie-constraints.txt"
+"""In `run.files` of a rerun: the package versions of the earlier run."""
 MAX_POINTS = 120
 MIN_STEP_MS = 60_000
 MAX_SOFTWARE_BYTES = 64 << 10
@@ -23,6 +25,17 @@ def without_annotations(spec: TaskSpec) -> TaskSpec:
     """Return a spec without its annotations and git commit, which may differ for the same task."""
     env = {name: value for name, value in spec.run.env.items() if name != GIT_COMMIT_VARIABLE}
     return changed(spec, annotations={}, run=changed(spec.run, env=env))
+
+
+def image_origins(task: Task, array: ArrayStatus | None) -> dict[str, str]:
+    """Return the region that resolved each image digest. Later runs only inherit a digest.
+
+    `array` is the status of the task's array. If 0.6.0 has stored it, it names no region.
+    """
+    origins = dict(array.image_regions) if array else {}
+    for run in task.runs:
+        origins.setdefault(run.image_digest, run.region)
+    return origins
 
 
 class PackageOrigin(StrEnum):

@@ -340,7 +340,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     were cancelled before their turn. `pending` includes the members that are still to be created.
     `regions`, `writers` and `output_bytes` describe the outputs of the members that succeeded.
     `image_digests` has the first digest that a member reported for each variant (as text,
-    because stored mappings need string keys).
+    because stored mappings need string keys). `image_regions` has who reported each digest.
     """
 
     size: int
@@ -356,6 +356,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     writers: tuple[str, ...] = ()
     output_bytes: int = 0
     image_digests: Mapping[str, str] = field(default_factory=dict)
+    image_regions: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def uncreated(self) -> int:

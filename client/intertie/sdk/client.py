@@ -661,9 +661,11 @@ class Client(WorkspaceCalls, ServiceCalls):
         from intertie.sdk.calls import rerun  # slow to import
 
         task = await self.get_task(name)
-        (spec,) = await self.link_pipeline([await rerun.rerun_spec(self, task, changes or {})])
+        spec, constraints = await rerun.rerun_spec(self, task, changes or {})
+        (spec,) = await self.link_pipeline([spec])
         try:
-            return await self.create_task(spec, request_id=request_id)
+            with rerun.constraints_upload(constraints) as files:
+                return await self.create_task(spec, request_id=request_id, files=files)
         except IntertieError as exc:
             raise rerun.with_expiry_explained(exc, task) from None
 

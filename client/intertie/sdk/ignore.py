@@ -5,7 +5,6 @@ Each directory contributes its `.intertieignore`, or its `.gitignore` if it has 
 
 import os
 import re
-import subprocess
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,6 +15,7 @@ from pathspec import GitIgnoreSpec
 
 from intertie.errors import invalid
 from intertie.model.secrets import CREDENTIAL_PATHS
+from intertie.sdk.git import exclude_files, repository_of, tracked_files
 
 IGNORE_FILE = ".intertieignore"
 _CREDENTIALS = tuple(f"/{path}" for path in CREDENTIAL_PATHS)
@@ -42,19 +42,18 @@ class IgnoreRules:
     """
 
     def __init__(self, root: Path) -> None:
-        self._top = next((p for p in (root, *root.parents) if (p / ".git").exists()), root)
+        repository = repository_of(root)
+        self._top = repository or root
         self._tracked: set[str] = set()
         self._only_tracked: set[str] = set()
         inherited: list[_Rule] = []
-        if (self._top / ".git").exists():
-            config = os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"
-            for file in (
-                _git(self._top, "config", "--path", "core.excludesFile") or f"{config}/git/ignore",
-                _git(self._top, "rev-parse", "--git-path", "info/exclude") or ".git/info/exclude",
-            ):
-                inherited += _read(self._top / file, self._top)
-            for name in filter(None, _git(root, "ls-files", "-z").split("\0")):
-                self._tracked.update(accumulate(f"{root}/{name}".split("/"), "{}/{}".format))
+        if repository is not None:
+            for file in exclude_files(repository):
+                inherited += _read(file, repository)
+            top = str(repository).rstrip("/")
+            for path in (f"{top}/{name}" for name in tracked_files(repository)):
+                if path.startswith(str(root)):
+                    self._tracked.update(accumulate(path.split("/"), "{}/{}".format))
         self._rules = {str(self._top).rstrip("/"): inherited + _rules_of(self._top)}
         above = [path for path in (root, *root.parents) if self._top in path.parents]
         if any(self.excludes(str(path), is_directory=True) for path in reversed(above)):
@@ -129,13 +128,3 @@ def _parse(lines: Iterable[str], base: Path, *, from_git: bool) -> Iterator[_Rul
         with suppress(ValueError, re.error):  # In git, too, a malformed pattern matches nothing.
             pattern = GitIgnoreSpec.from_lines([glob + _END])
             yield _Rule(f"{base}/", pattern, line.startswith("!"), line.endswith("/"), from_git)
-
-
-def _git(directory: Path, *arguments: str) -> str:
-    """Return the output of a git command; empty if it fails or git is not installed."""
-    command = ["git", "-c", "core.fsmonitor=", *arguments]
-    try:
-        done = subprocess.run(command, cwd=directory, capture_output=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
-        return ""
-    return os.fsdecode(done.stdout).removesuffix("\n")

@@ -30,7 +30,6 @@ async def show_task(visit: Visit) -> Response:
     task = await client.get_task(name)
     assert task.spec is not None, "GetTask returns the spec"
     spec = current_spec(task)
-    commit, is_dirty = git_commit(spec)
     can_retry = task.state in (TaskState.FAILED, TaskState.HELD)
     return visit.render(
         "tasks/task.html",
@@ -38,8 +37,7 @@ async def show_task(visit: Visit) -> Response:
         spec=spec,
         variant=task.run and variant_name(task.spec, task.run.variant),
         command=format_command(spec),
-        commit=commit,
-        is_dirty=is_dirty,
+        commit=git_commit(spec),
         bars=timeline(task, visit.connection.clock.now().utc_ms),
         failures=[failure for each in task.runs for failure in each.failures],
         can_retry=can_retry or (task.members and task.members.failed + task.members.held),

@@ -119,8 +119,14 @@ class Arrays:
     def _pin_image(self, member: Task) -> None:
         run, members = member.run, self._arrays.get(member.group)
         if run and members and run.image_digest:
-            digests = {str(run.variant): run.image_digest, **members.status.image_digests}
-            members.status = changed(members.status, image_digests=digests)
+            status = members.status
+            if str(run.variant) in status.image_digests:
+                return
+            members.status = changed(
+                status,
+                image_digests={**status.image_digests, str(run.variant): run.image_digest},
+                image_regions={run.image_digest: run.region, **status.image_regions},
+            )
             self._dirty[member.group] = None
 
     def _track(self, members: _Members, member: Task) -> None:

@@ -39,6 +39,7 @@ from intertie.base.values import changed
 from intertie.billing.metering.grant import Grant, grant_sha256, parse_grant
 from intertie.model.federation_session import CancelRun, LastSeenRun, Offer
 from intertie.model.names import shard_of_id
+from intertie.model.run_record import image_origins
 from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Run, Task, Wait
@@ -331,11 +332,23 @@ class Assigner:
         )
 
     def _image_digests(self, task: Task) -> dict[int, str]:
-        """Return the digests of the task's earlier runs, or else of its array, by variant."""
+        """Return the digests of the task's earlier runs, or else of its array, by variant.
+
+        A digest chooses code, so one from an untrusted region needs consent, as a checkpoint does.
+        """
         array = self._tasks.live.get(task.group)
-        stored = array.members.image_digests if array and array.members else {}
-        shared = {int(variant): digest for variant, digest in stored.items()}
-        return {**shared, **{r.variant: r.image_digest for r in task.runs[::-1] if r.image_digest}}
+        status = array.members if array else None
+        shared = status.image_digests if status else {}
+        reported = [(run.variant, run.image_digest) for run in task.runs if run.image_digest]
+        reported += [(int(variant), digest) for variant, digest in shared.items()]
+        origins = image_origins(task, status)
+        accepted = lifecycle.spec_of(task).accept_writers
+        digests: dict[int, str] = {}
+        for variant, digest in reported:
+            region = origins.get(digest)
+            if not region or region in accepted or not self._router.refusal(task.project, region):
+                digests.setdefault(variant, digest)
+        return digests
 
 
 def store_grant(effects: EffectBuffer, task_id: str, grant: bytes) -> None:

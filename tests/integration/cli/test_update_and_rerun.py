@@ -78,6 +78,27 @@ def test_another_image_drops_earlier_pins_and_a_build_is_not_pinned(harness: Cli
     assert new["spec"]["run"]["python"]["requirements"] == ["own==1"]
 
 
+@pytest.mark.parametrize("withdrawal", ["--regions=north", "--not-within=DE"])
+def test_no_record_is_used_from_a_region_that_is_no_longer_trusted(
+    harness: CliHarness, withdrawal: str
+) -> None:
+    def rerun_image() -> str:
+        (new,) = harness.json("task", "rerun", task)["tasks"]
+        harness.ok("task", "cancel", new["name"])
+        return str(new["spec"]["run"]["image"])
+
+    digest = "sha256:" + "1" * 64
+    task = harness.submit("pinned", "--image=python:3")
+    harness.wait_for_run(task)
+    harness.report(task, state=RunState.RUNNING, image_digest=digest)
+    harness.end(task)
+    harness.wait_until_final(task)
+    assert rerun_image() == f"python:3@{digest}"
+    harness.ok("project", "trust", "demo", withdrawal, "--stop-runs", identity="admin/root")
+    assert "are not pinned, because" in harness.cli("task", "rerun", task).stderr
+    assert rerun_image() == "python:3"
+
+
 def test_an_expired_upload_is_explained(
     harness: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:

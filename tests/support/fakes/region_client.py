@@ -89,6 +89,7 @@ class FakeRun:
     last_disk: CheckpointRef | None = None
     outputs: tuple[OutputTree, ...] = ()
     placements: int = 1
+    image_digest: str = ""
 
 
 @dataclass(slots=True)
@@ -406,6 +407,7 @@ class FakeRegion(Peer[FromFederation]):
                 checkpoint=run.checkpoint,
                 last_disk=run.last_disk,
                 outputs=run.outputs,
+                image_digest=run.image_digest,
             )
         )
 

@@ -142,9 +142,7 @@ def _software_fields(task: Task, record: RecordedTask) -> Iterator[tuple[str, st
     spec = current_spec(task)
     if has_details(spec):
         yield "command", format_command(spec)
-        commit, is_dirty = git_commit(spec)
-        if commit:
-            yield "git commit", f"{commit} ({'with uncommitted changes' if is_dirty else 'clean'})"
+        yield "git commit", git_commit(spec)
         yield "image name", spec.run.image
     yield "image", task.run.image_digest if task.run else ""
     if (software := record.software) is not None:
@@ -181,9 +179,8 @@ def _usage_fields(task: Task, record: RecordedTask) -> Iterator[tuple[str, str]]
 
 def _record_json(task: Task, record: RecordedTask) -> dict[str, Any]:
     fields: dict[str, Any] = {}
-    commit, is_dirty = git_commit(current_spec(task))
-    if commit:
-        fields |= {"git_commit": commit, "git_dirty": is_dirty}
+    if commit := git_commit(current_spec(task)):
+        fields["git_commit"] = commit
     if record.usage:
         total = combined(record.usage)
         fields |= {

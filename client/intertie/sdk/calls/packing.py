@@ -23,7 +23,7 @@ from intertie.model.validate import validate
 from intertie.model.validate.variants import smallest_disk
 from intertie.sdk.calls.upload import Source
 from intertie.sdk.digest_cache import DigestCache
-from intertie.sdk.git_commit import with_git_commit
+from intertie.sdk.git import with_git_commit
 from intertie.sdk.workdir import file_ref, list_directory, pack_entries
 from intertie.tree.packer import PackedTree
 from intertie.tree.paths import portable_name

@@ -1,17 +1,23 @@
-"""Pin the image and the packages of a spec to those that one of its runs had. No I/O."""
+"""Pin the image and the packages of a spec to those that one of its runs had. No I/O.
+
+A region wrote the record, so it may only narrow the task. Its versions become a constraints file,
+which installs nothing (https://pip.pypa.io/en/stable/user_guide/#constraints-files). Its URLs and
+git commits are never used: a commit can be any code, also that of a fork.
+"""
 
 import re
-from collections.abc import Sequence
 
 from intertie.base.values import changed
 from intertie.model.images import image_of, pinned_image
-from intertie.model.run_record import InstalledPackage, InstalledSoftware, PackageOrigin
+from intertie.model.run_record import CONSTRAINTS_FILE, InstalledSoftware, PackageOrigin
 from intertie.model.spec import PythonSpec, RunSpec
+from intertie.model.validate.software import PYTHON_VERSION
 
-_PIN = re.compile(r"[a-z0-9][a-z0-9-]*==[0-9][0-9A-Za-z.!+_-]*")
-_GIT_URL = re.compile(r"git\+\w+://(?P<repository>[^@#]+)@(?P<commit>[0-9a-f]{40,})")
-_PIN_COMMENT = "  # pinned by rerun"
-"""Distinguishes the added requirements from the user's own."""
+_CONSTRAINT = re.compile(r"[a-z0-9]+(-[a-z0-9]+)*==[0-9][0-9A-Za-z.!+_]*")
+_OWN_PIN = re.compile(r"\s*([\w.-]+)\s*(?:\[[^\]]*\])?\s*(?:@|==(?![^,;]*\*))")
+_INCLUDE = f"-c {CONSTRAINTS_FILE}"
+_ADDED_BY_0_6_0 = "  # pinned by rerun"
+"""Version 0.6.0 added recorded packages as requirements, with this comment."""
 
 
 def with_image_digest(run: RunSpec, variant: int, digest: str) -> RunSpec:
@@ -33,61 +39,68 @@ def python_of(run: RunSpec, variant: int) -> PythonSpec | None:
 
 def with_packages(
     run: RunSpec, variant: int, software: InstalledSoftware
-) -> tuple[RunSpec, list[InstalledPackage]]:
-    """Add the recorded versions to a variant's requirements, and list those that cannot be added.
+) -> tuple[RunSpec, str, list[str]]:
+    """Constrain a variant to the recorded versions.
 
     The image and the uploaded files determine their own packages.
+
+    Returns:
+        The section; the text that must be uploaded as `CONSTRAINTS_FILE`, if any; and what cannot
+        be pinned.
     """
     python = python_of(run, variant)
-    lines = list(python.requirements) if python else []
-    is_locked = python is not None and python.file.endswith("uv.lock") and not lines
+    constraints, unpinned = _constraints(python or PythonSpec(), software)
+    if python is None:
+        return run, "", unpinned
+    if constraints:
+        python = changed(python, requirements=(*python.requirements, _INCLUDE))
+    if software.python and not python.version and not image_of(run, variant):
+        # The files of a project or of conda may name a Python, which `version` would override.
+        may_choose = python.is_conda or python.file.endswith(("pyproject.toml", "uv.lock"))
+        if may_choose or not PYTHON_VERSION.fullmatch(software.python):
+            unpinned.append(f"Python {software.python}")
+        else:
+            python = changed(python, version=software.python)
+    if not 0 <= variant < len(run.variants):
+        return changed(run, python=python), constraints, unpinned
+    variants = list(run.variants)
+    variants[variant] = changed(variants[variant], python=python)
+    return changed(run, variants=tuple(variants)), constraints, unpinned
+
+
+def _constraints(python: PythonSpec, software: InstalledSoftware) -> tuple[str, list[str]]:
+    is_locked = python.file.endswith("uv.lock") and not python.requirements
+    own_pins = filter(None, map(_OWN_PIN.match, python.requirements))
+    own_names = {re.sub(r"[-_.]+", "-", pin[1]).lower() for pin in own_pins}
+    text = ""
     unpinned = []
     for package in software.packages:
         if package.origin in (PackageOrigin.CONDA, PackageOrigin.SETUP):
-            unpinned.append(package)
+            unpinned.append(package.requirement)
         elif package.origin is not PackageOrigin.ENVIRONMENT or is_locked:
             continue
-        elif (pinned := _pinned_lines(lines, package)) is not None:
-            lines = pinned
-        else:
-            unpinned.append(package)
-    if python is None:
-        return run, unpinned
-    python = changed(python, requirements=tuple(lines))
-    if not python.version and not image_of(run, variant):
-        python = changed(python, version=software.python)
-    if not 0 <= variant < len(run.variants):
-        return changed(run, python=python), unpinned
-    variants = list(run.variants)
-    variants[variant] = changed(variants[variant], python=python)
-    return changed(run, variants=tuple(variants)), unpinned
+        elif not _CONSTRAINT.fullmatch(package.requirement):
+            unpinned.append(package.requirement)
+        elif package.name not in own_names:
+            text += f"{package.requirement}\n"
+    return text, unpinned
 
 
 def without_added_pins(run: RunSpec) -> RunSpec:
-    """Remove the requirements that `with_packages` has added for an earlier rerun."""
+    """Remove the packages that an earlier rerun has pinned."""
+
+    def is_added(line: str) -> bool:
+        return line == _INCLUDE or line.endswith(_ADDED_BY_0_6_0)
 
     def unpinned(python: PythonSpec | None) -> PythonSpec | None:
         if python is None:
             return None
-        own = tuple(line for line in python.requirements if not line.endswith(_PIN_COMMENT))
+        own = tuple(line for line in python.requirements if not is_added(line))
         return changed(python, requirements=own)
 
-    variants = tuple(changed(each, python=unpinned(each.python)) for each in run.variants)
-    return changed(run, python=unpinned(run.python), variants=variants)
-
-
-def _pinned_lines(lines: Sequence[str], package: InstalledPackage) -> list[str] | None:
-    """A second URL would conflict with the first and lack its credentials, so that is edited."""
-    if not package.url:
-        line = package.requirement
-        if not _PIN.fullmatch(line):  # A region wrote the record, and must not add options or URLs.
-            return None
-        if line in lines or line + _PIN_COMMENT in lines:
-            return list(lines)
-        return [*lines, line + _PIN_COMMENT]
-    if (git := _GIT_URL.match(package.url)) is None:
-        return None
-    source = re.compile(rf"(?<=[/@])({re.escape(git['repository'])})(@[^\s#;]+)?(?=[\s#;]|$)")
-    if not any(map(source.search, lines)):
-        return None
-    return [source.sub(rf"\1@{git['commit']}", line) for line in lines]
+    return changed(
+        run,
+        python=unpinned(run.python),
+        variants=tuple(changed(each, python=unpinned(each.python)) for each in run.variants),
+        files=tuple(each for each in run.files if each.path != CONSTRAINTS_FILE),
+    )

@@ -9,6 +9,7 @@ from intertie.api.federation.v1.task_service_pb2 import CheckResidencyRequest
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.partial import check_complete
+from intertie.model.project import ProjectTrust
 from intertie.model.spec import Residency, RunSpec, TaskSpec
 from intertie.rules.residency import Policy, constraints_of
 from intertie.rules.residency.inheritance import with_run_residency
@@ -19,6 +20,15 @@ from intertie.wire.secrets import RESIDENCY
 from intertie.wire.tasks import spec_to_pb
 
 _CACHE_NS = 10 * NS_PER_S
+
+
+async def read_trust(connection: Connection, parent: str) -> ProjectTrust:
+    """Return the trusted regions and the default residency of `projects/{project}`."""
+    request = GetProjectTrustRequest(name=parent)
+    response = await connection.unary(ProjectServiceStub, "GetProjectTrust", request)
+    trust = PROJECT_TRUST.from_pb(response)
+    check_complete(type(trust))  # An unknown setting may restrict where files may go.
+    return trust
 
 
 class ProjectResidency:
@@ -44,11 +54,7 @@ class ProjectResidency:
         may_use_gateway = any(constraints_of(spec).is_restricted for spec in specs)
         if may_use_gateway or now_ns >= self._unrestricted_until_ns:
             self._unrestricted_until_ns = 0
-            request = GetProjectTrustRequest(name=parent)
-            trust = PROJECT_TRUST.from_pb(
-                await connection.unary(ProjectServiceStub, "GetProjectTrust", request)
-            )
-            check_complete(type(trust))  # An unknown setting may restrict where files may go.
+            trust = await read_trust(connection, parent)
             if trust.has_residency:
                 return partial(with_project_residency, trust=trust, policy=await self._get_policy())
             self._unrestricted_until_ns = now_ns + _CACHE_NS

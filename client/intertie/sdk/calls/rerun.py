@@ -1,7 +1,11 @@
 """Build the spec that repeats a task, and find the steps of a pipeline to repeat (ADR 64)."""
 
 import logging
-from collections.abc import Mapping
+import os
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Protocol
 
 from intertie.api.federation.v1.task_service_pb2 import RetryTaskRequest
@@ -15,19 +19,24 @@ from intertie.model.arrays import array_id_of
 from intertie.model.builds import builds_of
 from intertie.model.dependencies import upstreams_of
 from intertie.model.images import image_of
-from intertie.model.names import PIPELINE_LABEL
+from intertie.model.names import PIPELINE_LABEL, TaskName
 from intertie.model.retry import RetryLimits
-from intertie.model.run_record import RecordedRun
+from intertie.model.run_record import CONSTRAINTS_FILE, RecordedRun, image_origins
 from intertie.model.sharing import MERGE_WARNING, sharing_of
 from intertie.model.snapshot_choice import retry_notice
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.task import Run, Task
 from intertie.model.texts import abbreviated
 from intertie.model.variants import max_nodes, variant_specs
+from intertie.rules.residency import EMPTY_POLICY
+from intertie.rules.residency.trust import destination_refusal
 from intertie.sdk.calls.names import TaskSource
 from intertie.sdk.calls.packing import python_files
 from intertie.sdk.calls.payloads import read_spec, with_details
 from intertie.sdk.calls.pins import python_of, with_image_digest, with_packages, without_added_pins
+from intertie.sdk.calls.project_residency import read_trust
+from intertie.sdk.policy.client import current_policy
+from intertie.sdk.resources import Region
 from intertie.wire.tasks import RETRY_LIMITS, task_from_pb
 
 RERUN_LABEL = "rerun-of"
@@ -44,9 +53,18 @@ class RecordSource(TaskSource, Protocol):
         """Return what a run had installed."""
         ...
 
+    def list_regions(self) -> AsyncIterator[Region]:
+        """Yield all regions."""
+        ...
 
-async def rerun_spec(client: RecordSource, task: Task, changes: Mapping[str, str]) -> TaskSpec:
-    """Return the spec of a new task. Log a warning for each version that it cannot pin."""
+
+async def rerun_spec(
+    client: RecordSource, task: Task, changes: Mapping[str, str]
+) -> tuple[TaskSpec, str]:
+    """Return the spec of a new task, and the text for `constraints_upload`.
+
+    Log a warning for each version that it cannot pin.
+    """
     if task.is_workspace or task.is_service:
         raise error(
             Reason.WRONG_STATE,
@@ -61,7 +79,8 @@ async def rerun_spec(client: RecordSource, task: Task, changes: Mapping[str, str
     if task.lineage is not None and not connection.is_in_run:
         writers = abbreviated(task.lineage.writers)
         _log.warning("its code was submitted from a run in %s, and now gets your rights", writers)
-    spec = changed(spec, run=await _pinned(client, task, spec.run, changes))
+    section, constraints = await _pinned(client, task, spec.run, changes)
+    spec = changed(spec, run=section)
     if "run.workdir" in changes:
         replaced = {".", *python_files(changed(spec.run, files=()))}
         files = tuple(each for each in spec.run.files if each.path not in replaced)
@@ -70,7 +89,9 @@ async def rerun_spec(client: RecordSource, task: Task, changes: Mapping[str, str
         spec = changed(spec, array=0)
     if any(max_nodes(each) > 1 and not sharing_of(each.gang) for each in variant_specs(spec)):
         _log.warning(MERGE_WARNING)
-    return parse_spec(format_spec(spec).encode(), "--set", changes) if changes else spec
+    if changes:
+        spec = parse_spec(format_spec(spec).encode(), "--set", changes)
+    return spec, constraints
 
 
 def _as_new(spec: TaskSpec, task: Task) -> TaskSpec:
@@ -86,11 +107,17 @@ def _as_new(spec: TaskSpec, task: Task) -> TaskSpec:
 
 async def _pinned(
     client: RecordSource, task: Task, section: RunSpec, changes: Mapping[str, str]
-) -> RunSpec:
-    task = await with_details(client.connection, await _started_member(client, task), payload=True)
-    run = next((each for each in reversed(task.runs) if each.started_ms), task.run)
+) -> tuple[RunSpec, str]:
+    """Return the pinned section, and the text of its constraints file."""
+    section = without_added_pins(section)
+    task = await _started_member(client, task)
+    run = _last_started(task)
     variant = run.variant if run is not None else -1
-    if run is not None:
+    if run is not None and (refusal := await _record_refusal(client, task, run)):
+        _log.warning("the image and the packages are not pinned, because %s", refusal)
+        return section, ""
+    task = await with_details(client.connection, task, payload=True)
+    if (run := _last_started(task)) is not None:
         section = with_image_digest(section, variant, run.image_digest)
     if (image := image_of(section, variant)) and "@" not in image:
         _log.warning("%s is not pinned, because no digest of it is recorded", image)
@@ -101,7 +128,6 @@ async def _pinned(
     reason = "none are recorded"
     if fields := [path for path in changes if path.startswith(_SOFTWARE_FIELDS)]:
         reason = f"{fields[0]} is changed"
-        section = without_added_pins(section)
     elif run is not None and run.started_ms:
         try:
             software = (await client.run_record(task, run)).software
@@ -109,15 +135,47 @@ async def _pinned(
             software = None
             reason = f"its record cannot be read: {exc.message}"
         if software is not None:
-            section, unpinned = with_packages(section, variant, software)
-            names = [each.requirement for each in unpinned]
+            section, constraints, names = with_packages(section, variant, software)
             names += [f"{software.omitted} unrecorded ones"] if software.omitted else []
             if names:
                 _log.warning("these packages cannot be pinned: %s", abbreviated(names))
-            return section
+            return section, constraints
     if python_of(section, variant) or section.setup:
         _log.warning("package versions are not pinned, because %s", reason)
-    return section
+    return section, ""
+
+
+def _last_started(task: Task) -> Run | None:
+    return next((each for each in reversed(task.runs) if each.started_ms), task.run)
+
+
+async def _record_refusal(client: RecordSource, task: Task, run: Run) -> str:
+    """Return why the regions that wrote or serve the record of a run are not trusted, or ""."""
+    connection = client.connection
+    if connection.is_in_run:
+        return "a run cannot read which regions its project trusts"
+    trust = await read_trust(connection, f"projects/{task.project}")
+    regions = {run.region, run.stored_at}
+    if run.image_digest:
+        array = await client.get_task(str(TaskName(task.project, task.group or task.id)))
+        regions.add(image_origins(task, array.members)[run.image_digest])
+    policy = EMPTY_POLICY
+    places = {}
+    if trust.has_residency:
+        policy = await current_policy(connection)
+        places = {each.id: each.jurisdiction async for each in client.list_regions()}
+    refusals = (destination_refusal(policy, trust, r, places.get(r, "")) for r in sorted(regions))
+    return next(filter(None, refusals), "")
+
+
+@contextmanager
+def constraints_upload(text: str) -> Iterator[dict[str, Path]]:
+    """Yield the `files` argument of `create_task` for the constraints of a rerun."""
+    with TemporaryDirectory() as directory:
+        file = Path(directory, CONSTRAINTS_FILE)
+        file.write_text(text)
+        os.utime(file, (0, 0))  # A repeated request must have the same files.
+        yield {CONSTRAINTS_FILE: file} if text else {}
 
 
 async def _started_member(client: TaskSource, task: Task) -> Task:

@@ -16,7 +16,7 @@ def run_selftest(*options: str) -> dict[str, Any]:
     Raises:
         IntertieError: CONFIG_INVALID if the test itself failed, as with an invalid configuration.
     """
-    command = [sys.executable, "-m", "edge_agent.selftest", *options]
+    command = [sys.executable, "-P", "-m", "edge_agent.selftest", *options]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
         last_line = done.stderr.strip().rpartition("\n")[2]

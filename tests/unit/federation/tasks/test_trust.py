@@ -251,3 +251,27 @@ def test_the_owner_is_notified_when_a_workspace_needs_consent() -> None:
 
     lines = harness.row(SUBSCRIPTION, f"{PROJECT}/ann", Subscription).pending
     assert sum("needs your consent" in line for line in lines) == 1
+
+
+@pytest.mark.parametrize("is_array", [False, True])
+@pytest.mark.parametrize(
+    ("trusted", "accepted", "is_pinned"),
+    [(("north", "south"), (), True), (("north",), (), False), (("north",), ("south",), True)],
+)
+def test_a_later_run_inherits_an_image_digest_only_from_a_trusted_region(
+    is_array: bool, trusted: tuple[str, ...], accepted: tuple[str, ...], is_pinned: bool
+) -> None:
+    harness = CoreHarness()
+    harness.connect("south")
+    size = {"array": 2, "max_parallel": 1} if is_array else {}
+    harness.submit(make_spec(accept_writers=accepted, **size))
+    (first,) = harness.place("south")
+    outcome = Outcome.SUCCEEDED if is_array else Outcome.EVICTED
+    digest = "sha256:" + "1" * 64
+    harness.update(first.task, RunState.ENDED, "south", outcome=outcome, image_digest=digest)
+    trust(harness, *trusted)
+    harness.disconnect("south")
+    harness.restart()
+    harness.connect("north")
+    (later,) = harness.place_after_backoff("north")
+    assert list(later.image_digests.values()) == ([digest] if is_pinned else [])

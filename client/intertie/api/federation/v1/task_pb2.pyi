@@ -201,8 +201,15 @@ class KeepSnapshots(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., written_by: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., manifests: _Optional[_Iterable[str]] = ..., offered_step: _Optional[int] = ...) -> None: ...
 
 class ArrayStatus(_message.Message):
-    __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes", "image_digests", "writers")
+    __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes", "image_digests", "writers", "image_regions")
     class ImageDigestsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class ImageRegionsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
         VALUE_FIELD_NUMBER: _ClassVar[int]
@@ -222,6 +229,7 @@ class ArrayStatus(_message.Message):
     OUTPUT_BYTES_FIELD_NUMBER: _ClassVar[int]
     IMAGE_DIGESTS_FIELD_NUMBER: _ClassVar[int]
     WRITERS_FIELD_NUMBER: _ClassVar[int]
+    IMAGE_REGIONS_FIELD_NUMBER: _ClassVar[int]
     size: int
     created: int
     skipped: _containers.RepeatedScalarFieldContainer[int]
@@ -235,7 +243,8 @@ class ArrayStatus(_message.Message):
     output_bytes: int
     image_digests: _containers.ScalarMap[str, str]
     writers: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ..., image_digests: _Optional[_Mapping[str, str]] = ..., writers: _Optional[_Iterable[str]] = ...) -> None: ...
+    image_regions: _containers.ScalarMap[str, str]
+    def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ..., image_digests: _Optional[_Mapping[str, str]] = ..., writers: _Optional[_Iterable[str]] = ..., image_regions: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Producer(_message.Message):
     __slots__ = ("task", "regions", "size_bytes", "succeeded", "end_time", "writers", "results_revision")
