@@ -11,8 +11,8 @@ import os
 import re
 import subprocess
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
+from intertie.base.removal import temporary_directory
 from intertie.base.values import changed
 from intertie.model.run_record import GIT_COMMIT_VARIABLE, without_git_commit
 from intertie.model.spec import Kind, TaskSpec
@@ -62,7 +62,7 @@ def tracked_files(top: Path) -> list[str]:
         return []
     objects = top / _git(top, "rev-parse", "--git-path", "objects")  # A sparse index needs them.
     algorithm = _git(top, "config", "--local", "extensions.objectFormat") or "sha1"
-    with TemporaryDirectory() as name:
+    with temporary_directory() as name:
         empty = Path(name)
         _git(empty, "init", "--bare", "--template=", GIT_DEFAULT_HASH=algorithm)
         for file in (Path(git_directory, "index"), *Path(git_directory).glob("sharedindex.*")):

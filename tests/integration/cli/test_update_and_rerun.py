@@ -1,5 +1,6 @@
 """`task update` and `task rerun` through the CLI and a real federation."""
 
+import json
 from uuid import UUID
 
 import pytest
@@ -78,25 +79,29 @@ def test_another_image_drops_earlier_pins_and_a_build_is_not_pinned(harness: Cli
     assert new["spec"]["run"]["python"]["requirements"] == ["own==1"]
 
 
-@pytest.mark.parametrize("withdrawal", ["--regions=north", "--not-within=DE"])
-def test_no_record_is_used_from_a_region_that_is_no_longer_trusted(
-    harness: CliHarness, withdrawal: str
-) -> None:
-    def rerun_image() -> str:
-        (new,) = harness.json("task", "rerun", task)["tasks"]
-        harness.ok("task", "cancel", new["name"])
-        return str(new["spec"]["run"]["image"])
+def test_no_record_is_used_from_a_region_that_is_no_longer_trusted(harness: CliHarness) -> None:
+    user = "project/wary/ann"
+
+    def rerun() -> tuple[str, str]:
+        result = harness.cli("task", "rerun", task, "-o", "json", identity=user)
+        assert result.exit_code == 0, result.stderr
+        (new,) = json.loads(result.stdout)["tasks"]
+        harness.ok("task", "cancel", new["name"], identity=user)
+        return new["spec"]["run"]["image"], result.stderr
 
     digest = "sha256:" + "1" * 64
-    task = harness.submit("pinned", "--image=python:3")
+    file = harness.task_file("pinned")
+    task = harness.ok("submit", file, "-q", "--image=python:3", identity=user).strip()
     harness.wait_for_run(task)
     harness.report(task, state=RunState.RUNNING, image_digest=digest)
     harness.end(task)
-    harness.wait_until_final(task)
-    assert rerun_image() == f"python:3@{digest}"
-    harness.ok("project", "trust", "demo", withdrawal, "--stop-runs", identity="admin/root")
-    assert "are not pinned, because" in harness.cli("task", "rerun", task).stderr
-    assert rerun_image() == "python:3"
+    harness.ok("task", "wait", task, identity=user)
+    assert rerun()[0] == f"python:3@{digest}"
+    withdrawal = ("--within=FR", "--allow-relay", "--stop-runs")
+    harness.ok("project", "trust", "wary", *withdrawal, identity="admin/root")
+    image, notices = rerun()
+    assert image == "python:3"
+    assert "are not pinned, because" in notices
 
 
 def test_an_expired_upload_is_explained(

@@ -5,12 +5,12 @@ import os
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Protocol
 
 from intertie.api.federation.v1.task_service_pb2 import RetryTaskRequest
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.interfaces import IdSource
+from intertie.base.removal import temporary_directory
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.formats.specfile import parse_spec
@@ -171,7 +171,7 @@ async def _record_refusal(client: RecordSource, task: Task, run: Run) -> str:
 @contextmanager
 def constraints_upload(text: str) -> Iterator[dict[str, Path]]:
     """Yield the `files` argument of `create_task` for the constraints of a rerun."""
-    with TemporaryDirectory() as directory:
+    with temporary_directory() as directory:
         file = Path(directory, CONSTRAINTS_FILE)
         file.write_text(text)
         os.utime(file, (0, 0))  # A repeated request must have the same files.
