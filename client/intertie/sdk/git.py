@@ -14,7 +14,7 @@ from pathlib import Path
 
 from intertie.base.removal import temporary_directory
 from intertie.base.values import changed
-from intertie.model.run_record import GIT_COMMIT_VARIABLE, without_git_commit
+from intertie.model.run_record import GIT_COMMIT_VARIABLE
 from intertie.model.spec import Kind, TaskSpec
 
 _COMMIT = re.compile(r"[0-9a-f]{40,64}")
@@ -31,15 +31,14 @@ def with_git_commit(spec: TaskSpec, base: Path) -> TaskSpec:
     # Any change of a service's spec replaces its replicas, and a workspace's files do not stay.
     if not uploads or spec.kind in (Kind.SERVICE, Kind.WORKSPACE):
         return spec
-    spec = without_git_commit(spec)
-    top = repository_of((base / run.workdir).resolve())
-    if top is None:
-        return spec
-    commit = _git(top, "rev-parse", "--verify", "HEAD")
-    if not _COMMIT.fullmatch(commit):
-        _log.warning("the git commit is not recorded, because git finds none in %s", top)
-        return spec
-    return changed(spec, run=changed(run, env={**run.env, GIT_COMMIT_VARIABLE: commit}))
+    env = {name: value for name, value in run.env.items() if name != GIT_COMMIT_VARIABLE}
+    if top := repository_of((base / run.workdir).resolve()):
+        commit = _git(top, "rev-parse", "--verify", "HEAD")
+        if _COMMIT.fullmatch(commit):
+            env[GIT_COMMIT_VARIABLE] = commit
+        else:
+            _log.warning("the git commit is not recorded, because git finds none in %s", top)
+    return changed(spec, run=changed(run, env=env))
 
 
 def repository_of(directory: Path) -> Path | None:
