@@ -40,6 +40,7 @@ from intertie.model.agent_session import (
     AgentWelcome,
     CancelPreparation,
     FromAgent,
+    FromRegionToAgent,
     Heartbeat,
     PreparationUpdate,
     PrepareRun,
@@ -311,14 +312,10 @@ class SessionToRegion:
         self._received_ns = self._clock.now().boot_ns
         self._unanswered = 0
         for envelope in response.messages[start:]:
-            message = FROM_SCHEDULER.receive(envelope, self._on_refused)
+            message = self._admit(envelope)
             if message is None:
                 continue
-            command = message.command if isinstance(message, PrepareRun) else message
-            if isinstance(command, StartRun) and (problem := unsafe_path_error(command)):
-                _log.error("ALARM: the region has sent an unsafe command", error=problem)
-                self._on_refused(envelope, error(Reason.INVALID_FIELD, problem))
-            elif isinstance(message, AgentRead):
+            if isinstance(message, AgentRead):
                 if self._reads is not None:
                     self._reads.read(message)
             elif isinstance(message, DialBack):
@@ -336,6 +333,16 @@ class SessionToRegion:
                 raise PeerError(Reason.INVALID_FIELD, "The region sent a second welcome.")
             else:
                 self._post(RegionMessage(session=self._number, message=message))
+
+    def _admit(self, envelope: session_pb2.SchedulerMessage) -> FromRegionToAgent | None:
+        """Return a message of the region, or None if it is skipped or has been refused."""
+        message = FROM_SCHEDULER.receive(envelope, self._on_refused)
+        command = message.command if isinstance(message, PrepareRun) else message
+        if isinstance(command, StartRun) and (problem := unsafe_path_error(command)):
+            _log.error("ALARM: the region has sent an unsafe command", error=problem)
+            self._on_refused(envelope, error(Reason.INVALID_FIELD, problem))
+            return None
+        return message
 
     def _on_refused(self, envelope: session_pb2.SchedulerMessage, exc: IntertieError) -> None:
         """Answer a command that has an unknown strict part, or an unsafe path."""
