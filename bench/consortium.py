@@ -38,7 +38,7 @@ leaked_bytes: what is left two minutes after the users have deleted all tasks. T
 in the blob roots, except for cached inputs, and the nodes' run directories, chunks and saves.
 
 user_commands: the commands that users copy from an error or from `task show`, such as `task fence`
-and `task rerun`. They run them unchanged, and only for a held task or for the lost site.
+and `submit`. They fill in only their task file, and run them for a held task or the lost site.
 
 goodput: the device time that the correct results need without faults, over the time for which the
 jobs' processes held devices. It leaves out waiting, which training_slowdown includes.
@@ -296,7 +296,7 @@ def wait_for_results(
         if job.is_large and job.task not in active:
             sites.count("failed_steps", f"{job} did not run after the site was lost")
     (uncopied,) = (job for job in jobs if job.name == "uncopied")
-    if not any(uncopied.task in each for each in sites.findings["user_commands"]):
+    if not any(f"--from {uncopied.name}" in each for each in sites.findings["user_commands"]):
         sites.count("failed_steps", f"{uncopied} was not lost and repeated")
 
 

@@ -12,9 +12,9 @@ from tests.support.sites.host import COMMAND_TIMEOUT_S, Host
 WAIT_FOR_SITE_S = 60
 """Users give a site up after this time."""
 _REMEDIES = (
+    r"intertie submit(?! TASK\.yaml| FILE)",
     "intertie task fence",
     "intertie task retry",
-    "intertie task rerun",
     "intertie workspace start",
 )
 _COMMAND = re.compile(f"(?:^|`)((?:{'|'.join(_REMEDIES)}) [^`]+)")
@@ -29,8 +29,13 @@ def follow_advice(sites: Consortium, user: Host, task: dict[str, Any]) -> None:
         give_up_lost_site(sites, user, f"{wait.get('detail', '')}: {wait.get('next', '')}")
 
 
-def give_up_lost_site(sites: Consortium, user: Host, message: str) -> None:
-    """Run the first command in a message about the lost site, if the user has waited enough."""
+def give_up_lost_site(sites: Consortium, user: Host, message: str, task_file: str = "") -> None:
+    """Run the first command in a message about the lost site, if the user has waited enough.
+
+    `task_file` replaces the placeholder in a command that submits the task again.
+    """
+    if task_file:
+        message = message.replace("TASK.yaml", task_file)
     if sites.names_lost_site(message) and time.perf_counter() > sites.lost_at_s + WAIT_FOR_SITE_S:
         _run_printed(sites, user, message)
 

@@ -247,7 +247,8 @@ def _download(sites: Consortium, job: TrialJob, task: dict[str, Any]) -> str | N
     name = task["name"]
     done = job.user.attempt(f"intertie task outputs {name} --download {name} --force")
     if done.returncode != 0:
-        give_up_lost_site(sites, job.user, done.stderr)
+        task_file = f"{job.name}/task.yaml" if job.size == 1 else ""
+        give_up_lost_site(sites, job.user, done.stderr, task_file)
         raise AssertionError(f"the download has failed: {done.stderr}")
     return job.read_result(job.user.path(task["name"]))
 

@@ -6,15 +6,15 @@ The runtime commits durable effects first, and only then dispatches replies and 
 from collections.abc import Callable, Mapping
 
 from intertie.base.interfaces import Now
-from intertie.base.values import Value, field
+from intertie.base.values import Value, changed, field
 from intertie.errors import IntertieError
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.federation_session import Assignment, FromFederation, HighWater, LastSeenRun
 from intertie.model.names import shard_of_id
 from intertie.model.queueing import QueueInfo
 from intertie.model.states import Outcome, Party
-from intertie.model.task import Run, Task
-from intertie.model.token import Epoch
+from intertie.model.task import FIRST_EPOCH, CheckpointRef, Run, Task
+from intertie.model.token import Epoch, Token
 from serverlib.runtime.effects import CheckOwnership, Durable, Erase, Fail, Reply, Write
 
 GLOBAL_SHARD = 0
@@ -82,7 +82,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             cache_scope=f"/{lineage.root}/{','.join(lineage.writers)}" if lineage else "",
             payer=self.payer or task.project,
             excluded=tuple(sorted(excluded)),
-            checkpoint=task.checkpoint,
+            checkpoint=_checkpoint_to_restore(task),
             checkpoint_origin=task.checkpoint_origin if task.checkpoint else None,
             has_other_copy=self.has_other_copy,
             follows_reclaim=_follows_reclaim(task),
@@ -100,6 +100,17 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             default_on_disconnect=run.default_on_disconnect,
             reclaimable=run.reclaimable,
         )
+
+
+def _checkpoint_to_restore(task: Task) -> CheckpointRef | None:
+    """Present a checkpoint from before a change of code as inherited, as `resume_from` does.
+
+    A snapshot includes the uploaded files, and a node prefers a new upload only to inherited ones.
+    """
+    ref = task.checkpoint
+    if ref is None or ref.token.epoch.n > task.code_changed_run:
+        return ref
+    return changed(ref, token=Token(FIRST_EPOCH, 0))
 
 
 def _follows_reclaim(task: Task) -> bool:

@@ -18,7 +18,7 @@ from intertie.model.retry import RetryLimits
 from intertie.model.run_identity import CallingRun
 from intertie.model.secrets import StoredSecret
 from intertie.model.services import ServiceKey
-from intertie.model.spec import Replicas, TaskSpec
+from intertie.model.spec import Replicas, RunSpec, TaskSpec
 from intertie.model.states import OnDisconnect, RegionState
 from intertie.model.stored_items import ItemKind
 from intertie.model.task import Task, WorkspaceChanges
@@ -90,6 +90,7 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
         members: FAILED members of the task, if it is an array.
         upstream: The tasks in `waits_for` of a FAILED task, or those of a workspace's new inputs.
         is_dependent: The actor has named only an upstream task, so this approves nothing.
+        code: A `run` section with corrected code.
     """
 
     failed: Task | None = None
@@ -102,6 +103,7 @@ class RetryTask(TaskRequest, frozen=True, kw_only=True):
     from_older_copy: bool = False
     accept_outputs: bool = False
     is_dependent: bool = False
+    code: RunSpec | None = None
     accept_writers: tuple[str, ...] = ()
     workspace: WorkspaceChanges = WorkspaceChanges()
 

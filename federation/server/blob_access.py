@@ -106,6 +106,6 @@ class FederationBlobAccess:
             return False
         classified = (core.tasks.live[id_] for id_ in needs.classified.get(sha256, ()))
         here = [task for task in classified if task.region == region]
-        if len({task.group or task.id for task in here}) < needs.counts()[sha256][region]:
+        if len({task.spec_ref or task.id for task in here}) < needs.counts()[sha256][region]:
             return True  # Another task needs the blob and gives it no data class.
         return any(self._may_send(task, sha256, region) for task in here)

@@ -291,6 +291,7 @@ def _task_servicer(deps: ServiceDeps, blobs: BlobServicer, trail: AuditTrail) ->
             checkpoints,
             deps.secrets.check_writers,
             submissions.check_start_inputs,
+            submissions.checked_code,
         ),
         deletion=TaskDeletion(deps.commit_loop, tasks, deps.blob_access, deps.secrets, deps.scrub),
         checkpoints=checkpoints,

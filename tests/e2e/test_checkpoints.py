@@ -191,6 +191,18 @@ async def test_a_gang_restores_more_than_the_disk_of_one_rank(
     assert ([file.path for file in saved.files], saved.shadowed) == (everything, ())
 
 
+async def test_corrected_code_replaces_that_of_the_snapshot(user: User, tmp_path: Path) -> None:
+    spec = user.spec("sh job.sh", checkpoint=CheckpointSpec())
+    (tmp_path / "job.sh").write_text("echo old; echo saved > state; exit 1")
+    task = await user.create(changed(spec, run=changed(spec.run, workdir=".")), base=tmp_path)
+    assert (await user.wait(task)).checkpoint is not None
+    (tmp_path / "job.sh").write_text("echo new; cat state; echo again > state; exit 1")
+    await user.client.rerun_failed(str(task.name), code={"run.workdir": str(tmp_path)})
+    assert await output(user, task) == ["new", "saved"]
+    await user.client.rerun_failed(str(task.name))
+    assert await output(user, task) == ["new", "again"]
+
+
 async def test_the_previous_snapshot_is_used_on_request_or_when_the_newest_is_damaged(
     cluster: RealCluster, user: User
 ) -> None:

@@ -448,6 +448,20 @@ async def test_older_copy_never_stands_in_silently(tmp_path: Path) -> None:
 
 @pytest.mark.heavy
 @pytest.mark.timeout(300)
+async def test_workspace_starts_from_an_older_copy_on_request() -> None:
+    west = WEST.replace("agents = 1", "agents = 2")
+    async with federation(west, EAST, east_space="5MB") as (cluster, user):
+        await leave_older_copies(cluster, user)
+        start = ("workspace", "start", "lab", "--from-older-copy")
+        unconfirmed = await asyncio.to_thread(cluster.cli, *start)
+        assert unconfirmed.returncode != 0
+        assert "older than snapshot" in " ".join(unconfirmed.stderr.split())
+        await cli(cluster, *start, "--yes")
+        assert "old" in await cli(cluster, "task", "exec", "lab", "--", "cat", "code/version")
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(300)
 async def test_retry_warns_that_it_resumes_from_an_older_copy() -> None:
     script = (
         "cd $INTERTIE_CHECKPOINT_DIR; cat version && exit; echo old > version; "
@@ -560,7 +574,9 @@ async def test_user_follows_the_advice_for_outputs_without_a_copy(tmp_path: Path
             (options,) = re.findall("`intertie submit TASK.yaml(.*?)`", refusal.value.remedy)
             file = tmp_path / name.partition("[")[0]
             await cli(cluster, "submit", file, *options.split(), "--wait")
-            await cli(cluster, "task", "outputs", name, "--download", directory)
+            renamed = re.search(r"name=(\S+)", options)
+            again = name.replace(file.name, renamed[1]) if renamed else name
+            await cli(cluster, "task", "outputs", again, "--download", directory)
             assert (directory / "result").read_text() == expected
 
 

@@ -497,7 +497,7 @@ class CoreHarness:
                 assert core.blob_usage.is_needed_at(task.region, sha256)
         for sha256, regions in core.blob_usage.counts().items():
             needing = [t for t in core.tasks.live.values() if sha256 in _digests(t)]
-            references = {(t.group or t.id, t.region) for t in needing}
+            references = {(t.spec_ref or t.id, t.region) for t in needing}
             where = [region for _, region in references]
             assert sorted(where) == sorted(Counter(regions).elements())
 

@@ -151,7 +151,8 @@ def parse_retry_limits(changes: Mapping[str, str]) -> RetryLimits:
             raise invalid(
                 path,
                 f"a retry can change only {', '.join(_RETRY_LIMITS)}",
-                remedy="For other changes, use submit --resume-from.",
+                remedy="To correct the code, use task rerun --failed --set run.KEY=VALUE. For "
+                "other changes, use submit --resume-from.",
             )
         node = replace(parse(text.encode() or b'""', f"--set {path}"), typed=text)
         values[path] = _Converter(violations).value(_RETRY_LIMITS[path], node, path)

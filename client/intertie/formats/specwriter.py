@@ -10,7 +10,7 @@ import yaml
 from intertie.base.partial import check_complete
 from intertie.base.values import changed, fallback, fields, is_value
 from intertie.model.money import Money
-from intertie.model.names import PIPELINE_LABEL
+from intertie.model.names import PIPELINE_LABEL, rerun_name
 from intertie.model.sharing import with_stored_directories
 from intertie.model.spec import TaskSpec, Unit
 from intertie.model.task import Task
@@ -39,12 +39,16 @@ _Dumper.add_representer(str, _Dumper.represent_str)
 
 
 def for_new_task(task: Task, spec: TaskSpec) -> TaskSpec:
-    """Return a task's complete spec without what its submission added. A member selects itself."""
+    """Return a task's complete spec without what its submission added.
+
+    A member selects itself, and gets another name, so that it does not stand in for its array.
+    """
     spec = with_stored_directories(spec)
     labels = {key: value for key, value in spec.labels.items() if key != PIPELINE_LABEL}
-    indexes = str(task.index) if task.group and not task.is_service else spec.indexes
-    array = 0 if indexes or spec.matrix else spec.array
-    return changed(spec, project="", labels=labels, array=array, indexes=indexes, payload=None)
+    if task.group and not task.is_service:
+        spec = changed(spec, name=rerun_name(spec.name, task.id), indexes=str(task.index))
+    array = 0 if spec.indexes or spec.matrix else spec.array
+    return changed(spec, project="", labels=labels, array=array, payload=None)
 
 
 def format_spec(spec: TaskSpec) -> str:

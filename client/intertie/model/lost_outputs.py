@@ -3,7 +3,7 @@
 import shlex
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.names import PIPELINE_LABEL
+from intertie.model.names import PIPELINE_LABEL, rerun_name
 from intertie.model.task import Task
 
 
@@ -19,6 +19,13 @@ def resubmit_command(task: Task) -> str:
     return "intertie submit TASK.yaml" + (f" --from {shlex.quote(name)}" if name else "")
 
 
+def _member_command(member: Task) -> str:
+    """Return the command that repeats one member, under a name that is not that of its array."""
+    command = f"intertie submit TASK.yaml --set array=0 --set indexes={member.index}"
+    name = rerun_name(member.spec.name, member.id) if member.spec else ""
+    return f"{command} --set {shlex.quote(f'name={name}')}" if name else command
+
+
 def lost_outputs_error(task: Task, region: str, resume_from: str = "") -> IntertieError:
     """Return the error for a download.
 
@@ -29,7 +36,7 @@ def lost_outputs_error(task: Task, region: str, resume_from: str = "") -> Intert
     """
     command = resubmit_command(task)
     if task.spec is None or PIPELINE_LABEL not in task.spec.labels:
-        command += f" --set array=0 --set indexes={task.index}" if task.group else ""
+        command = _member_command(task) if task.group else command
         command += f" --resume-from {resume_from}" if resume_from else ""
     elif resume_from and not task.group:  # Later steps need all members of an array.
         command += " --set " + shlex.quote(f"{task.spec.name}:resume_from={resume_from}")

@@ -42,6 +42,7 @@ HOME_LABEL = "intertie:home"
 """Names the home that the project had when a run was assigned. It is empty if it had none."""
 LABEL_KEY = re.compile(rf"({_LABEL_PREFIX})?[A-Za-z0-9][A-Za-z0-9_.-]{{0,62}}")
 """Matches every key that Kubernetes allows, such as `app.kubernetes.io/name`."""
+_MAX_DISPLAY_NAME = 63
 DISPLAY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9 _.-]{0,62}")
 
 _TASK = re.compile(rf"projects/({_PROJECT})/tasks/({_TASK_ID})")
@@ -145,3 +146,14 @@ class RunName(Value, frozen=True, order=True):
 
     def __str__(self) -> str:
         return f"{self.task}/runs/{self.n}"
+
+
+def rerun_name(name: str, seed: str) -> str:
+    """Return a display name such as `train-rerun-3f9a1c` for a repetition of the task `name`.
+
+    A name means the newest task that has it, so a repetition with the same name would replace the
+    original in later `task:` inputs. The suffix is a digest of `seed`. An empty name stays empty.
+    """
+    suffix = f"-rerun-{hashlib.sha256(seed.encode()).hexdigest()[:6]}"
+    stem = re.sub(r"-rerun-[0-9a-f]{6}$", "", name)
+    return name and stem[: _MAX_DISPLAY_NAME - len(suffix)] + suffix

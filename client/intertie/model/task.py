@@ -464,6 +464,8 @@ class Task(Value, frozen=True, kw_only=True):
     update: TaskUpdate | None = None
     results_revision: int = 0
     """Set only by 0.6.0, when it replaced the results of the task or of a member."""
+    code_changed_run: int = 0
+    """The runs up to this one had other code than `spec` has now."""
     lineage: Lineage | None = None
     request_id: str = ""
     state: TaskState = TaskState.PENDING
@@ -562,6 +564,11 @@ class Task(Value, frozen=True, kw_only=True):
     def run(self) -> Run | None:
         """The current run, which is the latest one. All earlier runs have ended."""
         return self.runs[-1] if self.runs else None
+
+    @property
+    def runs_with_current_code(self) -> tuple[Run, ...]:
+        """The runs since the code was last corrected."""
+        return tuple(run for run in self.runs if run.n > self.code_changed_run)
 
     @property
     def live_run(self) -> Run | None:

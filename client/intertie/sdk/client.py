@@ -649,6 +649,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         """Submit a new task with the files, image and package versions of an earlier one.
 
         It has the caller's rights and secrets. A warning is logged for what cannot be pinned.
+        Its name gets a suffix such as `-rerun-3f9a1c`, so the old name still means the old task.
 
         Args:
             name: Full name of a task, an array or a member, in any state.
@@ -661,7 +662,8 @@ class Client(WorkspaceCalls, ServiceCalls):
         from intertie.sdk.calls import rerun  # slow to import
 
         task = await self.get_task(name)
-        spec, constraints = await rerun.rerun_spec(self, task, changes or {})
+        request_id = request_id or self._ids.uuid7()
+        spec, constraints = await rerun.rerun_spec(self, task, changes or {}, request_id)
         (spec,) = await self.link_pipeline([spec])
         try:
             with rerun.constraints_upload(constraints) as files:
@@ -669,7 +671,9 @@ class Client(WorkspaceCalls, ServiceCalls):
         except IntertieError as exc:
             raise rerun.with_expiry_explained(exc, task) from None
 
-    async def rerun_failed(self, name: str, *, limits: RetryLimits | None = None) -> list[Task]:
+    async def rerun_failed(
+        self, name: str, *, limits: RetryLimits | None = None, code: Mapping[str, str] | None = None
+    ) -> list[Task]:
         """Repeat the members and pipeline steps that are failed or held, from their checkpoints.
 
         They keep their IDs, so the steps that wait for them go on.
@@ -677,6 +681,8 @@ class Client(WorkspaceCalls, ServiceCalls):
         Args:
             name: Full name of a task or array, or of any step of a pipeline.
             limits: New, higher limits for that task or array.
+            code: Corrections of its code, as YAML values by field path. `{"run.workdir": "."}`
+                uploads the current files. Members that are running or have succeeded keep theirs.
 
         Returns:
             The steps that are now unfinished, upstream first.
@@ -686,7 +692,8 @@ class Client(WorkspaceCalls, ServiceCalls):
         """
         from intertie.sdk.calls import rerun  # slow to import
 
-        return await rerun.repeat_failed(self, await self.get_task(name), limits, self._ids)
+        task = await self.get_task(name)
+        return await rerun.repeat_failed(self, task, limits or RetryLimits(), code or {}, self._ids)
 
     async def retry_task(
         self,

@@ -213,9 +213,11 @@ class SyncMethods:
         """Submit a new task with the files, image and package versions of an earlier one."""
         return self._loop.run(self._client.rerun_task(name, changes, request_id=request_id))
 
-    def rerun_failed(self, name: str, *, limits: RetryLimits | None = None) -> list[Task]:
+    def rerun_failed(
+        self, name: str, *, limits: RetryLimits | None = None, code: Mapping[str, str] | None = None
+    ) -> list[Task]:
         """Repeat the members and pipeline steps that are failed or held, from their checkpoints."""
-        return self._loop.run(self._client.rerun_failed(name, limits=limits))
+        return self._loop.run(self._client.rerun_failed(name, limits=limits, code=code))
 
     def retry_task(
         self,

@@ -100,6 +100,9 @@ class Arrays:
                     after.id, _Members(after.members, exit_code=after.exit_code)
                 )
                 self._dirty[after.id] = None
+            elif _image_of(before) != _image_of(after):
+                members = self._arrays[after.id]
+                members.status = changed(members.status, image_digests={}, image_regions={})
         elif after.group:
             self._pin_image(after)
             if before is None or before.state is not after.state:
@@ -118,7 +121,9 @@ class Arrays:
 
     def _pin_image(self, member: Task) -> None:
         run, members = member.run, self._arrays.get(member.group)
-        if run and members and run.image_digest:
+        if run is None or members is None or run.n <= member.code_changed_run:
+            return
+        if run.image_digest and _image_of(member) == _image_of(self._tasks.live[member.group]):
             status = members.status
             if str(run.variant) in status.image_digests:
                 return
@@ -280,7 +285,7 @@ class Arrays:
             raise error(
                 Reason.WRONG_STATE,
                 f"{member.name} cannot be retried alone: its array is {array.state.value}.",
-                remedy=f"Submit it again with --set indexes={member.index}."
+                remedy=f"Run it as a new task: intertie task rerun {member.id}"
                 if is_cancelled
                 else f"Retry the array: intertie task retry {array.id}",
             )
@@ -342,6 +347,10 @@ def _with_result(status: ArrayStatus, member: Task) -> ArrayStatus:
         writers=tuple(sorted({*status.writers, *output_writers(member)})),
         output_bytes=min(status.output_bytes + output_bytes(member), 1 << 50),
     )
+
+
+def _image_of(task: Task) -> str:
+    return lifecycle.spec_of(task).run.image
 
 
 def _creates_members(array: Task) -> bool:

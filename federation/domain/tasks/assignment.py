@@ -337,9 +337,11 @@ class Assigner:
         A digest chooses code, so one from an untrusted region needs consent, as a checkpoint does.
         """
         array = self._tasks.live.get(task.group)
-        status = array.members if array else None
+        has_its_image = array and spec_of(array).run.image == spec_of(task).run.image
+        status = array.members if array and has_its_image else None
         shared = status.image_digests if status else {}
-        reported = [(run.variant, run.image_digest) for run in task.runs if run.image_digest]
+        runs = task.runs_with_current_code
+        reported = [(run.variant, run.image_digest) for run in runs if run.image_digest]
         reported += [(int(variant), digest) for variant, digest in shared.items()]
         origins = image_origins(task, status)
         accepted = lifecycle.spec_of(task).accept_writers

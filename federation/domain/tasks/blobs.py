@@ -40,8 +40,8 @@ def digests_of(spec: TaskSpec) -> set[str]:
 class BlobUsage:
     """Reference counts of blobs by region. Tasks without a region count under "".
 
-    An array and its members have the same files, of which there may be thousands. They therefore
-    count as one reference per region.
+    An array and the members that share its spec have the same files, of which there may be
+    thousands. They therefore count as one reference per region.
 
     `classified` maps each blob that has a data class to the IDs of the live tasks that use it.
     """
@@ -81,7 +81,9 @@ class BlobUsage:
                 del self._ended_payloads[next(iter(self._ended_payloads))]
         if before is None or after is None:
             self._track_classified(task, is_live=after is not None)
-        elif before.region == after.region and not after.is_workspace:  # Its payload varies.
+        elif (before.region, before.spec_ref) == (after.region, after.spec_ref) and (
+            before.spec is after.spec
+        ):
             return
         if after is not None:
             self._count_task(after, after.region, 1)
@@ -89,8 +91,8 @@ class BlobUsage:
             self._count_task(before, before.region, -1)
 
     def _count_task(self, task: Task, region: str, delta: int) -> None:
-        if task.group or task.members is not None:
-            key = (task.group or task.id, region)
+        if task.spec_ref:
+            key = (task.spec_ref, region)
             before = self._members.pop(key, 0)
             if after := before + delta:
                 self._members[key] = after

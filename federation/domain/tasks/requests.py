@@ -45,10 +45,13 @@ from federation.domain.tasks.update_requests import UpdateRequests
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import new_array_id
+from intertie.model.code import CODE_FIELDS, is_same_code
 from intertie.model.dependencies import upstreams_of
 from intertie.model.federation_session import CancelRun
 from intertie.model.names import shard_of_id
+from intertie.model.run_record import GIT_COMMIT_VARIABLE
 from intertie.model.snapshot_choice import resume_notice
+from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import ArrayStatus, Task, WorkspaceChanges
 from intertie.model.workspaces import Workspace
@@ -320,12 +323,19 @@ class TaskRequests:
         array = self._tasks.live.get(task.group)
         if array is not None and array.update is not None and event.limits.budget is None:
             after = with_budget_of(array, after)
-        if not task.is_final:
+        old, new = lifecycle.spec_of(task), lifecycle.spec_of(after)
+        has_new_code = not (task.is_workspace or is_same_code(old, new))
+        if has_new_code:
+            after = changed(after, code_changed_run=task.epoch.n)
+        if task.is_final:
+            self._tasks.reopen(task, after, event.reason, actor=event.actor)
+            if task.group:
+                self._arrays.on_member_reopened(task)
+        else:
             self._tasks.update(task, after, "RETRY", event.reason, actor=event.actor)
-            return
-        self._tasks.reopen(task, after, event.reason, actor=event.actor)
-        if task.group:
-            self._arrays.on_member_reopened(task)
+        if has_new_code:
+            message = _describe_code_change(old, new)
+            self._tasks.record_event(after, after, "CODE_CHANGED", message, actor=event.actor)
 
     def fence(self, event: FenceRun) -> None:
         """Give up the unreachable run of a task."""
@@ -390,6 +400,13 @@ class TaskRequests:
             created_ms=now_ms,
             updated_ms=now_ms,
         )
+
+
+def _describe_code_change(old: TaskSpec, new: TaskSpec) -> str:
+    paths = [f"run.{n}" for n in CODE_FIELDS if getattr(old.run, n) != getattr(new.run, n)]
+    text = f"later runs get new values of {', '.join(paths)}"
+    commit = old.run.env.get(GIT_COMMIT_VARIABLE, "")[:80]
+    return f"{text}; earlier ones had the git commit {commit}" if commit else text
 
 
 def _etag_mismatch(task: Task) -> IntertieError:

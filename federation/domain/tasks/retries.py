@@ -15,6 +15,7 @@ from federation.domain.tasks.fence import fence_advice, is_run_unreachable
 from federation.domain.tasks.lifecycle import is_fetching_checkpoint
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.code import with_code
 from intertie.model.retry import RetryLimits
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
@@ -23,14 +24,20 @@ from intertie.model.validate import validate
 
 
 def _retried_spec(spec: TaskSpec, event: RetryTask) -> TaskSpec:
-    """Return a spec with the request's new limits and consent."""
+    """Return a spec with the request's new limits, code and consent."""
+    if event.code is not None:
+        spec = with_code(spec, event.code)
     accepted = tuple(dict.fromkeys((*spec.accept_writers, *event.accept_writers)))
     return changed(event.limits.applied_to(spec), accept_writers=accepted)
 
 
+def _changes_spec(event: RetryTask) -> bool:
+    return event.limits != RetryLimits() or event.code is not None
+
+
 def has_options(event: RetryTask) -> bool:
     """Return whether a retry changes the task's settings or its checkpoint."""
-    has_settings = event.limits != RetryLimits() or event.workspace != WorkspaceChanges()
+    has_settings = _changes_spec(event) or event.workspace != WorkspaceChanges()
     return any((has_settings, event.accept_writers, event.from_start, event.previous_checkpoint))
 
 
@@ -41,7 +48,7 @@ def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
         IntertieError: The task cannot be retried in its state, or the request is invalid.
     """
     was_fenced = any(run.may_be_alive for run in task.runs)  # It may need a larger budget.
-    has_effect = task.excluded or task.checkpoint or was_fenced or event.limits != RetryLimits()
+    has_effect = task.excluded or task.checkpoint or was_fenced or _changes_spec(event)
     if task.state in (TaskState.HELD, TaskState.FAILED):
         after = lifecycle.retry(task, now_ms)
     elif task.state is TaskState.PENDING and has_lost_too_much(task):
@@ -49,7 +56,7 @@ def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
         after = changed(after, retried_run=task.epoch.n, attempts=0, free_attempts=0)
     elif task.state is TaskState.PENDING and has_effect:
         after = lifecycle.clear_exclusions(task, now_ms)
-    elif event.from_start and is_fetching_checkpoint(task):
+    elif event.from_start and event.code is None and is_fetching_checkpoint(task):
         after = task
     else:
         raise _not_retryable(task)
@@ -111,7 +118,7 @@ def retry_array(array: Task, event: RetryTask, now_ms: int, *, has_members: bool
         raise invalid(field, "applies to one task", remedy="Retry NAME[INDEX].")
     assert array.members is not None, "an array counts its members"
     has_future_members = array.members.uncreated > 0 and not array.is_final
-    has_effect = has_members or (has_future_members and event.limits != RetryLimits())
+    has_effect = has_members or (has_future_members and _changes_spec(event))
     if array.state is TaskState.CANCELLING or not (has_effect or array.failure_class):
         raise error(
             Reason.WRONG_STATE,
@@ -121,13 +128,15 @@ def retry_array(array: Task, event: RetryTask, now_ms: int, *, has_members: bool
         )
     spec = _retried_spec(lifecycle.spec_of(array), event)
     validate(spec)
+    if spec.run.image != lifecycle.spec_of(array).run.image:
+        array = changed(array, members=changed(array.members, image_digests={}, image_regions={}))
     return changed(lifecycle.reopen_array(array, now_ms), spec=spec, failure_class=None, message="")
 
 
 def retry_applies_to(member: Task, event: RetryTask) -> bool:
-    """Return True for a held array member, and for a pending one if the retry sets new limits."""
+    """Return True for a held array member, and for a pending one if the retry changes its spec."""
     if member.state is TaskState.PENDING:
-        return event.limits != RetryLimits()
+        return _changes_spec(event)
     return member.state is TaskState.HELD
 
 

@@ -21,6 +21,7 @@ from federation.server.task.checkpoints import CheckpointReader
 from federation.server.task.reader import TaskReader
 from federation.server.task.submit import MAX_REASON, Uploads
 from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1 import task_spec_pb2
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
@@ -29,6 +30,7 @@ from intertie.model.arrays import array_id_of, uncreated_member
 from intertie.model.dependencies import input_tasks
 from intertie.model.links import targets_of
 from intertie.model.names import TaskName, order_at_ms
+from intertie.model.spec import RunSpec
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.workspaces import Workspace
@@ -54,6 +56,7 @@ class ManualRecovery:
         checkpoints: Checks that its checkpoint is still stored.
         check_writers: Checks that the writers of its checkpoint may have its secrets.
         check_inputs: Checks new inputs of a workspace, and returns their tasks.
+        checked_code: Checks and converts corrected code.
     """
 
     def __init__(
@@ -65,6 +68,7 @@ class ManualRecovery:
         checkpoints: CheckpointReader,
         check_writers: Callable[[Task], Awaitable[None]],
         check_inputs: Callable[[Task, WorkspaceChanges], Awaitable[tuple[Task, ...]]],
+        checked_code: Callable[[Task, task_spec_pb2.RunSpec], Awaitable[RunSpec]],
     ) -> None:
         self._commit_loop = commit_loop
         self._tasks = tasks
@@ -73,6 +77,7 @@ class ManualRecovery:
         self._checkpoints = checkpoints
         self._check_writers = check_writers
         self._check_inputs = check_inputs
+        self._checked_code = checked_code
         self._retrying: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def retry(self, request: pb.RetryTaskRequest, caller: Identity) -> Task:
@@ -116,6 +121,8 @@ class ManualRecovery:
         if event.workspace.allow_submit and not Workspace(task).next_spec.allow_submit:
             await self._ownership.check(AccessKind.ENTER, task)  # The run then acts for its owner.
         event = changed(event, upstream=await self._check_inputs(task, event.workspace))
+        if request.HasField("code"):
+            event = changed(event, code=await self._checked_code(task, request.code))
         # Compatibility with 0.6.0, whose clients send this for every step of a pipeline.
         if request.repeat_lost and not has_changes and not task.has_failed_work:
             return task
@@ -207,7 +214,8 @@ class ManualRecovery:
         task = await self._tasks.get(name)
         if task.state is not TaskState.FAILED or task.spec is None:
             return None
-        if not task.spec.payload and await self._uploads.missing(task.project, [task.spec]):
+        needs_old_files = not task.spec.payload and event.code is None
+        if needs_old_files and await self._uploads.missing(task.project, [task.spec]):
             raise error(
                 Reason.NOT_FOUND,
                 f"The uploaded files of {name} have expired.",

@@ -26,18 +26,20 @@ from federation.server.policy.ingress import Ingress
 from federation.server.task.checkpoints import CheckpointReader
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1 import task_spec_pb2
 from intertie.base.interfaces import Clock, IdSource
 from intertie.base.sparse import without_defaults
 from intertie.base.values import changed
 from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
+from intertie.model.code import restricted_code_error, with_code
 from intertie.model.dependencies import check_can_succeed, references, satisfies, upstreams_of
 from intertie.model.inputs import volume_requirements
 from intertie.model.names import REQUEST_ID, TASK_ID, TaskName, shard_of, task_id
 from intertie.model.run_record import GIT_COMMIT_VARIABLE, without_annotations
 from intertie.model.secrets import secret_names
 from intertie.model.sharing import with_exact_directories
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.validate import validation_steps
@@ -402,6 +404,27 @@ class Submissions:
         check_new_inputs(old, new)
         await self._ingress.check(task.project, new)
         return await self._checked_upstream(task.project, new)
+
+    async def checked_code(self, task: Task, message: task_spec_pb2.RunSpec) -> RunSpec:
+        """Return the corrected `run` section of a retry. Raise if the task may not get it."""
+        await self._ownership.check(AccessKind.ENTER, task)  # The code gets its owner's secrets.
+        if task.is_workspace or task.is_service:
+            raise invalid("code", "does not apply to a workspace or a service")
+        if spec_of(task).payload is not None:
+            raise restricted_code_error(task)
+        slices = Slices()
+        run = (await requested_spec(task_spec_pb2.TaskSpec(run=message), slices.pause)).run
+        new = with_code(spec_of(task), run)
+        for name in RunSpec.__struct_fields__:
+            if getattr(run, name) != getattr(new.run, name):
+                remedy = f"Run a new task: intertie task rerun {task.id} --set run.{name}=VALUE"
+                raise invalid(f"run.{name}", "cannot change in a retry", remedy=remedy)
+        await slices.run(validation_steps(new))
+        await self._ingress.check(task.project, new)
+        missing = await self._uploads.missing(task.project, [new])
+        if problem := _not_uploaded(task.project, new, missing):
+            raise problem
+        return run
 
     async def _checked_upstream(
         self, project: str, spec: TaskSpec, *, is_dry_run: bool = False

@@ -175,3 +175,66 @@ def test_an_unreachable_region_costs_no_checkpoint_and_no_output(
     assert harness.wait_for_run(train, 2).checkpoint == ref
     assert len(harness.wait_until_final(prepare)["runs"]) == 1
     harness.end(train)
+
+
+@pytest.mark.parametrize("part", ["", "[1]"])
+def test_a_rerun_does_not_take_over_a_name(harness: CliHarness, part: str) -> None:
+    name = f"models{len(part)}".ljust(63, "x")
+    sweep = harness.submit(name, *NOWHERE, "--set", "array=2")
+    reruns = [harness.json("task", "rerun", name + part)["tasks"][0] for _ in range(2)]
+    reruns += harness.json("task", "rerun", reruns[0]["spec"]["name"])["tasks"]
+    assert len({name, *(each["spec"]["name"] for each in reruns)}) == 4
+    copy = harness.ok("task", "show", f"{name}[1]", "--spec")
+    harness.ok("submit", "-", stdin=copy)
+
+    file = write(harness, {"name": "reader", "depends_on": [name]} | reading(f"task:{name}"))
+    reader = harness.json("task", "show", harness.ok("submit", file, "-q").strip())
+    assert reader["waits_for"] == [sweep.rpartition("/")[2]]
+
+
+def test_a_repeated_rerun_request_returns_the_same_task(harness: CliHarness) -> None:
+    task = harness.submit("once", *NOWHERE)
+
+    async def rerun() -> str:
+        async with harness.client() as client:
+            return (await client.rerun_task(task, request_id=str(UUID(int=2)))).id
+
+    assert harness.background.run(rerun()) == harness.background.run(rerun())
+
+
+def test_failed_members_get_corrected_code(harness: CliHarness) -> None:
+    code = harness.path / "fit"
+    code.mkdir()
+    (code / "fit.py").write_text("wrong")
+    sweep = harness.submit("fit", "--set=array=4", "--set=max_parallel=3", "--set=run.workdir=fit")
+    good, failed, running, future = (member_id(sweep, index) for index in range(4))
+    old = harness.wait_for_run(running).spec.run
+    harness.ok("task", "update", sweep, "--set", "max_parallel=1")
+    harness.end(good)
+    save(harness, failed)
+    fail(harness, failed)
+    harness.wait_until_final(failed)
+
+    (code / "fit.py").write_text("right")
+    fix = ("task", "rerun", sweep, "--failed", f"--set=run.workdir={code}", "--set=run.env.A=1")
+    assert "run.secrets" in harness.cli(*fix, "--set=run.secrets=[TOKEN]").stderr
+    assert "belongs to ann" in harness.cli(*fix, identity=BOB).stderr
+    assert harness.ok(*fix, "-o", "name").split() == [sweep]
+    harness.end(running)
+
+    again = harness.wait_for_run(failed, 2)
+    assert again.spec.run.files != old.files
+    assert again.spec.run.env["A"] == "1"
+    assert again.checkpoint is not None
+    assert again.checkpoint.is_inherited  # Only then do new files replace those of the snapshot.
+    harness.end(failed)
+    assert harness.wait_for_run(future).spec.run == again.spec.run
+    harness.end(future)
+    assert harness.wait_until_final(sweep)["state"] == "TASK_STATE_SUCCEEDED"
+
+    assert "changed after run 1" in harness.ok("task", "show", failed)
+    assert "CODE_CHANGED" in harness.ok("task", "events", failed)
+    for member in (good, running):
+        shown = harness.json("task", "show", member)
+        assert "code_changed_run" not in shown
+        assert shown["spec"]["run"]["files"][0]["sha256"] == old.files[0].sha256

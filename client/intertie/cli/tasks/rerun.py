@@ -20,8 +20,8 @@ def rerun(
         typer.Option(
             "--set",
             metavar="KEY=VALUE",
-            help="Change a field of the task file. With --failed, raise a limit of the named task "
-            "as `task retry` does. Repeatable.",
+            help="Change a field of the task file. With --failed, raise a limit of the named task, "
+            "or correct its code, as with run.workdir=. for your current files. Repeatable.",
         ),
     ] = None,
     failed: Annotated[
@@ -39,7 +39,8 @@ def rerun(
 ) -> None:
     """Run a task again as a new task, with its uploaded files, image and package versions.
 
-    The new task has your rights and secrets, also if a colleague submitted the old one.
+    The new task has its own name, and your rights and secrets, also if a colleague submitted
+    the old one.
     With --wait, exit as `submit --wait` does.
 
     Example: intertie task rerun finetune --set run.env.LR=0.01
@@ -56,7 +57,9 @@ def rerun(
         async with open_client(ctx, project) as client:
             name = str((await client.find_task(task_id)).name)
             if failed:
-                tasks = await client.rerun_failed(name, limits=parse_retry_limits(values))
+                code = {key: value for key, value in values.items() if _is_code(key)}
+                limits = parse_retry_limits({k: v for k, v in values.items() if k not in code})
+                tasks = await client.rerun_failed(name, limits=limits, code=code)
             else:
                 tasks = [await client.rerun_task(name, values)]
             if not wait_:
@@ -69,3 +72,7 @@ def rerun(
     TASKS.print_list(tasks, output)
     if wait_:
         raise typer.Exit(combined_exit_code(tasks, propagate=False))
+
+
+def _is_code(path: str) -> bool:
+    return path.startswith("run.") and path != "run.timeout"

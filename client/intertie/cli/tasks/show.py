@@ -141,6 +141,8 @@ async def _print_task(client: Client, task: Task, output: Format) -> None:
 def _software_fields(task: Task, record: RecordedTask) -> Iterator[tuple[str, str]]:
     spec = current_spec(task)
     if has_details(spec):
+        if task.code_changed_run:
+            yield "code", f"changed after run {task.code_changed_run}; this is the new one"
         yield "command", format_command(spec)
         yield "git commit", git_commit(spec)
         yield "image name", spec.run.image

@@ -17,9 +17,10 @@ from intertie.formats.specfile import parse_spec
 from intertie.formats.specwriter import for_new_task, format_spec
 from intertie.model.arrays import array_id_of
 from intertie.model.builds import builds_of
+from intertie.model.code import is_same_code, restricted_code_error
 from intertie.model.dependencies import upstreams_of
 from intertie.model.images import image_of
-from intertie.model.names import PIPELINE_LABEL, TaskName
+from intertie.model.names import PIPELINE_LABEL, TaskName, rerun_name
 from intertie.model.retry import RetryLimits
 from intertie.model.run_record import CONSTRAINTS_FILE, RecordedRun, image_origins
 from intertie.model.sharing import MERGE_WARNING, sharing_of
@@ -31,13 +32,14 @@ from intertie.model.variants import max_nodes, variant_specs
 from intertie.rules.residency import EMPTY_POLICY
 from intertie.rules.residency.trust import destination_refusal
 from intertie.sdk.calls.names import TaskSource
-from intertie.sdk.calls.packing import python_files
-from intertie.sdk.calls.payloads import read_spec, with_details
+from intertie.sdk.calls.packing import pack, python_files
+from intertie.sdk.calls.payloads import PayloadSender, read_spec, with_details
 from intertie.sdk.calls.pins import python_of, with_image_digest, with_packages, without_added_pins
 from intertie.sdk.calls.project_residency import read_trust
+from intertie.sdk.calls.upload import Uploader
 from intertie.sdk.policy.client import current_policy
 from intertie.sdk.resources import Region
-from intertie.wire.tasks import RETRY_LIMITS, task_from_pb
+from intertie.wire.tasks import RETRY_LIMITS, spec_to_pb, task_from_pb
 
 RERUN_LABEL = "rerun-of"
 _SEARCHED_MEMBERS = 50
@@ -59,7 +61,7 @@ class RecordSource(TaskSource, Protocol):
 
 
 async def rerun_spec(
-    client: RecordSource, task: Task, changes: Mapping[str, str]
+    client: RecordSource, task: Task, changes: Mapping[str, str], request_id: str
 ) -> tuple[TaskSpec, str]:
     """Return the spec of a new task, and the text for `constraints_upload`.
 
@@ -71,7 +73,7 @@ async def rerun_spec(
             f"{task.display_name} is a workspace or a service, whose name can exist only once.",
             remedy="Use `intertie workspace start`, or `intertie service deploy`.",
         )
-    spec = _as_new(await read_spec(client.connection, task), task)
+    spec = _as_new(await read_spec(client.connection, task), task, request_id)
     connection = client.connection
     if not connection.is_in_run and connection.identity.current.identity.name != task.user:
         _log.warning("this runs the code of %s with your rights and secrets", task.user)
@@ -81,24 +83,29 @@ async def rerun_spec(
         _log.warning("its code was submitted from a run in %s, and now gets your rights", writers)
     section, constraints = await _pinned(client, task, spec.run, changes)
     spec = changed(spec, run=section)
-    if "run.workdir" in changes:
-        replaced = {".", *python_files(changed(spec.run, files=()))}
-        files = tuple(each for each in spec.run.files if each.path not in replaced)
-        spec = changed(spec, run=changed(spec.run, files=files))
     if "indexes" in changes:
         spec = changed(spec, array=0)
     if any(max_nodes(each) > 1 and not sharing_of(each.gang) for each in variant_specs(spec)):
         _log.warning(MERGE_WARNING)
     if changes:
-        spec = parse_spec(format_spec(spec).encode(), "--set", changes)
+        spec = _with_changes(spec, changes)
     return spec, constraints
 
 
-def _as_new(spec: TaskSpec, task: Task) -> TaskSpec:
+def _with_changes(spec: TaskSpec, changes: Mapping[str, str]) -> TaskSpec:
+    if "run.workdir" in changes:
+        replaced = {".", *python_files(changed(spec.run, files=()))}
+        files = tuple(each for each in spec.run.files if each.path not in replaced)
+        spec = changed(spec, run=changed(spec.run, files=files))
+    return parse_spec(format_spec(spec).encode(), "--set", changes)
+
+
+def _as_new(spec: TaskSpec, task: Task, request_id: str) -> TaskSpec:
     """Remove what belongs to the earlier submission."""
     new = for_new_task(task, spec)
     return changed(
         new,
+        name=rerun_name(spec.name, request_id),
         project=spec.project,
         labels={**new.labels, RERUN_LABEL: task.id},
         latency=spec.latency and changed(spec.latency, measured=()),
@@ -146,7 +153,8 @@ async def _pinned(
 
 
 def _last_started(task: Task) -> Run | None:
-    return next((each for each in reversed(task.runs) if each.started_ms), task.run)
+    runs = task.runs_with_current_code[::-1]
+    return next((each for each in runs if each.started_ms), runs[0] if runs else None)
 
 
 async def _record_refusal(client: RecordSource, task: Task, run: Run) -> str:
@@ -179,11 +187,15 @@ def constraints_upload(text: str) -> Iterator[dict[str, Path]]:
 
 
 async def _started_member(client: TaskSource, task: Task) -> Task:
-    """Return the first member of an array that has started, or else the task itself."""
+    """Return the first member of an array that has started with its code, or else the task."""
     if task.members is None:
         return task
     members = [m async for m in client.list_tasks(f'group = "{task.id}"', limit=_SEARCHED_MEMBERS)]
-    return next((m for m in members if any(run.started_ms for run in m.runs)), task)
+    for member in members:
+        has_same_code = member.spec and task.spec and is_same_code(member.spec, task.spec)
+        if has_same_code and any(run.started_ms for run in member.runs_with_current_code):
+            return member
+    return task
 
 
 def with_expiry_explained(exc: IntertieError, task: Task) -> IntertieError:
@@ -199,31 +211,60 @@ def with_expiry_explained(exc: IntertieError, task: Task) -> IntertieError:
 
 
 async def repeat_failed(
-    client: TaskSource, task: Task, limits: RetryLimits | None, ids: IdSource
+    client: TaskSource, task: Task, limits: RetryLimits, code: Mapping[str, str], ids: IdSource
 ) -> list[Task]:
     """See `Client.rerun_failed`."""
     steps = await _pipeline_steps(client, task)
-    if not any(step.has_failed_work for step in steps):
+    if not any(step.has_failed_work for step in ([task] if code else steps)):
         raise error(
             Reason.WRONG_STATE,
             f"Nothing of {task.display_name or task.id} has failed or is held.",
             remedy=f"To run all of it again: intertie task rerun {task.id}",
         )
+    corrected = await _upload_code(client, task, code) if code else None
     unfinished = []
     for listed in steps:
         step = await client.get_task(str(listed.name))  # A retry also restarts dependent steps.
         request = RetryTaskRequest(name=str(step.name), request_id=ids.uuid7())
-        if limits is not None and step.id == task.id:
+        if step.id == task.id:
             request.limits.CopyFrom(RETRY_LIMITS.to_pb(limits))
-        if step.has_failed_work or request.limits.ListFields():
+            if corrected is not None:
+                request.code.CopyFrom(spec_to_pb(corrected).run)
+        if step.has_failed_work or request.limits.ListFields() or request.HasField("code"):
             notice = retry_notice(step)
             reply = await client.connection.unary(TaskServiceStub, "RetryTask", request)
             step = task_from_pb(reply)
             if notice:
                 _log.warning("%s", notice)
+            if corrected is not None and step.id == task.id:
+                _check_has_code(step, corrected)
         if not (step.is_final or step.is_service or step.is_workspace):
             unfinished.append(step)
     return unfinished
+
+
+async def _upload_code(client: TaskSource, task: Task, changes: Mapping[str, str]) -> TaskSpec:
+    """Return the spec of a task with changes to its `run` section, and upload its new files."""
+    assert task.spec is not None, "GetTask returns the spec"
+    sender = PayloadSender(client.connection, f"projects/{task.project}")
+    if task.spec.payload is not None or not await sender.may_relay(task.spec):
+        raise restricted_code_error(task)
+    spec = for_new_task(task, task.spec)
+    if any(path.startswith(_SOFTWARE_FIELDS) for path in changes):
+        spec = changed(spec, run=without_added_pins(spec.run))
+    packed = pack(_with_changes(spec, changes), Path())
+    await Uploader(client.connection, None).upload(packed.blobs)
+    return packed.spec
+
+
+def _check_has_code(task: Task, corrected: TaskSpec) -> None:
+    """Compatibility with 0.6.0, which ignores the code in a request."""
+    if task.spec is not None and not is_same_code(task.spec, corrected):
+        raise error(
+            Reason.VERSION_UNSUPPORTED,
+            f"The federation cannot change code, and has restarted {task.id} with the old one.",
+            remedy="Ask an administrator to upgrade it to 0.6.1.",
+        )
 
 
 async def _pipeline_steps(client: TaskSource, task: Task) -> list[Task]:

@@ -7,7 +7,7 @@ from federation.domain.tasks.arrays import MAX_HELD, MIN_WINDOW
 from intertie.base.values import changed
 from intertie.model.arrays import format_summary, member_id, new_member
 from intertie.model.retry import RetryLimits
-from intertie.model.spec import Tolerance
+from intertie.model.spec import FileRef, Tolerance
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import Task
 from serverlib.runtime.effects import Fail
@@ -200,6 +200,32 @@ def test_later_members_use_the_image_digest_of_the_first(harness: CoreHarness) -
     harness.restart()
     harness.connect()
     assert list(one(harness.place(), SendAssignment).image_digests.values()) == [digest]
+
+
+@pytest.mark.parametrize("image", ["old", "new"])
+def test_corrected_code_leaves_a_running_member_its_files_and_image(
+    harness: CoreHarness, image: str
+) -> None:
+    digest = "sha256:" + "1" * 64
+    spec = make_spec(array=2)
+    old = changed(spec.run, image="old", files=(FileRef(path="f", sha256="a" * 64, size=1),))
+    new = changed(old, image=image, files=(FileRef(path="f", sha256="b" * 64, size=1),))
+    array = harness.submit(changed(spec, run=old))
+    failed, running = place(harness)
+    harness.end(failed, Outcome.FAILED, FailureClass.USER, image_digest=digest)
+    harness.retry(array, code=new)
+    harness.update(running, RunState.RUNNING, image_digest=digest)
+    (sent,) = harness.place()
+    assert present(sent.task.spec).run == new
+    assert list(sent.image_digests.values()) == ([digest] if image == "old" else [])
+    assert present(harness.task(running).spec).run == old
+    harness.check_invariants()
+
+    fail(harness, running)
+    harness.retry(array)
+    later = harness.task(running)
+    assert (present(later.spec).run, later.code_changed_run) == (new, 1)
+    harness.check_invariants()
 
 
 @pytest.mark.parametrize("size", [0, 2])

@@ -322,7 +322,7 @@ class UpdateTaskRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., settings: _Optional[_Union[_task_pb2.UpdateSettings, _Mapping]] = ...) -> None: ...
 
 class RetryTaskRequest(_message.Message):
-    __slots__ = ("name", "reason", "request_id", "etag", "limits", "previous_checkpoint", "from_start", "workspace", "accept_writers", "accept_outputs", "repeat_lost", "from_older_copy")
+    __slots__ = ("name", "reason", "request_id", "etag", "limits", "previous_checkpoint", "from_start", "workspace", "accept_writers", "accept_outputs", "repeat_lost", "from_older_copy", "code")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
@@ -335,6 +335,7 @@ class RetryTaskRequest(_message.Message):
     ACCEPT_OUTPUTS_FIELD_NUMBER: _ClassVar[int]
     REPEAT_LOST_FIELD_NUMBER: _ClassVar[int]
     FROM_OLDER_COPY_FIELD_NUMBER: _ClassVar[int]
+    CODE_FIELD_NUMBER: _ClassVar[int]
     name: str
     reason: str
     request_id: str
@@ -347,7 +348,8 @@ class RetryTaskRequest(_message.Message):
     accept_outputs: bool
     repeat_lost: bool
     from_older_copy: bool
-    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: bool = ..., from_start: bool = ..., workspace: _Optional[_Union[_task_pb2.WorkspaceChanges, _Mapping]] = ..., accept_writers: _Optional[_Iterable[str]] = ..., accept_outputs: bool = ..., repeat_lost: bool = ..., from_older_copy: bool = ...) -> None: ...
+    code: _task_spec_pb2.RunSpec
+    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: bool = ..., from_start: bool = ..., workspace: _Optional[_Union[_task_pb2.WorkspaceChanges, _Mapping]] = ..., accept_writers: _Optional[_Iterable[str]] = ..., accept_outputs: bool = ..., repeat_lost: bool = ..., from_older_copy: bool = ..., code: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ...) -> None: ...
 
 class RetryLimits(_message.Message):
     __slots__ = ("timeout_ms", "deadline_ms", "memory_bytes", "disk_bytes", "budget")
