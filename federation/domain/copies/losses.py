@@ -94,10 +94,10 @@ def record_replaced_checkpoint(
 def record_forgotten_checkpoint(
     catalog: DataCatalog, regions: CopyRegions, task: Task, region: str, end: RunUpdate
 ) -> None:
-    """Prefer a copy of a run's snapshot if the run has ended without that snapshot.
+    """Stop counting a run's own snapshot in its region if the run has ended without it.
 
-    Its region was then restored from an older backup. The files may still be there, so an only
-    location stays in use.
+    That region was then restored from an older backup. The location counts as damaged and not as
+    lost, because the region may have the previous snapshot.
     """
     ref, item = task.checkpoint, find_item(task, ItemKind.CHECKPOINT)
     if ref is None or item is None or ref.token.epoch != end.token.epoch:
@@ -105,12 +105,11 @@ def record_forgotten_checkpoint(
     kept = end.checkpoint
     if kept is not None and (kept.token, kept.step) >= (ref.token, ref.step):
         return
-    others = (other for other in item.intact_regions if other != region)
-    if region not in item.intact_regions or not any(map(regions.stays, others)):
+    if region not in item.intact_regions:
         return
+    message = f"{region} was restored from a backup, and may lack snapshot {ref.step}"
     item = item.with_location(region, LocationState.ORIGINAL, is_damaged=True)
     after = without_lost_snapshots(with_item(task, item), regions)
-    message = f"{region} was restored from a backup, and may lack snapshot {ref.step}"
     catalog.save(task, after, "DATA_DAMAGED", message)
 
 

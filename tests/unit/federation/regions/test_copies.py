@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from federation.domain.copies.items import find_item
 from federation.domain.copies.snapshots import locations_of
 from federation.domain.events import ChangeRegion, CreateDrain, DataLost, DeleteTasks
 from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
@@ -282,6 +283,16 @@ def test_copy_replaces_a_snapshot_that_a_restored_region_has_forgotten(
     assert present(scene.shown.checkpoint_origin).region == primary
     repairs = [region for region, request in scene.requests() if request.snapshots]
     assert repairs == (["eu"] if primary == "us" else [])
+
+
+def test_user_learns_that_a_restored_region_has_forgotten_the_only_snapshot() -> None:
+    scene = Scene()
+    scene.save(1)
+    scene.harness.end(scene.task, Outcome.EVICTED, checkpoint=None)
+    assert scene.events("DATA_DAMAGED") == [
+        "eu was restored from a backup, and may lack snapshot 1"
+    ]
+    assert present(find_item(scene.shown, ItemKind.CHECKPOINT)).intact_regions == ()
 
 
 def replaced_for_an_outage() -> Scene:
