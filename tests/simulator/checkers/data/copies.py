@@ -100,6 +100,8 @@ class CopyChecker(DataChecker):
             return ""
         sources = (counted if self._losses_of(item) else stored_in) & members
         sources -= _importers(item) - counted
+        # A restored region keeps the files that it has forgotten, but does not serve them.
+        sources -= {location.region for location in shown.locations if location.is_damaged}
         destinations = self._destinations(item) - counted - self._full
         if item.copies > 1 and sources and destinations and not self._may_postpone(item, shown):
             return f"{item} is only in {sorted(counted)}, but {sorted(destinations)} can take it"

@@ -4,8 +4,9 @@ from collections.abc import Callable, Mapping
 from types import NoneType
 from typing import Any
 
-from intertie.model.states import TaskState
-from intertie.model.task import Task, TaskEvent
+from intertie.base.values import changed
+from intertie.model.states import Outcome, TaskState
+from intertie.model.task import Run, Task, TaskEvent
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, StoreRestored, TaskAcknowledged
 
@@ -77,7 +78,7 @@ class LostTaskChecker(Checker):
         for kind, key, value in entry.rows:
             if kind == "done" and isinstance(value, Task):
                 before = self._done.get(key)
-                if before is not None and before != value:
+                if before is not None and _result_of(before) != _result_of(value):
                     text = f"{key} ended as {before.state} and then as {value.state}"
                     self.fail("I3", entry.at_ms, text)
                 self._done[key] = value
@@ -92,3 +93,22 @@ class LostTaskChecker(Checker):
         for key in deleted:
             if key in self._acknowledged and key not in self._done:
                 self.fail("I1", entry.at_ms, f"{key} was acknowledged but deleted without a result")
+
+
+def _result_of(task: Task) -> Task:
+    """Leave out what changes when the region of a lost run returns with later saves."""
+    runs = tuple(_without_saves(run) if run.outcome is Outcome.LOST else run for run in task.runs)
+    return changed(task, runs=runs, checkpoint=None, copies=(), items=())
+
+
+def _without_saves(run: Run) -> Run:
+    return changed(
+        run,
+        checkpoint=None,
+        last_disk=None,
+        seen_ms=0,
+        useful_ms=0,
+        lost_ms=0,
+        staging_ms=0,
+        billed_staging_ms=0,
+    )
