@@ -41,7 +41,7 @@ from intertie.model.copies import CopyRequest, CopyStatus
 from intertie.model.federation_session import RunUpdate
 from intertie.model.names import SHARDS, TaskName
 from intertie.model.pool import Summary
-from intertie.model.states import FailureClass
+from intertie.model.states import FailureClass, RunState
 from intertie.model.task import Task
 from serverlib.runtime.timers import earliest
 
@@ -200,7 +200,7 @@ class CopyController:
         self._effects.reply(loss.correlation_id, task is not None)
 
     def on_run_end(self, region: str, update: RunUpdate) -> None:
-        """Check that a region still knows the newest snapshot of a run that has just ended."""
+        """Check that a region still knows the newest snapshot of a run that has ended."""
         if (task := self.catalog.get(TaskName.parse(update.task).id)) is not None:
             record_forgotten_checkpoint(self.catalog, self.regions, task, region, update)
 
@@ -210,7 +210,8 @@ class CopyController:
         newest = update.checkpoint
         if newest is not None and newest.token.epoch != update.token.epoch:
             newest = None  # The run has only restored it.
-        if (newest is None and update.last_disk is None) or name.shard >= SHARDS:
+        has_ended = update.state is RunState.ENDED
+        if not (newest or update.last_disk or has_ended) or name.shard >= SHARDS:
             return
 
         def check(_: CatalogRead | None = None) -> None:
@@ -220,6 +221,8 @@ class CopyController:
                 record_replaced_checkpoint(self.catalog, self.regions, task, region, newest)
             if (task := self.catalog.get(name.id)) is not None:
                 record_replaced_disk(self.catalog, task, region, update)
+            if has_ended:
+                self.on_run_end(region, update)
 
         if self.catalog.get(name.id) is None:
             self.catalog.read_task(name, check)

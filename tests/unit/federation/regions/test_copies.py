@@ -285,9 +285,14 @@ def test_copy_replaces_a_snapshot_that_a_restored_region_has_forgotten(
     assert repairs == (["eu"] if primary == "us" else [])
 
 
-def test_user_learns_that_a_restored_region_has_forgotten_the_only_snapshot() -> None:
+@pytest.mark.parametrize("was_given_up", [False, True])
+def test_user_learns_that_a_restored_region_has_forgotten_the_only_snapshot(
+    was_given_up: bool,
+) -> None:
     scene = Scene()
     scene.save(1)
+    if was_given_up:
+        scene.end(Outcome.LOST)
     scene.harness.end(scene.task, Outcome.EVICTED, checkpoint=None)
     assert scene.events("DATA_DAMAGED") == [
         "eu was restored from a backup, and may lack snapshot 1"
