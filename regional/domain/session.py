@@ -5,12 +5,18 @@ reported again on every new session until the federation answers with `RunClosed
 """
 
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
-from intertie.model.federation_session import FromRegion, HighWater, LeaseGrant, RunInventory
+from intertie.model.federation_session import (
+    FromRegion,
+    HighWater,
+    LeaseGrant,
+    RunInventory,
+    RunUpdate,
+)
 from intertie.model.pool import Summary
 from intertie.model.report_limits import within_limits
 from intertie.model.states import Outcome
@@ -265,9 +271,22 @@ class FederationSession:
             return
         ranks = self.runs.ranks(run)
         update = within_limits(redacted_update(ranks))
-        may_be_alive = any(map(self.restore.is_unconfirmed, ranks))
-        if not may_be_alive or update.outcome in (None, Outcome.SUCCEEDED):
+        if not self._is_withheld(ranks, update):
             self.send(update)
+
+    def report_withheld_end(self, run: RegionRank) -> None:
+        """Send the end of a run that the federation has given up, because it names the last saves.
+
+        The federation closes such a run as soon as an inventory lists it as ended.
+        """
+        ranks = self.runs.ranks(run)
+        update = within_limits(redacted_update(ranks))
+        if self._is_withheld(ranks, update):
+            self.send(update)
+
+    def _is_withheld(self, ranks: Sequence[RegionRank], update: RunUpdate) -> bool:
+        may_be_alive = any(map(self.restore.is_unconfirmed, ranks))
+        return may_be_alive and update.outcome not in (None, Outcome.SUCCEEDED)
 
     def send_inventory(self, request_id: int) -> None:
         """List all guest runs for the federation, in pages."""

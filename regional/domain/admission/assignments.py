@@ -190,6 +190,7 @@ class Assignments:
         """Close a run, because the federation has committed its end."""
         run = self.runs.get(key_of(closed.task, closed.token.epoch))
         if run is not None and not self.runs.has_live_rank(run):
+            self.session.report_withheld_end(run)
             self.runs.close(run)
             self._add_tombstone(run.key)
 

@@ -7,7 +7,7 @@ import pytest
 from intertie.base.values import changed
 from intertie.model.agent_session import AckRun, AckUsage, StartRun, StopRun
 from intertie.model.evidence import Evidence
-from intertie.model.federation_session import CancelRun, RunUpdate
+from intertie.model.federation_session import CancelRun, RunClosed, RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from regional.domain.effects import ReconnectNodes, RejectNode
@@ -320,3 +320,19 @@ def test_lost_placement_is_cancelled_only_after_it_is_killed(
     assert not sent(out + connected.attach(runs=[start]), RunUpdate)
     out = connected.report_ended("n1", start, exit_code=None, evidence=evidence)
     assert [update.outcome for update in sent(out, RunUpdate)] == expected
+
+
+def test_withheld_end_is_reported_before_its_run_is_closed(
+    waiting: tuple[Region, str, Backup],
+) -> None:
+    """The report names the run's last saves, which have replaced those that the task knows."""
+    region, task, backup = waiting
+    backup.restore()
+    backup.replay([])
+    region.connect_federation()
+    token = region.run(task).token
+    cancel = CancelRun(task=task, epoch=token.epoch, reason="superseded", superseded=True)
+    assert not sent(region.from_federation(cancel), RunUpdate)
+
+    (update,) = sent(region.from_federation(RunClosed(task=task, token=token)), RunUpdate)
+    assert (update.task, update.state) == (task, RunState.ENDED)
