@@ -85,6 +85,7 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
                 creator=user.login,
                 created_ms=now_ms,
                 expires_ms=now_ms + ttl_ms,
+                parent="",
             )
         )
         if credential.newest.key_sha256 != key_digest(key):
@@ -140,6 +141,7 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
             created_ms=now_ms,
             expires_ms=now_ms + ttl_ms,
             secret_sha256=hash_secret(secret.secret),
+            parent=credential_of(caller().serial),
         )
         self._credentials.check_active(credential)
         await self._members.add(subject, MemberRole.SERVICE)
@@ -149,6 +151,8 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
                 f"Credential {credential.id} was created, and its secret cannot be shown again.",
                 remedy="Revoke it and create another.",
             )
+        if enrollment.bans.covers(creator, caller().serial):  # Its revocation has missed this one.
+            raise error(Reason.BANNED, f"{creator} is banned.", remedy="Ask an administrator.")
         message = self._to_pb(credential)
         message.secret = f"{secret.reveal()}@{','.join(endpoints)}"
         return message
@@ -171,7 +175,23 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
             message = f"{request.name[:80]} does not exist."
             raise error(Reason.NOT_FOUND, message, remedy="Run intertie auth credential list.")
         reason = check_reason(request.reason)
-        return self._to_pb(await self._credentials.revoke(credential, str(caller()), reason))
+        actor = str(caller())
+        message = self._to_pb(await self._credentials.revoke(credential, actor, reason))
+        # A logout gives up one key. It does not say that anyone else has had it.
+        if credential.id != credential_of(caller().serial):
+            others = await self._credentials.revoke_descendants(credential, actor, self._is_spared)
+            message.descendant_subjects.extend(sorted({each.newest.subject for each in others}))
+        return message
+
+    def _is_spared(self, descendant: StoredCredential) -> bool:
+        """A caller keeps the key in use, and a former manager cannot lock out other members."""
+        if descendant.id == credential_of(caller().serial):
+            return True
+        subject = descendant.newest.subject
+        if caller().role is Role.ADMIN or subject == str(caller()):
+            return False
+        project = self._members.member_of(subject).project
+        return not is_manager(self._members.tasks, caller(), project)
 
     async def _refresh_with_key(self, request: pb.RefreshRequest) -> Issuance:
         issuer = self._enrollment.issuer

@@ -25,6 +25,7 @@ from intertie.model.units import DAY_MS, HOUR_MS, MINUTE_MS
 from intertie.rules.audit.entry import AuditEntry, AuditEntryKind
 from serverlib.enrollment.bans import StoredBan
 from serverlib.enrollment.issuing import issue_leaf
+from serverlib.enrollment.tokens import StoredJoinToken
 
 PREFIX = "enrollment/credentials/"
 RETENTION_MS = 30 * DAY_MS
@@ -51,7 +52,11 @@ _REMEDIES = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredCredential:
-    """A stored credential. `newest` names its subject; `revoked` is the reason, or empty."""
+    """A stored credential. `newest` names its subject; `revoked` is the reason, or empty.
+
+    `parent` is the ID of the credential with which it was created, or empty. Rows from before
+    0.6.1 have None.
+    """
 
     id: str
     kind: CredentialKind
@@ -61,11 +66,18 @@ class StoredCredential:
     expires_ms: int
     secret_sha256: str = ""
     revoked: str = ""
+    parent: str | None = None
 
     @property
     def is_invitation(self) -> bool:
         """Whether it stands for a join token that nobody has used."""
         return self.kind is CredentialKind.TOKEN and not self.newest.serial
+
+    def is_child_of(self, other: "StoredCredential") -> bool:
+        """Return whether it was created with `other`, or, without a record, may have been."""
+        if self.parent is not None:
+            return self.parent == other.id
+        return self.creator == other.newest.subject and self.created_ms > other.created_ms
 
 
 _decode = decoder(StoredCredential)
@@ -89,16 +101,7 @@ class CredentialStore:
     async def invitations(self) -> list[StoredCredential]:
         """Return the credentials that the valid join tokens of people would create."""
         return [
-            StoredCredential(
-                id=token.id.rpartition("-")[2],
-                kind=CredentialKind.TOKEN,
-                newest=Issuance(
-                    subject=token.subject, key_sha256="", token_id=token.id, location=token.location
-                ),
-                creator=token.creator,
-                created_ms=token.created_ms,
-                expires_ms=token.expires_ms,
-            )
+            _credential_of_token(token)
             for token in await self._registry.tokens()
             if token.purpose is not Purpose.REGION
             and token.expires_ms > self._now_ms
@@ -112,8 +115,10 @@ class CredentialStore:
 
     async def create(self, credential: StoredCredential) -> StoredCredential:
         """Store a credential and return it. If its ID is in use, return that one instead."""
-        for old in await self.all():
-            if self._now_ms > old.expires_ms + RETENTION_MS:
+        stored = await self.all()
+        parents = {each.parent for each in stored}  # `revoke_descendants` needs the whole chain.
+        for old in stored:
+            if self._now_ms > old.expires_ms + RETENTION_MS and old.id not in parents:
                 await self._registry.remove(PREFIX + old.id)
         return await self._change(credential.id, lambda before: before or credential)
 
@@ -213,6 +218,51 @@ class CredentialStore:
             credential.id, lambda c: replace(c or credential, revoked=revoked)
         )
 
+    async def revoke_descendants(
+        self,
+        ancestor: StoredCredential,
+        actor: str,
+        is_spared: Callable[[StoredCredential], bool],
+    ) -> list[StoredCredential]:
+        """Revoke all that was created with a revoked credential, or with one of those, and so on.
+
+        A spared credential keeps its own descendants too. A repetition completes the rest.
+
+        Returns:
+            The credentials that were not revoked before.
+        """
+        reason = f"it descends from the revoked credential {ancestor.id}"
+        revoked = []
+        seen = {ancestor.id}
+        parents = [ancestor]
+        while parents:
+            # The parents are banned by now, so this list lacks nothing that they could still add.
+            children = [
+                each
+                for each in await self._all_with_pending()
+                if each.id not in seen and any(map(each.is_child_of, parents))
+            ]
+            seen.update(each.id for each in children)
+            parents = [each for each in children if not is_spared(each)]
+            revoked += [
+                await self.revoke(each, actor, reason) for each in parents if not each.revoked
+            ]
+        return revoked
+
+    async def _all_with_pending(self) -> list[StoredCredential]:
+        """Add the valid tokens without a credential. One of them may be in use at this moment."""
+        tokens = [
+            token
+            for token in await self._registry.tokens()
+            if token.purpose is not Purpose.REGION
+            and (token.uses or (token.expires_ms > self._now_ms and not token.revoked))
+        ]
+        known = {each.id: each for each in map(_credential_of_token, tokens)}
+        for each in await self.all():
+            parent = known[each.id].parent if each.id in known else each.parent
+            known[each.id] = replace(each, parent=parent)
+        return list(known.values())
+
     def check_active(self, credential: StoredCredential) -> None:
         """Raise BANNED or CREDENTIAL_INVALID unless the credential may be used."""
         state, subject = self.state(credential), credential.newest.subject
@@ -239,6 +289,20 @@ class CredentialStore:
             return encode(change(_decode(value) if value is not None else None))
 
         return _decode(await self._registry.update(PREFIX + id_, update))
+
+
+def _credential_of_token(token: StoredJoinToken) -> StoredCredential:
+    return StoredCredential(
+        id=token.id.rpartition("-")[2],
+        kind=CredentialKind.TOKEN,
+        newest=Issuance(
+            subject=token.subject, key_sha256="", token_id=token.id, location=token.location
+        ),
+        creator=token.creator,
+        created_ms=token.created_ms,
+        expires_ms=token.expires_ms,
+        parent=credential_of(token.creator_serial),
+    )
 
 
 def _unknown() -> IntertieError:

@@ -25,6 +25,7 @@ from intertie.identity.issue import public_key_of_csr
 from intertie.identity.join_string import JoinString, Purpose, hash_secret, parse_join_string
 from intertie.identity.public_keys import key_digest, key_to_text
 from intertie.identity.requests import JoinRequest, JoinState
+from intertie.identity.serials import credential_of
 from intertie.identity.spiffe import parse
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.members import MemberRole
@@ -122,6 +123,7 @@ class JoinHandler:
                 creator=token.creator,
                 created_ms=redeemed.issuance.issued_ms,
                 expires_ms=redeemed.issuance.issued_ms + ttl_ms,
+                parent=credential_of(token.creator_serial),
             )
             # A replay must not undo a demotion.
             is_manager = token.manager and await self._credentials.get(id_) is None

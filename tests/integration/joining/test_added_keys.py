@@ -38,6 +38,41 @@ def test_an_invitation_is_revoked_by_itself_or_with_its_creator(harness: JoinHar
         assert "was revoked" in harness.join(token, expect=6).output
 
 
+def test_a_withdrawal_ends_every_key_that_descends_from_the_invitation(
+    harness: JoinHarness,
+) -> None:
+    stolen = harness.token("manager", "--project", "demo", "--name", "max")
+    harness.join(stolen, config="thief.toml")
+    harness.join(invite(harness, "max", "thief.toml"), config="second.toml")
+    harness.join(invite(harness, "eve", "second.toml"), config="third.toml")
+    unused = invite(harness, "eve", "third.toml")
+    create = ("auth", "credential", "create", "bot", "--role", "project/demo")
+    harness.cli(*create, config="second.toml")
+    harness.join_user("ann")
+    harness.cli("auth", "logout", config="thief.toml")  # This must not cut the chain.
+    harness.cli("auth", "whoami", config="second.toml")
+
+    credential = parse_join_string(stolen).credential_id
+    output = harness.cli("auth", "credential", "revoke", credential, "--reason", "leaked").output
+    assert re.findall(r"also revoked .*/(\w+)", output) == ["bot", "eve", "max"]
+    for config in ("second.toml", "third.toml"):
+        harness.cli("auth", "whoami", config=config, expect=6)
+    harness.join(unused, expect=6)
+    listed = harness.json("auth", "credential", "list")["credentials"]
+    working = [each["subject"] for each in listed if each["state"] != "revoked"]
+    assert working == ["spiffe://intertie.example/project/demo/ann"]
+
+
+def test_a_person_keeps_the_computer_from_which_they_revoke_the_first(harness: JoinHarness) -> None:
+    harness.join_user("ann")
+    for config in ("desktop.toml", "thief.toml"):
+        harness.join(invite(harness, "ann", "ann.toml"), config=config)
+    first = harness.json("auth", "credential", "list", config="ann.toml")["credentials"][0]["name"]
+    harness.cli("auth", "credential", "revoke", first, "--reason", "lost", config="desktop.toml")
+    harness.cli("auth", "whoami", config="desktop.toml")
+    harness.cli("auth", "whoami", config="thief.toml", expect=6)
+
+
 def test_one_removal_gives_a_nodes_name_to_one_new_key(harness: JoinHarness) -> None:
     region = harness.start_region_with_node()
     token = harness.token("node", "--max-uses", "9", config="eu.toml")

@@ -74,7 +74,12 @@ def revoke(
 ) -> None:
     """Revoke a credential. Its certificates stop working at once, and its tasks keep running.
 
+    The computers, invitations and service accounts that were added with it are revoked too, and so
+    on. The credential that you are using stays, with all that it has added.
+
     Example: intertie auth credential revoke bdeec3add68dcdda --reason "the laptop was lost"
     """
     revoked = call_api(open_admin(ctx), lambda client: client.revoke_credential(id_, reason))
     CREDENTIALS.print_one(revoked, output)
+    for subject in revoked.descendant_subjects:
+        print_notice(f"also revoked what it has added for {subject}")

@@ -166,6 +166,12 @@ def revoke(
     """
     result = call_api(open_operator(ctx), lambda client: client.revoke_node_token(token, reason))
     TOKENS.print_one(result, output)
+    if result.uses:
+        print_notice(
+            f"warning: the nodes that have joined with it stay ({result.uses}). For each in "
+            "`intertie pool node list` that you do not know, run: "
+            "intertie pool node revoke NODE --reason leaked"
+        )
 
 
 def print_new_token(token: JoinToken, output: Format) -> None:

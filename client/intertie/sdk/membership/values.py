@@ -87,6 +87,7 @@ class Credential(Value, frozen=True, kw_only=True):
     reason: str = ""
     location: str = ""
     secret: str = ""
+    descendant_subjects: tuple[str, ...] = ()
 
     def __repr__(self) -> str:
         return f"Credential(name={self.name!r})"

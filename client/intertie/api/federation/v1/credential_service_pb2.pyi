@@ -66,7 +66,7 @@ class IssuedCertificate(_message.Message):
     def __init__(self, subject: _Optional[str] = ..., credential: _Optional[str] = ..., credentials: _Optional[_Union[_join_pb2.Credentials, _Mapping]] = ..., federation: _Optional[_Union[_join_pb2.FederationAccess, _Mapping]] = ..., user: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Credential(_message.Message):
-    __slots__ = ("name", "kind", "subject", "creator", "create_time", "issue_time", "expire_time", "state", "reason", "secret", "location")
+    __slots__ = ("name", "kind", "subject", "creator", "create_time", "issue_time", "expire_time", "state", "reason", "secret", "location", "descendant_subjects")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     SUBJECT_FIELD_NUMBER: _ClassVar[int]
@@ -78,6 +78,7 @@ class Credential(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     SECRET_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
+    DESCENDANT_SUBJECTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     kind: str
     subject: str
@@ -89,7 +90,8 @@ class Credential(_message.Message):
     reason: str
     secret: str
     location: str
-    def __init__(self, name: _Optional[str] = ..., kind: _Optional[str] = ..., subject: _Optional[str] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., issue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., secret: _Optional[str] = ..., location: _Optional[str] = ...) -> None: ...
+    descendant_subjects: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., kind: _Optional[str] = ..., subject: _Optional[str] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., issue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., state: _Optional[str] = ..., reason: _Optional[str] = ..., secret: _Optional[str] = ..., location: _Optional[str] = ..., descendant_subjects: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CreateServiceAccountRequest(_message.Message):
     __slots__ = ("member", "role", "ttl", "request_id", "location")

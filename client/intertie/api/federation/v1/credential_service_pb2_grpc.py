@@ -114,7 +114,8 @@ class CredentialServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RevokeCredential(self, request, context):
-        """Revokes a credential and all of its certificates, including on open streams.
+        """Revokes a credential and all of its certificates, including on open streams. It also revokes
+        the credentials that descend from it, except the caller's own and those that descend from that.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
