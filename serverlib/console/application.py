@@ -81,8 +81,10 @@ def make_application(
         Route("/logout", partial(_logout, sessions), methods=["POST"]),
     ]
     steps: dict[str, LoginPage] = {"POST /login": partial(_redeem, sessions), **site.login_pages}
+    public: tuple[str, ...] = ()
     if site.installers is not None and site.installers.is_dir():
         routes.append(Mount("/install", StaticFiles(directory=site.installers)))
+        public = ("/install/",)
     for route, step in steps.items():
         method, path = route.split()
         routes.append(Route(path, partial(_login_step, step), methods=[method]))
@@ -93,7 +95,7 @@ def make_application(
     application = Starlette(
         routes=routes,
         middleware=[
-            Middleware(SecurityMiddleware, sessions),
+            Middleware(SecurityMiddleware, sessions, public),
             Middleware(_charge_user, sessions, api),
         ],
         exception_handlers=dict.fromkeys((IntertieError, HTTPException, Exception), _error_page),

@@ -22,9 +22,16 @@ HEADERS = {
 
 
 class SecurityMiddleware:
-    """Rejects a wrong Host header (DNS rebinding) and cross-origin writes (CSRF)."""
+    """Rejects a wrong Host header (DNS rebinding) and cross-origin writes (CSRF).
 
-    def __init__(self, app: ASGIApp, sessions: ConsoleSessions) -> None:
+    Workers may know this host by an earlier name. So any name reaches the paths that start with
+    one of `public`. They must be files that anyone may read.
+    """
+
+    def __init__(
+        self, app: ASGIApp, sessions: ConsoleSessions, public: tuple[str, ...] = ()
+    ) -> None:
+        self._public = public
         self._app = app
         self._sessions = sessions
 
@@ -40,7 +47,9 @@ class SecurityMiddleware:
         app = self._app
         origin = self._sessions.url
         headers = Headers(scope=scope)
-        if headers.get("host") != urlsplit(origin).netloc:
+        # DNS rebinding needs a browser, which always sends this header over HTTPS.
+        is_download = scope["path"].startswith(self._public) and "sec-fetch-mode" not in headers
+        if headers.get("host") != urlsplit(origin).netloc and not is_download:
             app = PlainTextResponse(f"The console is at {origin} (console.url).", 421)
         elif scope["method"] not in ("GET", "HEAD") and headers.get("origin") != origin:
             app = PlainTextResponse("Requests from other sites are refused.", 403)

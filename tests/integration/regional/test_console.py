@@ -16,6 +16,7 @@ from intertie.model.lending import UNLIMITED
 from intertie.model.spec import TaskSpec
 from intertie.sdk.resources import QUANTITY
 from regional.app import Application
+from serverlib.config import INSTALLERS_DIRECTORY
 from serverlib.console import sessions
 from serverlib.gate import gate
 from tests.support.federation_harness import make_request_id, reason_of
@@ -71,6 +72,22 @@ async def test_only_the_regions_operators_get_in_until_they_are_banned(
     region.bans.ban(ids=[str(harness.pki.spiffe_id("eu:operator/o1"))])
     for url in PAGES:
         assert (await web.get(url)).headers["location"].startswith("/login")
+
+
+async def test_any_host_name_reaches_the_installers_but_nothing_else(
+    harness: RegionHarness, region: Application, web: httpx.AsyncClient
+) -> None:
+    await region.stop()
+    (region.config.state_dir / INSTALLERS_DIRECTORY).mkdir()
+    (region.config.state_dir / INSTALLERS_DIRECTORY / "release").write_text("signed")
+    harness.overrides["console.listen"] = web.base_url.netloc.decode()
+    await harness.start()
+    worker = {"host": "earlier.example.net:8444"}
+    assert (await web.get("/install/release", headers=worker)).text == "signed"
+    assert (await web.get("/install/%2e%2e/store.sqlite", headers=worker)).status_code == 404
+    assert (await web.get("/nodes", headers=worker)).status_code == 421
+    browser = worker | {"sec-fetch-mode": "cors"}
+    assert (await web.get("/install/release", headers=browser)).status_code == 421
 
 
 async def test_a_node_is_drained_and_capacity_is_reclaimed(
