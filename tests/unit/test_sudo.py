@@ -1,5 +1,6 @@
 """A service's user cannot direct a command that runs with sudo at other files."""
 
+import asyncio
 import os
 import shutil
 import tempfile
@@ -13,10 +14,14 @@ from intertie.cli.app import app
 from intertie.errors import IntertieError
 from intertie.identity.files import make_private_directory
 from intertie.identity.sudo import ServerUser, owner_of_path
+from serverlib.cli.lab import backups, reconcile
+from serverlib.cli.lab.steps import LabSettings
 from serverlib.cli.uninstall import uninstall
 from serverlib.store.backup.record import read_record
 from serverlib.store.backup.restore import restore
 from serverlib.store.lock import LOCK_NAME, StateDirLock
+from serverlib.store.open import open_store
+from serverlib.store.ownership import OWNER_FILE
 from tests.support import server_user as children
 from tests.support.server_files import ServerFiles
 from tests.support.server_user import forbid_root_in_directories_of
@@ -177,6 +182,36 @@ def test_no_command_works_there_as_root(host: Path, is_confined: bool) -> None:
         assert {path.lstat().st_uid for path in tree.rglob("*")} == {USER}
     assert read_record(directory / "state").location == backup
     assert ServerFiles(host / "restored").rows() == {"a": b"1"}
+
+
+@needs_root
+def test_no_step_of_a_lab_works_there_as_root(host: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("INTERTIE_CONFIG", str(host / "contexts.toml"))
+    lab = LabSettings(
+        directory=host, name="eu", host="a.net", jurisdiction="DE", port_offset=0, is_first=False
+    )
+    state = host / "region" / "state"
+    blob = state / "blobs" / "projects" / "p" / "aa" / ("a" * 64)
+    blob.parent.mkdir(parents=True)
+    blob.write_bytes(bytes(3 << 20))
+    (state / "blobs" / OWNER_FILE).touch()
+    state.with_name("identity").mkdir()
+    lab.config("region").write_text(f"""
+        region = "eu"
+        jurisdiction = "DE"
+        trust_domain = "example.org"
+        state_dir = "{state}"
+        identity_dir = "{state.with_name("identity")}"
+    """)
+    asyncio.run(open_store(f"sqlite:///{state}/store.sqlite").close())
+    _give_away(state, state.with_name("identity"))
+    with forbid_root_in_directories_of(USER):
+        reconcile._link_installers(lab)
+        backups.back_up(lab, str(host / "backups"), with_files=True)
+        with pytest.raises(IntertieError, match="belongs to the user of a server"):
+            backups.back_up(lab, str(state / "backups"))
+    assert {path.lstat().st_uid for path in state.rglob("*")} == {USER}
+    assert max(path.stat().st_size for path in host.glob("backups/*-files/*/*")) > 3 << 20
 
 
 @needs_root
