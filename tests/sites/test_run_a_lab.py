@@ -294,7 +294,7 @@ def test_workers_catch_up_but_take_only_what_was_signed(lab: AgingLab) -> None:
         head.run(f"echo >> {path}")
         assert problem in refusal(idle, poll)
         head.run(f"truncate --size=-1 {path}")
-    idle.run(f"rm {STATE}/node/state/upgrade.json; cp {STATE}/node/identity/upgrade-key .")
+    idle.run(f"cp {STATE}/node/identity/upgrade-key .")
     idle.run(f"{block('Keep a worker out')}; {poll}")
     idle.run(f"cp upgrade-key {STATE}/node/identity/; systemctl start {agent}")
     interrupted = idle.start(poll)

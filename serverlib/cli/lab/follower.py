@@ -1,6 +1,7 @@
 """A worker's side of an upgrade: fetch the head's release, and install it if it is due.
 
 A timer runs this each minute. The outcome is recorded last, so it is repeated after a power cut.
+Only a release without a fitting archive can never work. Any other failure is retried with back-off.
 """
 
 import hashlib
@@ -13,17 +14,19 @@ from contextlib import suppress
 from http import HTTPStatus
 from http.client import HTTPException
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 from urllib.error import HTTPError
 
 import msgspec
 
+from intertie.base.clock import SystemClock
 from intertie.base.programs import running_build
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.files import write_private
 from intertie.model.upgrades import (
     OUTCOME_FILE,
     PIN_FILE,
+    RETRY_FILE,
     SESSION_PROBE_FILE,
     UpgradeOutcome,
     UpgradePin,
@@ -34,12 +37,16 @@ from serverlib.cli.lab.release import (
     RELEASE_DIRECTORY,
     RELEASE_FILE,
     ReleasedArchive,
+    UpgradeRetry,
     verify_release,
 )
 from serverlib.store.backup.workspace import workspace
 
+T = TypeVar("T")
 _CHUNK_BYTES = 1 << 20
 _MAX_FAILURE_LENGTH = 600
+_REPORTED_AFTER_DOWNLOADS = 3
+"""A reported failure stops the head's rollout, which one bad download should not."""
 _SESSION_TIMEOUT_S = 180
 _TIMEOUT_S = 60
 
@@ -48,8 +55,8 @@ def follow(config: Path) -> str:
     """Upgrade the node of `config` if its head has asked for that. Return a line for the user.
 
     Raises:
-        IntertieError: REGION_UNREACHABLE or STATE_DIR_IN_USE, after which the next call tries
-            again; PERMISSION_DENIED for a forged release; WRONG_STATE if the upgrade has failed.
+        IntertieError: REGION_UNREACHABLE; STATE_DIR_IN_USE; PERMISSION_DENIED for a forged
+            release; WRONG_STATE if the upgrade has failed.
     """
     settings = read_config(config.resolve())
     if "node" not in settings:
@@ -58,31 +65,59 @@ def follow(config: Path) -> str:
     if not pin_file.exists():
         return "this worker does not follow its head's upgrades"
     pin = UpgradePin.parse(pin_file.read_text(errors="replace"), str(pin_file))
-    outcome_file = Path(settings["state_dir"], OUTCOME_FILE)
-    last = UpgradeOutcome()
-    with suppress(FileNotFoundError):
-        last = msgspec.json.decode(outcome_file.read_bytes(), type=UpgradeOutcome)
+    state = Path(settings["state_dir"])
     signed = b"".join(_download(settings, pin, RELEASE_FILE, _CHUNK_BYTES))
     release = verify_release(signed, pin) if signed else None
-    if release is None or not release.is_due(settings["node"], last):
+    last = _read(state / OUTCOME_FILE, UpgradeOutcome)
+    retry = _read(state / RETRY_FILE, UpgradeRetry)
+    if release is None or not release.is_due(settings["node"], last, retry):
         installation.remove_unused_versions()
         return "no upgrade is due"
-    failure = ""
+    if retry.serial != release.serial:
+        retry = UpgradeRetry(serial=release.serial)
+    elif retry.is_waiting(SystemClock().now().utc_ms):
+        return f"the upgrade has failed {retry.failures} times, and is tried again later"
     try:
         archive = release.archive_for(platform.machine(), running_build())
+    except IntertieError as exc:
+        _report(state, release.serial, f"{exc.message} {exc.remedy}")
+        raise
+    try:
         if archive.build != running_build():
             _install(settings, pin, archive)
-    except IntertieError as exc:
-        if exc.reason in (Reason.REGION_UNREACHABLE, Reason.STATE_DIR_IN_USE):
-            raise
-        failure = f"{exc.message} {exc.remedy}"
-    except OSError as exc:
-        failure = f"The archive cannot be stored: {exc}."
-    outcome = UpgradeOutcome(serial=release.serial, failure=failure[:_MAX_FAILURE_LENGTH])
-    write_private(outcome_file, msgspec.json.encode(outcome))
-    if failure:
-        raise error(Reason.WRONG_STATE, failure, remedy="Then repeat the upgrade on the head.")
+    except (IntertieError, OSError) as exc:
+        raise _record_failure(state, retry, exc) from None
+    _report(state, release.serial, "")
+    (state / RETRY_FILE).unlink(missing_ok=True)
     return f"this worker has version {archive.build}"
+
+
+def _read(file: Path, model: type[T]) -> T:
+    with suppress(FileNotFoundError, msgspec.DecodeError):
+        return msgspec.json.decode(file.read_bytes(), type=model)
+    return model()
+
+
+def _report(state: Path, serial: int, failure: str) -> None:
+    outcome = UpgradeOutcome(serial=serial, failure=failure[:_MAX_FAILURE_LENGTH])
+    write_private(state / OUTCOME_FILE, msgspec.json.encode(outcome))
+
+
+def _record_failure(state: Path, retry: UpgradeRetry, cause: IntertieError | OSError) -> Exception:
+    """Schedule the next attempt, and return the error to raise."""
+    if isinstance(cause, OSError):
+        cause = error(Reason.WRONG_STATE, f"The archive cannot be stored: {cause}.")
+    if cause.reason is Reason.STATE_DIR_IN_USE:  # Another upgrade is running.
+        return cause
+    now_ms = SystemClock().now().utc_ms
+    retry = UpgradeRetry(serial=retry.serial, failures=retry.failures + 1, failed_ms=now_ms)
+    write_private(state / RETRY_FILE, msgspec.json.encode(retry))
+    failure = f"{cause.message} {cause.remedy}".strip()
+    is_download = cause.reason in (Reason.REGION_UNREACHABLE, Reason.DIGEST_MISMATCH)
+    if not is_download or retry.failures >= _REPORTED_AFTER_DOWNLOADS:
+        _report(state, retry.serial, failure)
+    remedy = "This worker tries again, unless the head has stopped the upgrade."
+    return error(Reason.WRONG_STATE, failure, remedy=remedy)
 
 
 def _install(settings: Mapping[str, Any], pin: UpgradePin, archive: ReleasedArchive) -> None:

@@ -8,6 +8,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 
 from intertie.base.values import Value
 from intertie.errors import Reason, error
+from intertie.model.units import HOUR_MS, MINUTE_MS
 from intertie.model.upgrades import UpgradeOutcome, UpgradePin
 from intertie.transport.versions import release_number
 
@@ -16,6 +17,7 @@ RELEASE_DIRECTORY = "upgrade"
 RELEASE_FILE = "release"
 _CONTEXT = b"intertie release v1\n"
 _SIGNATURE_BYTES = 64
+_MAX_BACKOFF_MS = 6 * HOUR_MS
 
 
 class ReleasedArchive(Value, frozen=True, kw_only=True):
@@ -26,11 +28,24 @@ class ReleasedArchive(Value, frozen=True, kw_only=True):
     size_bytes: int
 
 
+class UpgradeRetry(Value, frozen=True, kw_only=True):
+    """How often a worker has failed to install a release, and the UTC time of the last failure."""
+
+    serial: int = 0
+    failures: int = 0
+    failed_ms: int = 0
+
+    def is_waiting(self, now_ms: int) -> bool:
+        """The pauses are 0, 1, 3, 7, ... minutes. A clock that was set back ends a pause."""
+        backoff_ms = min((2 ** (self.failures - 1) - 1) * MINUTE_MS, _MAX_BACKOFF_MS)
+        return 0 <= now_ms - self.failed_ms < backoff_ms
+
+
 class LabRelease(Value, frozen=True, kw_only=True):
     """One upgrade of a lab's workers.
 
     Attributes:
-        serial: Grows with each upgrade command. A worker tries each serial once.
+        serial: Grows with each upgrade command. A worker never returns to a lower one.
         archives: By architecture.
         nodes: The workers whose turn it is, or None for all.
     """
@@ -39,9 +54,11 @@ class LabRelease(Value, frozen=True, kw_only=True):
     archives: Mapping[str, ReleasedArchive]
     nodes: tuple[str, ...] | None = None
 
-    def is_due(self, node: str, last: UpgradeOutcome) -> bool:
-        """Return whether a worker should try this release now."""
-        return self.serial > last.serial and (self.nodes is None or node in self.nodes)
+    def is_due(self, node: str, last: UpgradeOutcome, retry: UpgradeRetry | None = None) -> bool:
+        """Return whether it is a worker's turn, and the worker has not finished this release."""
+        is_repeated = retry is not None and self.serial == last.serial == retry.serial
+        is_open = self.serial > last.serial or (is_repeated and bool(last.failure))
+        return is_open and (self.nodes is None or node in self.nodes)
 
     def archive_for(self, architecture: str, build: str) -> ReleasedArchive:
         """Return the archive for a host that runs `build`. Raises WRONG_STATE if none fits."""
