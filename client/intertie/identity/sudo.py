@@ -117,9 +117,8 @@ class ServerUser:
     """
 
     def __init__(self, *paths: Path, idle_limit_s: float | None = None) -> None:
-        owned = ((path, owner) for path in paths if (owner := owner_of_path(path)))
-        self.owner: tuple[int, int] | None
-        self._path, self.owner = next(owned, (paths[0], None))
+        self.owner = next(filter(None, map(owner_of_path, paths)), None)
+        self._path = paths[-1]
         self._idle_limit_s = idle_limit_s or IDLE_LIMIT_S
         self._child: tuple[subprocess.Popen[bytes], socket.socket] | None = None
         self._is_busy = False

@@ -87,7 +87,8 @@ def _become(uid: int, gid: int) -> None:
         gid = account.pw_gid
         groups = os.getgrouplist(account.pw_name, gid)
         home = account.pw_dir
-    os.environ["HOME"] = home  # PostgreSQL's client looks for certificates there.
+        os.environ["LOGNAME"] = os.environ["USER"] = account.pw_name
+    os.environ["HOME"] = home  # PostgreSQL's client takes its defaults from these variables.
     os.setgroups(groups)
     os.setgid(gid)
     os.setuid(uid)
