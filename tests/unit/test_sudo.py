@@ -1,6 +1,7 @@
 """A service's user cannot direct a command that runs with sudo at other files."""
 
 import asyncio
+import hashlib
 import os
 import shutil
 import tempfile
@@ -191,7 +192,8 @@ def test_no_step_of_a_lab_works_there_as_root(host: Path, monkeypatch: pytest.Mo
         directory=host, name="eu", host="a.net", jurisdiction="DE", port_offset=0, is_first=False
     )
     state = host / "region" / "state"
-    blob = state / "blobs" / "projects" / "p" / "aa" / ("a" * 64)
+    digest = hashlib.sha256(bytes(3 << 20)).hexdigest()
+    blob = state / "blobs" / "projects" / "p" / digest[:2] / digest
     blob.parent.mkdir(parents=True)
     blob.write_bytes(bytes(3 << 20))
     (state / "blobs" / OWNER_FILE).touch()

@@ -176,12 +176,12 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
             raise error(Reason.NOT_FOUND, message, remedy="Run intertie auth credential list.")
         reason = check_reason(request.reason)
         actor = str(caller())
-        message = self._to_pb(await self._credentials.revoke(credential, actor, reason))
+        revoked = self._to_pb(await self._credentials.revoke(credential, actor, reason))
         # A logout gives up one key. It does not say that anyone else has had it.
         if credential.id != credential_of(caller().serial):
             others = await self._credentials.revoke_descendants(credential, actor, self._is_spared)
-            message.descendant_subjects.extend(sorted({each.newest.subject for each in others}))
-        return message
+            revoked.descendant_subjects.extend(sorted({each.newest.subject for each in others}))
+        return revoked
 
     def _is_spared(self, descendant: StoredCredential) -> bool:
         """A caller keeps the key in use, and a former manager cannot lock out other members."""

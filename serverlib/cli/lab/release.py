@@ -37,7 +37,7 @@ class UpgradeRetry(Value, frozen=True, kw_only=True):
 
     def is_waiting(self, now_ms: int) -> bool:
         """The pauses are 0, 1, 3, 7, ... minutes. A clock that was set back ends a pause."""
-        backoff_ms = min((2 ** (self.failures - 1) - 1) * MINUTE_MS, _MAX_BACKOFF_MS)
+        backoff_ms: int = min((2 ** (self.failures - 1) - 1) * MINUTE_MS, _MAX_BACKOFF_MS)
         return 0 <= now_ms - self.failed_ms < backoff_ms
 
 
