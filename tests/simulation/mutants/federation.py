@@ -92,8 +92,8 @@ MUTANTS = (
         (
             Cut(
                 f"{_TASKS}.store:TaskStore._write",
-                "effects.write_with_task(task.id, DONE, task.id, stored, scope, order)",
-                "pass",
+                "self.write_row(task)",
+                "task.is_final or self.write_row(task)",
             ),
         ),
     ),
