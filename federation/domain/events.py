@@ -164,7 +164,7 @@ class CatalogRead(Value, frozen=True, kw_only=True):
 
 
 class DataLost(Value, frozen=True, kw_only=True):
-    """A region drops an item for space, or has found it damaged.
+    """A region drops an item for space, has found it damaged, or has repaired that damage.
 
     The reply is False if the task has ended or was deleted since the server read it.
     """
@@ -176,6 +176,7 @@ class DataLost(Value, frozen=True, kw_only=True):
     run: int
     manifest: str = ""
     is_damaged: bool = False
+    is_repaired: bool = False
 
 
 class PurgeTasks(Value, frozen=True, kw_only=True):

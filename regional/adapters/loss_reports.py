@@ -1,8 +1,9 @@
 """Report to the federation which results and snapshots were dropped for space, or are damaged.
 
-It then no longer counts on this region for them, and has them copied again. Both kinds of loss are
-stored first, so a report survives an outage and a restart. A federation that was restored from a
-backup has forgotten the latest reports, so each new generation gets them again.
+It then no longer counts on this region for them, and has them copied again. A damaged item counts
+again when its files are back. Losses and repairs are stored first, so a report survives an outage
+and a restart. A federation that was restored from a backup has forgotten the latest losses, so each
+new generation gets them again.
 """
 
 import asyncio
@@ -15,13 +16,15 @@ from intertie.base.interfaces import Delete, Put, Row
 from intertie.base.logs import logger
 from regional.adapters.data_review import DAY_MS, CheckRuns
 from regional.storage.task_data import LAST_DISK, LOG, OF_RUN, RESULTS, SAVED, SNAPSHOT, task_of
-from serverlib.blobs.references import BATCH, Reference, References, StorageClass
-from serverlib.blobs.scrub import Scrubber
+from serverlib.blobs.references import BATCH, SHARD, Reference, References, StorageClass
+from serverlib.blobs.scrub import Scrubber, by_project
 
 DROPPED = "dropped_reference"
 """The kind and the scope of the rows that wait for their report."""
 REPORTED = "reported_reference"
 """The scope of those rows after their report."""
+REPAIRED = "repaired_blob"
+"""The kind of the rows for blobs that are no longer damaged, until their report."""
 KEEP_REPORTED_MS = 30 * DAY_MS
 """The age of the oldest backup of the federation from which it learns of all drops again."""
 REPEAT_MS = 600_000
@@ -57,7 +60,9 @@ class LossReports:
         self._dropping = asyncio.Lock()
         self._may_have_drops = True
         self._reported_found = 0
+        self._has_new_repairs = False
         self._repeat_ms = 0
+        scrubber.on_released.append(self._note_repair)
 
     async def drop(self, reference: Reference) -> bool:
         """Drop a reference for its space, unless it has changed. Return whether it went."""
@@ -79,13 +84,17 @@ class LossReports:
         while self._may_have_drops:
             count += await self._send_drops()
         found, now_ms = self._scrubber.found, self._references.clock.now().utc_ms
-        if found != self._reported_found or now_ms >= self._repeat_ms:
+        if found != self._reported_found or self._has_new_repairs or now_ms >= self._repeat_ms:
             self._reported_found = found
+            self._has_new_repairs = False
             self._repeat_ms = now_ms + RETRY_MS
+            damaged = []
             for project, digests in self._scrubber.damaged().items():
-                damaged = [item async for item in self._damaged_items(project, digests)]
+                items = [item async for item in self._damaged_items(project, digests)]
                 if project != self._region:
-                    count += await self._report(damaged)
+                    damaged += items
+            count += await self._report(damaged)
+            count += await self._send_repairs(damaged)
             self._repeat_ms = now_ms + REPEAT_MS
         return count
 
@@ -123,27 +132,58 @@ class LossReports:
     async def _damaged_items(
         self, project: str, digests: Collection[str]
     ) -> AsyncIterator[StoredRun]:
-        references, blobs = self._references, self._references.blobs.of(project)
+        blobs = self._references.blobs.of(project)
         missing: set[str] = set()
         for sha256 in digests:
             async with blobs.lock(sha256):  # A blob is listed just before it is quarantined.
                 missing.update(s.sha256 for s in await blobs.stat([sha256]) if not s.exists)
-        for reference in await references.below(project, "") if missing else ():
-            if len(missing) <= BATCH:
-                lacking = await references.referenced_by([reference], missing)
-            else:
-                lacking = missing.intersection(await references.blobs_of(reference))
-            if not lacking:
-                continue
+        async for reference, items in self._items_with(project, missing):
             _log.error("stored data is damaged", project=project, what=reference.path)
+            for item in items:
+                item.is_damaged = True
+                yield item
+
+    async def _note_repair(self, key: str) -> None:
+        if not key.startswith(f"{self._region}/"):
+            await self._references.commit([Put(REPAIRED, key, b"1")])
+            self._has_new_repairs = True
+
+    async def _send_repairs(self, damaged: Iterable[StoredRun]) -> int:
+        """Report the items that have got a blob back, unless they still lack another."""
+        keys = [row.key async for row in self._references.store.scan(SHARD, REPAIRED)]
+        skipped = {(item.task, _identity(item)) for item in damaged}
+        repaired = []
+        for project, digests in by_project(keys).items():
+            async for _, items in self._items_with(project, set(digests)):
+                repaired += [item for item in items if (item.task, _identity(item)) not in skipped]
+        for item in repaired:
+            item.repaired_item = item.lost_item
+            item.lost_item = ""
+        count = await self._report(repaired)
+        for start in range(0, len(keys), BATCH):
+            await self._references.commit(
+                [Delete(REPAIRED, k) for k in keys[start : start + BATCH]]
+            )
+        return count
+
+    async def _items_with(
+        self, project: str, digests: set[str]
+    ) -> AsyncIterator[tuple[Reference, list[StoredRun]]]:
+        """Yield each reference that has any of some blobs, and its items that have them."""
+        references, blobs = self._references, self._references.blobs.of(project)
+        for reference in await references.below(project, "") if digests else ():
+            if len(digests) <= BATCH:
+                found = await references.referenced_by([reference], digests)
+            else:
+                found = digests.intersection(await references.blobs_of(reference))
+            if not found:
+                continue
             groups = []
             for group in reference.trees:
                 listed = set(group).union(*[await blobs.tree(tree) for tree in group])
-                if listed & lacking:
+                if listed & found:
                     groups.append(group)
-            for item in _items(reference, groups):
-                item.is_damaged = True
-                yield item
+            yield reference, _items(reference, groups)
 
     async def _report(self, items: Sequence[StoredRun]) -> int:
         for start in range(0, len(items), BATCH):

@@ -7,6 +7,7 @@ damaged blob is quarantined and then counts as missing, so the next upload or pu
 import asyncio
 import sqlite3
 from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import closing
 from functools import partial
 from itertools import islice
@@ -78,6 +79,15 @@ def read_needed_blobs(snapshot: Path) -> dict[str, bool]:
     return needed
 
 
+def by_project(keys: Iterable[str]) -> dict[str, list[str]]:
+    """Return the digests of some keys PROJECT/DIGEST, by project."""
+    digests = defaultdict[str, list[str]](list)
+    for key in keys:
+        project, _, sha256 = key.partition("/")
+        digests[project].append(sha256)
+    return dict(digests)
+
+
 class Scrubber:
     """The scrub of one store. Call `load` first. Methods raise StoreUnavailableError.
 
@@ -88,6 +98,7 @@ class Scrubber:
 
     Attributes:
         found: How many damaged or missing blobs this process has found.
+        on_released: Each gets the PROJECT/DIGEST of a blob before it stops counting as damaged.
         sweepers: Its background jobs.
     """
 
@@ -99,6 +110,7 @@ class Scrubber:
         self._damaged: dict[str, None] = {}
         """The keys PROJECT/DIGEST, in the order of their next review."""
         self.found = 0
+        self.on_released: list[Callable[[str], Awaitable[None]]] = []
         self.sweepers = (
             Sweeper("damaged blobs", self.scrub, POLL_S),
             Sweeper("quarantined blobs", self.review, POLL_S),
@@ -116,11 +128,7 @@ class Scrubber:
 
     def damaged(self) -> dict[str, list[str]]:
         """Return the digests that were missing at their last review, by project."""
-        digests = defaultdict[str, list[str]](list)
-        for key in self._damaged:
-            project, _, sha256 = key.partition("/")
-            digests[project].append(sha256)
-        return dict(digests)
+        return by_project(self._damaged)
 
     async def scrub(self) -> int:
         """Begin or continue a pass if one is due. Return the number of blobs found meanwhile."""
@@ -204,6 +212,8 @@ class Scrubber:
         if await self._is_lacking(project, sha256, _NEEDED):
             return False
         key = f"{project}/{sha256}"
+        for notify in self.on_released:
+            await notify(key)
         await in_thread(self._references.blobs.of(project).root.delete_quarantined, sha256)
         await self._references.commit([Delete(DAMAGED, key)])
         del self._damaged[key]

@@ -23,7 +23,7 @@ from intertie.model.token import Epoch
 def record_loss(
     catalog: DataCatalog, regions: CopyRegions, task: Task, loss: DataLost, now_ms: int
 ) -> None:
-    """Stop counting the location of a task that is in memory. A repeated report changes nothing."""
+    """Update the location of a task that is in memory. A repeated report changes nothing."""
     region, item = loss.region, _reported_item(task, loss)
     location = item.location(region) if item is not None else None
     if item is None or location is None or not location.has_data:
@@ -32,7 +32,13 @@ def record_loss(
     if (location.is_damaged and loss.is_damaged) or (is_checkpoint and not _applies(task, loss)):
         return
     what = describe_item(item)
-    if loss.is_damaged:
+    if loss.is_repaired:
+        # With an intact copy, the loop repairs the location, and that checks all of its files.
+        if not location.is_damaged or not all(map(regions.is_gone, item.intact_regions)):
+            return
+        item = item.with_location(region, location.state)
+        reason, message = "DATA_REPAIRED", f"{region} has all files of {what} again"
+    elif loss.is_damaged:
         item = item.with_location(region, location.state, is_damaged=True)
         reason, message = "DATA_DAMAGED", f"{region} has found damage in {what}"
         is_last = all(map(regions.is_gone, item.intact_regions))

@@ -116,7 +116,7 @@ class CheckpointReader:
         return connected + [r for r in regions if r not in connected and not is_gone(r)][:1]
 
     async def _report_loss(self, task: Task, stored: pb.StoredRun) -> None:
-        kind = stored.lost_item or dropped_kind_of_0_5(task, stored.run)
+        kind = stored.lost_item or stored.repaired_item or dropped_kind_of_0_5(task, stored.run)
         if kind not in list(ItemKind):
             raise invalid("runs.lost_item", f"{kind[:40]!r} is not one of {', '.join(ItemKind)}")
         loss = DataLost(
@@ -126,6 +126,7 @@ class CheckpointReader:
             run=stored.run,
             manifest=stored.manifest,
             is_damaged=stored.is_damaged,
+            is_repaired=bool(stored.repaired_item),
         )
         if not await self._commit_loop.call(lambda id_: changed(loss, correlation_id=id_)):
             raise commit_unconfirmed_error()
@@ -144,7 +145,7 @@ class CheckpointReader:
             if exc.reason is not Reason.NOT_FOUND:
                 raise
             return status
-        if stored.lost_item or stored.drops_last_disk:
+        if stored.lost_item or stored.repaired_item or stored.drops_last_disk:
             await self._report_loss(task, stored)
         status.is_live = not task.is_final
         status.is_superseded = not may_resume and is_superseded(task, stored.run, stored.manifest)

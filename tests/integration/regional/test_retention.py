@@ -448,3 +448,28 @@ async def test_losses_are_reported_after_an_outage_and_a_restart(job: Job) -> No
             )
         ],
     ]
+
+
+async def test_a_repair_is_reported_when_the_last_file_is_back(job: Job) -> None:
+    await job.save(1)
+    await job.data.tasks.sync(job.task, 1)
+    table, scrubber = job.data.references, job.data.scrubber
+    job.data._losses._check_runs = AsyncMock(side_effect=error(Reason.UNREACHABLE, "It is down."))
+    files = {}
+    for content in (b"shared", b"1"):
+        (files[content],) = Path(job.region.config.blobs_url).rglob(digest(content))
+        files[content].write_bytes(b"rot")
+        await table.blobs.of("vision").check(digest(content))
+
+    damaged = StoredRun(
+        task=job.task, run=1, manifest=tree(1), lost_item="CHECKPOINT", is_damaged=True
+    )
+    repaired = StoredRun(task=job.task, run=1, manifest=tree(1), repaired_item="CHECKPOINT")
+    for content, expected in ((b"shared", damaged), (b"1", repaired)):
+        files[content].write_bytes(content)
+        await scrubber.review()
+        federation = AsyncMock()
+        restarted = LossReports("eu", table, scrubber, federation, lambda: 1)
+        assert [await restarted.send(), await restarted.send()] == [1, 0]
+        federation.assert_awaited_once_with([expected])
+    assert await LossReports("eu", table, scrubber, federation, lambda: 1).send() == 0

@@ -304,6 +304,29 @@ def test_damaged_checkpoint_is_not_given_up_for_a_copy_in_a_region_that_is_gone(
     assert "no copy is intact" in scene.events("DATA_DAMAGED")[0]
 
 
+@pytest.mark.parametrize("kind", [ItemKind.CHECKPOINT, ItemKind.RESULTS])
+def test_only_copy_counts_again_after_its_repair_and_is_copied(kind: ItemKind) -> None:
+    scene = finished()
+    repair = DataLost(task=scene.current, region="eu", kind=kind, run=1, is_repaired=True)
+    scene.harness.handle(repair)
+    lose(scene, kind)
+    assert item_of(scene, kind).intact_regions == ()
+    scene.harness.handle(repair)
+    scene.harness.handle(repair)
+    assert len(scene.events("DATA_REPAIRED")) == 1
+    scene.harness.connect("us")
+    scene.hand_over()
+    assert set(item_of(scene, kind).intact_regions) == {"eu", "us"}
+
+
+def test_report_of_a_repair_does_not_replace_the_repair_from_an_intact_copy() -> None:
+    scene, kind = finished("us"), ItemKind.RESULTS
+    lose(scene, kind)
+    repair = DataLost(task=scene.current, region="eu", kind=kind, run=1, is_repaired=True)
+    scene.harness.handle(repair)
+    assert item_of(scene, kind).intact_regions == ("us",)
+
+
 def test_region_that_joins_again_is_asked_for_its_copies_again() -> None:
     scene = finished("us")
     scene.leave(region="us")

@@ -167,20 +167,22 @@ class CheckCheckpointsRequest(_message.Message):
     def __init__(self, runs: _Optional[_Iterable[_Union[StoredRun, _Mapping]]] = ...) -> None: ...
 
 class StoredRun(_message.Message):
-    __slots__ = ("task", "run", "manifest", "drops_last_disk", "lost_item", "is_damaged")
+    __slots__ = ("task", "run", "manifest", "drops_last_disk", "lost_item", "is_damaged", "repaired_item")
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_FIELD_NUMBER: _ClassVar[int]
     DROPS_LAST_DISK_FIELD_NUMBER: _ClassVar[int]
     LOST_ITEM_FIELD_NUMBER: _ClassVar[int]
     IS_DAMAGED_FIELD_NUMBER: _ClassVar[int]
+    REPAIRED_ITEM_FIELD_NUMBER: _ClassVar[int]
     task: str
     run: int
     manifest: str
     drops_last_disk: bool
     lost_item: str
     is_damaged: bool
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., manifest: _Optional[str] = ..., drops_last_disk: bool = ..., lost_item: _Optional[str] = ..., is_damaged: bool = ...) -> None: ...
+    repaired_item: str
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., manifest: _Optional[str] = ..., drops_last_disk: bool = ..., lost_item: _Optional[str] = ..., is_damaged: bool = ..., repaired_item: _Optional[str] = ...) -> None: ...
 
 class StoredRunStatus(_message.Message):
     __slots__ = ("is_live", "is_needed", "is_snapshot_needed", "is_superseded", "is_continued", "is_elsewhere")
