@@ -571,7 +571,8 @@ async def test_user_follows_the_advice_for_outputs_without_a_copy(tmp_path: Path
             lost = await user.client.find_task(name)
             with pytest.raises(IntertieError, match="no reachable region has a copy") as refusal:
                 await user.client.download_outputs(str(lost.name), directory)
-            (options,) = re.findall("`intertie submit TASK.yaml(.*?)`", refusal.value.remedy)
+            options, *whole = re.findall("`intertie submit TASK.yaml(.*?)`", refusal.value.remedy)
+            assert whole == ([" --from sweep"] if lost.group else [])
             file = tmp_path / name.partition("[")[0]
             await cli(cluster, "submit", file, *options.split(), "--wait")
             renamed = re.search(r"name=(\S+)", options)

@@ -7,10 +7,12 @@ from intertie.model.names import PIPELINE_LABEL, rerun_name
 from intertie.model.task import Task
 
 
-def describe_loss(name: str, region: str) -> str:
+def describe_loss(name: str, region: str, *, is_gone: bool = False) -> str:
     """Return the problem, for the task with this display name or ID."""
-    where = f"are in {region}, which is unreachable"
-    return f"outputs of {name} {where}, and no reachable region has a copy"
+    state = "no longer in the federation" if is_gone else "unreachable"
+    return (
+        f"outputs of {name} are in {region}, which is {state}, and no reachable region has a copy"
+    )
 
 
 def resubmit_command(task: Task) -> str:
@@ -26,23 +28,30 @@ def _member_command(member: Task) -> str:
     return f"{command} --set {shlex.quote(f'name={name}')}" if name else command
 
 
-def lost_outputs_error(task: Task, region: str, resume_from: str = "") -> IntertieError:
+def lost_outputs_error(
+    task: Task, region: str, resume_from: str = "", *, is_gone: bool = False
+) -> IntertieError:
     """Return the error for a download.
 
     Args:
         task: The task that has written the outputs.
         region: The unreachable region that has them.
         resume_from: Selects a snapshot that is reachable.
+        is_gone: Whether the region has left or was removed.
     """
     command = resubmit_command(task)
+    alternative = ""
     if task.spec is None or PIPELINE_LABEL not in task.spec.labels:
-        command = _member_command(task) if task.group else command
+        if task.group:
+            alternative = f" To get all members under the array's name, repeat it: `{command}`."
+            command = _member_command(task)
         command += f" --resume-from {resume_from}" if resume_from else ""
     elif resume_from and not task.group:  # Later steps need all members of an array.
         command += " --set " + shlex.quote(f"{task.spec.name}:resume_from={resume_from}")
-    remedy = f"Wait for {region}. If it is lost, run the task again: `{command}`."
+    advice = "Run" if is_gone else f"Wait for {region}. If it is lost, run"
+    remedy = f"{advice} the task again: `{command}`.{alternative}"
     last = task.run
     if last is not None and last.outputs and region not in (last.region, *last.holders):
         remedy += f" To get only what the last run wrote, download with --run {last.n}."
-    message = f"The {describe_loss(task.display_name or task.id, region)}."
+    message = f"The {describe_loss(task.display_name or task.id, region, is_gone=is_gone)}."
     return error(Reason.WRONG_STATE, message, remedy=remedy, metadata={"region": region})

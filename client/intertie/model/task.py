@@ -341,6 +341,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     `regions`, `writers` and `output_bytes` describe the outputs of the members that succeeded.
     `image_digests` has the first digest that a member reported for each variant (as text,
     because stored mappings need string keys). `image_regions` has who reported each digest.
+    With `has_changed_code`, some members may have run other code than the array's spec has.
     """
 
     size: int
@@ -357,6 +358,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     output_bytes: int = 0
     image_digests: Mapping[str, str] = field(default_factory=dict)
     image_regions: Mapping[str, str] = field(default_factory=dict)
+    has_changed_code: bool = False
 
     @property
     def uncreated(self) -> int:

@@ -657,7 +657,8 @@ class Client(WorkspaceCalls, ServiceCalls):
             request_id: See `create_task`.
 
         Raises:
-            IntertieError: NOT_FOUND if its files have expired; the errors of `create_task`.
+            IntertieError: NOT_FOUND if its files have expired; INVALID_FIELD if `changes` has the
+                name of one of the caller's tasks; the errors of `create_task`.
         """
         from intertie.sdk.calls import rerun  # slow to import
 

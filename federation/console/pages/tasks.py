@@ -37,7 +37,7 @@ async def show_task(visit: Visit) -> Response:
         spec=spec,
         variant=task.run and variant_name(task.spec, task.run.variant),
         command=format_command(spec),
-        commit=git_commit(spec),
+        commit="" if task.members and task.members.has_changed_code else git_commit(spec),
         bars=timeline(task, visit.connection.clock.now().utc_ms),
         failures=[failure for each in task.runs for failure in each.failures],
         can_retry=can_retry or (task.members and task.members.failed + task.members.held),

@@ -138,6 +138,7 @@ class CopyController:
         if record.restored_ms:
             self._may_read = True
         if before is not None and before.state is not record.state:
+            self.inputs.on_region_state_change(record.id)
             self._review_now()
 
     def on_summary(self, summary: Summary) -> None:

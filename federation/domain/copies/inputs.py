@@ -122,19 +122,30 @@ class TaskInputs:
             if before != next(iter(upstream.unreachable.values()), ""):
                 self._requeue_readers(upstream)
 
+    def on_region_state_change(self, region: str) -> None:
+        """Update the waits for a region, because they say whether it can return."""
+        for upstream in self._upstreams.values():
+            if region in upstream.unreachable.values():
+                self._requeue_readers(upstream)
+
     def wait_of(self, task: Task) -> Wait | None:
         """Return why a task gets no run until one of its inputs can be read, or None."""
         for name in input_tasks(spec_of(task)):
             upstream = self._upstreams[name]
             for task_id, region in upstream.unreachable.items():
                 producer = self.producers[task_id]
-                command = resubmit_command(producer)
-                advice = f"; if it is lost, cancel this task and submit both again: `{command}`"
-                return _wait(task, producer.display_name or task_id, region, advice)
+                is_gone = self._regions.is_gone(region)
+                loss = describe_loss(producer.display_name or task_id, region, is_gone=is_gone)
+                advice = f"cancel this task and submit both again: `{resubmit_command(producer)}`"
+                if not is_gone:
+                    advice = f"continues when {region} returns; if it is lost, {advice}"
+                return _wait(task, loss, advice)
             if name in self._walks:  # Until the copies are known, only its own regions count.
                 regions = (r for each in task.producers if each.task == name for r in each.regions)
                 for region in filterfalse(self._regions.is_connected, regions):
-                    return _wait(task, name, region)
+                    return _wait(
+                        task, describe_loss(name, region), f"continues when {region} returns"
+                    )
         return None
 
     def _requeue_readers(self, upstream: _Upstream) -> None:
@@ -171,10 +182,7 @@ class TaskInputs:
                 self._tasks.record_event(reader, reader, "COPY_FAILED", message)
 
 
-def _wait(task: Task, producer: str, region: str, advice: str = "") -> Wait:
+def _wait(task: Task, loss: str, advice: str) -> Wait:
     return Wait(
-        reason=WaitReason.DEPENDENCY,
-        detail=f"the {describe_loss(producer, region)}",
-        since_ms=task.updated_ms,
-        next=f"continues when {region} returns{advice}",
+        reason=WaitReason.DEPENDENCY, detail=f"the {loss}", since_ms=task.updated_ms, next=advice
     )

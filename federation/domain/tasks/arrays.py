@@ -293,6 +293,13 @@ class Arrays:
             after = lifecycle.reopen_array(array, self._effects.now.utc_ms)
             self._tasks.reopen(array, after, f"member {member.index} is retried", actor=actor)
 
+    def on_code_changed(self, task: Task) -> None:
+        """Note that the spec of a task's array no longer describes the runs of all members."""
+        array_id = task.group or task.id
+        if members := self._arrays.get(array_id):
+            members.status = changed(members.status, has_changed_code=True)
+            self._dirty[array_id] = None
+
     def on_member_reopened(self, member: Task) -> None:
         """Stop counting the failure of a member."""
         members = self._arrays[member.group]

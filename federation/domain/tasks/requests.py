@@ -334,6 +334,7 @@ class TaskRequests:
         else:
             self._tasks.update(task, after, "RETRY", event.reason, actor=event.actor)
         if has_new_code:
+            self._arrays.on_code_changed(after)
             message = _describe_code_change(old, new)
             self._tasks.record_event(after, after, "CODE_CHANGED", message, actor=event.actor)
 

@@ -234,6 +234,7 @@ def _check_reachable(tasks: TaskReader, task: Task, run: Run) -> None:
             tasks.core.copies.view.describe(task),
             run.stored_at,
             _reachable_snapshot(tasks, task),
+            is_gone=regions.is_gone(run.stored_at),
         )
 
 

@@ -184,6 +184,8 @@ def test_a_rerun_does_not_take_over_a_name(harness: CliHarness, part: str) -> No
     reruns = [harness.json("task", "rerun", name + part)["tasks"][0] for _ in range(2)]
     reruns += harness.json("task", "rerun", reruns[0]["spec"]["name"])["tasks"]
     assert len({name, *(each["spec"]["name"] for each in reruns)}) == 4
+    refused = harness.cli("task", "rerun", name + part, "--set", f"name={name}")
+    assert "already means" in refused.stderr
     copy = harness.ok("task", "show", f"{name}[1]", "--spec")
     harness.ok("submit", "-", stdin=copy)
 
@@ -192,12 +194,16 @@ def test_a_rerun_does_not_take_over_a_name(harness: CliHarness, part: str) -> No
     assert reader["waits_for"] == [sweep.rpartition("/")[2]]
 
 
-def test_a_repeated_rerun_request_returns_the_same_task(harness: CliHarness) -> None:
+@pytest.mark.parametrize("changes", [{}, {"name": "twice"}])
+def test_a_repeated_rerun_request_returns_the_same_task(
+    harness: CliHarness, changes: dict[str, str]
+) -> None:
     task = harness.submit("once", *NOWHERE)
 
     async def rerun() -> str:
         async with harness.client() as client:
-            return (await client.rerun_task(task, request_id=str(UUID(int=2)))).id
+            request_id = str(UUID(int=2 + len(changes)))
+            return (await client.rerun_task(task, changes, request_id=request_id)).id
 
     assert harness.background.run(rerun()) == harness.background.run(rerun())
 
@@ -234,6 +240,7 @@ def test_failed_members_get_corrected_code(harness: CliHarness) -> None:
 
     assert "changed after run 1" in harness.ok("task", "show", failed)
     assert "CODE_CHANGED" in harness.ok("task", "events", failed)
+    assert "changed for some members" in harness.ok("task", "show", sweep)
     for member in (good, running):
         shown = harness.json("task", "show", member)
         assert "code_changed_run" not in shown

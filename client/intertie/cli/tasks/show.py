@@ -143,6 +143,8 @@ def _software_fields(task: Task, record: RecordedTask) -> Iterator[tuple[str, st
     if has_details(spec):
         if task.code_changed_run:
             yield "code", f"changed after run {task.code_changed_run}; this is the new one"
+        if task.members is not None and task.members.has_changed_code:
+            yield "code", "changed for some members; `task show` of a member has its own"
         yield "command", format_command(spec)
         yield "git commit", git_commit(spec)
         yield "image name", spec.run.image

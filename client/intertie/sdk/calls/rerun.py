@@ -12,7 +12,7 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.interfaces import IdSource
 from intertie.base.removal import temporary_directory
 from intertie.base.values import changed
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.specfile import parse_spec
 from intertie.formats.specwriter import for_new_task, format_spec
 from intertie.model.arrays import array_id_of
@@ -31,7 +31,7 @@ from intertie.model.texts import abbreviated
 from intertie.model.variants import max_nodes, variant_specs
 from intertie.rules.residency import EMPTY_POLICY
 from intertie.rules.residency.trust import destination_refusal
-from intertie.sdk.calls.names import TaskSource
+from intertie.sdk.calls.names import TaskSource, quoted
 from intertie.sdk.calls.packing import pack, python_files
 from intertie.sdk.calls.payloads import PayloadSender, read_spec, with_details
 from intertie.sdk.calls.pins import python_of, with_image_digest, with_packages, without_added_pins
@@ -89,7 +89,21 @@ async def rerun_spec(
         _log.warning(MERGE_WARNING)
     if changes:
         spec = _with_changes(spec, changes)
+    if "name" in changes and spec.name:
+        await _check_name_is_free(client, spec.name, request_id)
     return spec, constraints
+
+
+async def _check_name_is_free(client: TaskSource, name: str, request_id: str) -> None:
+    """A name means the user's newest task that has it, so the rerun would replace an older one."""
+    query = f"display_name = {quoted(name)} AND user = {quoted(client.connection.user)}"
+    async for task in client.list_tasks(query, limit=1):
+        if task.request_id != request_id:
+            raise invalid(
+                "name",
+                f"{name!r} already means {task.id}, as in the input task:{name}",
+                remedy="Choose another name, or leave it out to get a new one.",
+            )
 
 
 def _with_changes(spec: TaskSpec, changes: Mapping[str, str]) -> TaskSpec:

@@ -108,6 +108,11 @@ def test_reader_of_outputs_without_a_copy_gets_the_commands() -> None:
     commands = present(scene.harness.wait_of(reader)).next.split("`")[1::2]
     assert commands == ["intertie submit TASK.yaml --from train"]
 
+    scene.remove("eu")
+    wait = present(scene.harness.wait_of(reader))
+    assert "no longer in the federation" in wait.detail
+    assert wait.next == f"cancel this task and submit both again: `{commands[0]}`"
+
 
 @pytest.mark.parametrize("array", [0, 1])
 def test_copy_continues_after_a_restart(array: int) -> None:

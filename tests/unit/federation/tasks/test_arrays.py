@@ -228,6 +228,22 @@ def test_corrected_code_leaves_a_running_member_its_files_and_image(
     harness.check_invariants()
 
 
+@pytest.mark.parametrize("names_member", [False, True])
+def test_an_array_records_that_its_members_ran_different_code(
+    harness: CoreHarness, names_member: bool
+) -> None:
+    spec = make_spec(array=2)
+    array = harness.submit(spec)
+    failed, good = place(harness)
+    harness.end(good)
+    fail(harness, failed)
+    assert not present(harness.task(array).members).has_changed_code
+    corrected = changed(spec.run, env={"A": "1"})
+    harness.retry(harness.task(failed) if names_member else array, code=corrected)
+    harness.restart()
+    assert present(harness.task(array).members).has_changed_code
+
+
 @pytest.mark.parametrize("size", [0, 2])
 def test_allow_failed_members_needs_a_member_that_succeeded(
     harness: CoreHarness, size: int

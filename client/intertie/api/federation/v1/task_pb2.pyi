@@ -203,7 +203,7 @@ class KeepSnapshots(_message.Message):
     def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., written_by: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., manifests: _Optional[_Iterable[str]] = ..., offered_step: _Optional[int] = ...) -> None: ...
 
 class ArrayStatus(_message.Message):
-    __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes", "image_digests", "writers", "image_regions")
+    __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes", "image_digests", "writers", "image_regions", "has_changed_code")
     class ImageDigestsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -232,6 +232,7 @@ class ArrayStatus(_message.Message):
     IMAGE_DIGESTS_FIELD_NUMBER: _ClassVar[int]
     WRITERS_FIELD_NUMBER: _ClassVar[int]
     IMAGE_REGIONS_FIELD_NUMBER: _ClassVar[int]
+    HAS_CHANGED_CODE_FIELD_NUMBER: _ClassVar[int]
     size: int
     created: int
     skipped: _containers.RepeatedScalarFieldContainer[int]
@@ -246,7 +247,8 @@ class ArrayStatus(_message.Message):
     image_digests: _containers.ScalarMap[str, str]
     writers: _containers.RepeatedScalarFieldContainer[str]
     image_regions: _containers.ScalarMap[str, str]
-    def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ..., image_digests: _Optional[_Mapping[str, str]] = ..., writers: _Optional[_Iterable[str]] = ..., image_regions: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    has_changed_code: bool
+    def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ..., image_digests: _Optional[_Mapping[str, str]] = ..., writers: _Optional[_Iterable[str]] = ..., image_regions: _Optional[_Mapping[str, str]] = ..., has_changed_code: bool = ...) -> None: ...
 
 class Producer(_message.Message):
     __slots__ = ("task", "regions", "size_bytes", "succeeded", "end_time", "writers", "results_revision")
