@@ -12,12 +12,13 @@ from tests.support.sites.host import COMMAND_TIMEOUT_S, Host
 WAIT_FOR_SITE_S = 60
 """Users give a site up after this time."""
 _REMEDIES = (
-    r"intertie submit(?! TASK\.yaml| FILE)",
+    "intertie submit",
     "intertie task fence",
     "intertie task retry",
     "intertie workspace start",
 )
-_COMMAND = re.compile(f"(?:^|`)((?:{'|'.join(_REMEDIES)}) [^`]+)")
+_NO_PLACEHOLDER = r"(?!TASK\.yaml|FILE)"
+_COMMAND = re.compile(f"(?:^|`)((?:{'|'.join(_REMEDIES)}) {_NO_PLACEHOLDER}[^`]+)")
 
 
 def follow_advice(sites: Consortium, user: Host, task: dict[str, Any]) -> None:
