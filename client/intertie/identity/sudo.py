@@ -18,7 +18,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Annotated, Any, ParamSpec, Self, TypeVar, cast, get_args, get_type_hints
 
@@ -82,9 +82,14 @@ ChildMessage = ChildProgress | ChildValue | ChildDone | ChildError | ChildDiskEr
 _MESSAGE_TYPE = cast("type[ChildMessage]", ChildMessage)
 
 
-def work_as_server() -> None:
+@contextmanager
+def working_as_server() -> Iterator[None]:
     """Declare that this process is the server itself, so it keeps its user even if that is root."""
     _is_server.set()
+    try:
+        yield
+    finally:
+        _is_server.clear()
 
 
 def call_as_owner(path: Path, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from intertie.errors import IntertieError
-from intertie.identity.sudo import work_as_server
+from intertie.identity.sudo import working_as_server
 from serverlib.config import NetworkSection, Settings, load
 from serverlib.runtime.process.checks import check_listeners
 from serverlib.runtime.process.site_network import use_site_network
@@ -15,6 +15,7 @@ from serverlib.runtime.process.site_network import use_site_network
 C = TypeVar("C", bound=Settings)
 
 
+@working_as_server()
 def main(
     name: str,
     config: type[C],
@@ -36,7 +37,6 @@ def main(
         The process exit code (see `intertie.errors.Exit`).
     """
     options = parser(name).parse_args(arguments)
-    work_as_server()
     try:
         loaded = load(config, file=options.config, flags=options.set)
         if isinstance(section := getattr(loaded, "network", None), NetworkSection):

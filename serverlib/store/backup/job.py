@@ -9,15 +9,15 @@ import sys
 
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import IntertieError
-from intertie.identity.sudo import work_as_server
+from intertie.identity.sudo import working_as_server
 from serverlib.store.backup.locations import split_location
 from serverlib.store.backup.save import save
 
 
+@working_as_server()
 def main() -> int:
     """Save a backup and delete the oldest ones. Return the exit code."""
     os.nice(10)
-    work_as_server()
     source, now_ms = pickle.load(sys.stdin.buffer)  # noqa: S301 - from the parent process
     try:
         location, _ = save(source, f"{source.options.url}/", now_ms)
