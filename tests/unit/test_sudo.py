@@ -4,6 +4,7 @@ import asyncio
 import hashlib
 import os
 import shutil
+import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -244,6 +245,19 @@ def test_only_the_owner_of_a_whole_server_gets_its_backup(state: Path, is_confin
     files = _federation(state.parent, is_confined=is_confined)
     files.cli("backup", "save", state, "--config", files.file, fails=is_confined)
     assert [path.stat().st_uid for path in state.iterdir()] == ([] if is_confined else [USER])
+
+
+@needs_root
+def test_a_server_of_root_in_a_users_directory_is_saved_after_the_remedy(host: Path) -> None:
+    files = ServerFiles.create(host / "fed")
+    files.put({"a": b"1"})
+    for path in (files.directory, files.directory / "state"):
+        os.chown(path, USER, USER)
+    refusal = files.cli("backup", "save", host / "fed.tar", "--config", files.file, fails=True)
+    remedy = ("chown", "-R", "root:", str(files.directory))
+    assert " ".join(remedy) in " ".join(refusal.split())
+    subprocess.run(remedy, check=True)
+    files.save(host / "fed.tar")
 
 
 @needs_root

@@ -2,6 +2,7 @@
 
 import hashlib
 import io
+import shlex
 import shutil
 import tarfile
 import tempfile
@@ -57,7 +58,7 @@ def save(
 
     Raises:
         IntertieError: ALREADY_EXISTS for the target; NOT_FOUND for the store; INVALID_FIELD for S3
-            without encryption; STORE_UNAVAILABLE.
+            without encryption; WRONG_STATE for files of two owners; STORE_UNAVAILABLE.
         OSError: A disk operation failed.
     """
     recipients = source.options.recipients
@@ -70,6 +71,7 @@ def save(
     if name in directory.names():
         raise error(Reason.ALREADY_EXISTS, f"{location} exists.", remedy="Choose a new file name.")
     state = source.paths[STATE]
+    _check_server_user(source)
     is_in_servers_directory = directory.is_local and _is_servers(source, Path(directory.url))
     scratch = _scratch(source)
     # Plain text must not touch a destination that gets an encrypted backup.
@@ -105,6 +107,21 @@ def check_target(source: BackupSource, directory: Path) -> None:
     if owner and server and owner[0] == server[0]:
         remedy = "Name a new directory that belongs to root."
         raise invalid("TARGET", f"{directory} belongs to the user of a server.", remedy=remedy)
+
+
+def _check_server_user(source: BackupSource) -> None:
+    """Raise WRONG_STATE if root runs the server in the directory of a user, who cannot read it."""
+    config, database = source.config_file, sqlite_path(source.store_url)
+    if config is None or database is None or owner_of_path(config) or owner_of_path(database):
+        return
+    owner = owner_of_path(source.paths[STATE])
+    if owner and owner == owner_of_path(config.parent):
+        directory = shlex.quote(str(config.parent.absolute()))
+        raise error(
+            Reason.WRONG_STATE,
+            f"This server runs as root, but {directory} belongs to the user with ID {owner[0]}.",
+            remedy=f"Give it to root, and repeat the command: chown -R root: {directory}",
+        )
 
 
 def _is_servers(source: BackupSource, directory: Path) -> bool:

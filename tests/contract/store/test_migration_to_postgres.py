@@ -1,8 +1,10 @@
 """`intertie server federation migrate` leaves at most one usable store, whenever it is killed."""
 
+import os
 import signal
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -11,6 +13,7 @@ from devcluster.postgres import LocalPostgres
 from intertie.errors import IntertieError
 from serverlib.store.lock import StateDirLock
 from tests.support.server_files import ServerFiles
+from tests.support.server_user import forbid_root_in_directories_of
 
 ROWS = {f"key {n} é": bytes([n % 256]) * (n % 50) for n in range(6_000)}
 KILLED_MOVE = """
@@ -100,3 +103,26 @@ def test_refused_migration_changes_nothing(
 
     assert server.rows() == ROWS
     assert other.rows() == {"theirs": b""}
+
+
+@pytest.mark.heavy
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change owners")
+def test_root_migrates_saves_and_restores_as_the_servers_user(
+    postgres: LocalPostgres, postgres_url: str
+) -> None:
+    user = 4321
+    with tempfile.TemporaryDirectory() as name:
+        host = Path(name)
+        host.chmod(0o755)
+        old, new = ServerFiles.create(host / "old"), ServerFiles(host / "new")
+        old.put(ROWS)
+        new.directory.mkdir()
+        (host / "contexts.toml").unlink()  # Root's context is older than the handover.
+        subprocess.run(["chown", "-R", str(user), old.directory, new.directory], check=True)
+        with forbid_root_in_directories_of(user):
+            migrate(old, postgres_url)
+            old.save(host / "fed.tar")
+            postgres.empty()
+            new.restore(host / "fed.tar")
+        assert {path.stat().st_uid for path in host.glob("*/**/*")} == {user}
+        assert new.rows(postgres_url) == ROWS

@@ -179,10 +179,8 @@ def rotate(
 
     Example: intertie admin ca rotate signer --root root
     """
-    old, now = (
-        _load(ca, trust_domain, region or None),
-        SystemClock().now(),
-    )
+    old = _load(ca, trust_domain, region or None)
+    now = SystemClock().now()
     if (root is not None) != (not region and old.cert != old.root):
         raise invalid("--root", "must be given for an intermediate CA, and only then.")
     if root is not None:
