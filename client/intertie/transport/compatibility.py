@@ -14,7 +14,7 @@ _TIME_FILTER = re.compile(r"(^| )create_time ?[<>]")
 _NEW_FIELDS = {
     "Gang": ("shared", "directories", "end_with_rank0"),
     "ReadReportRequest": ("since", "until"),
-    "RetryTaskRequest": ("accept_outputs", "code", "from_older_copy"),
+    "RetryTaskRequest": ("accept_outputs",),
     "RunSpec": ("build",),
     "Tolerance": ("reclaimable",),
     "Variant": ("build",),

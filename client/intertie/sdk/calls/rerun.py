@@ -36,6 +36,7 @@ from intertie.sdk.calls.packing import pack, python_files
 from intertie.sdk.calls.payloads import PayloadSender, read_spec, with_details
 from intertie.sdk.calls.pins import python_of, with_image_digest, with_packages, without_added_pins
 from intertie.sdk.calls.project_residency import read_trust
+from intertie.sdk.calls.status import refuse_federation_0_6_0
 from intertie.sdk.calls.upload import Uploader
 from intertie.sdk.policy.client import current_policy
 from intertie.sdk.resources import Region
@@ -91,6 +92,11 @@ async def rerun_spec(
         spec = _with_changes(spec, changes)
     if "name" in changes and spec.name:
         await _check_name_is_free(client, spec.name, request_id)
+    if constraints and _starts_in_image(spec):
+        _log.warning(
+            "an agent older than 0.6.1 takes the constraints file for uploaded code, and starts "
+            "the task beside it. To start in the image's directory there, set run.cwd"
+        )
     return spec, constraints
 
 
@@ -104,6 +110,12 @@ async def _check_name_is_free(client: TaskSource, name: str, request_id: str) ->
                 f"{name!r} already means {task.id}, as in the input task:{name}",
                 remedy="Choose another name, or leave it out to get a new one.",
             )
+
+
+def _starts_in_image(spec: TaskSpec) -> bool:
+    """Return whether a task starts in its image's `WORKDIR`, because it has no files."""
+    runs = (each.run for each in variant_specs(spec))
+    return any(run.image and not (run.cwd or run.files) for run in runs)
 
 
 def _with_changes(spec: TaskSpec, changes: Mapping[str, str]) -> TaskSpec:
@@ -250,8 +262,6 @@ async def repeat_failed(
             step = task_from_pb(reply)
             if notice:
                 _log.warning("%s", notice)
-            if corrected is not None and step.id == task.id:
-                _check_has_code(step, corrected)
         if not (step.is_final or step.is_service or step.is_workspace):
             unfinished.append(step)
     return unfinished
@@ -260,6 +270,7 @@ async def repeat_failed(
 async def _upload_code(client: TaskSource, task: Task, changes: Mapping[str, str]) -> TaskSpec:
     """Return the spec of a task with changes to its `run` section, and upload its new files."""
     assert task.spec is not None, "GetTask returns the spec"
+    await refuse_federation_0_6_0(client.connection, "change the code of a task")
     sender = PayloadSender(client.connection, f"projects/{task.project}")
     if task.spec.payload is not None or not await sender.may_relay(task.spec):
         raise restricted_code_error(task)
@@ -269,16 +280,6 @@ async def _upload_code(client: TaskSource, task: Task, changes: Mapping[str, str
     packed = pack(_with_changes(spec, changes), Path())
     await Uploader(client.connection, None).upload(packed.blobs)
     return packed.spec
-
-
-def _check_has_code(task: Task, corrected: TaskSpec) -> None:
-    """Compatibility with 0.6.0, which ignores the code in a request."""
-    if task.spec is not None and not is_same_code(task.spec, corrected):
-        raise error(
-            Reason.VERSION_UNSUPPORTED,
-            f"The federation cannot change code, and has restarted {task.id} with the old one.",
-            remedy="Ask an administrator to upgrade it to 0.6.1.",
-        )
 
 
 async def _pipeline_steps(client: TaskSource, task: Task) -> list[Task]:

@@ -6,10 +6,12 @@ from intertie.api.federation.v1.status_service_pb2 import (
     GetStorageRequest,
 )
 from intertie.api.federation.v1.status_service_pb2_grpc import StatusServiceStub
+from intertie.errors import Reason, error
 from intertie.model.condition import ServiceStatus
 from intertie.model.pool_overview import PoolOverview
 from intertie.model.storage import StorageReport
 from intertie.sdk.connection import Connection
+from intertie.transport.versions import release_number
 from intertie.wire.status import POOL_OVERVIEW, STATUS, STORAGE
 
 
@@ -18,6 +20,17 @@ async def get_status(connection: Connection) -> ServiceStatus:
     return STATUS.from_pb(
         await connection.unary(StatusServiceStub, "GetStatus", GetStatusRequest())
     )
+
+
+async def refuse_federation_0_6_0(connection: Connection, action: str) -> None:
+    """Raise VERSION_UNSUPPORTED if the federation would ignore the new fields of a request."""
+    version = (await get_status(connection)).software
+    if release_number(version) <= (0, 6, 0):
+        raise error(
+            Reason.VERSION_UNSUPPORTED,
+            f"The federation has version {version}, which cannot {action}.",
+            remedy="Ask an administrator to upgrade it (docs/operate/upgrade.md).",
+        )
 
 
 async def get_storage(connection: Connection, name: str) -> StorageReport:

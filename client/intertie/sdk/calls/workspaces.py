@@ -28,6 +28,7 @@ from intertie.sdk.calls.names import TaskSource, find_task, other_user_error
 from intertie.sdk.calls.packing import Packed
 from intertie.sdk.calls.payloads import PayloadSender, read_spec
 from intertie.sdk.calls.pipelines import standalone
+from intertie.sdk.calls.status import refuse_federation_0_6_0
 from intertie.wire.tasks import WORKSPACE_CHANGES, task_from_pb
 
 _log = logging.getLogger("intertie.files")
@@ -282,21 +283,15 @@ class WorkspaceCalls(ServiceClient):
             IntertieError: WRONG_STATE if it does not wait for such a region, or no copy is
                 reachable; ETAG_MISMATCH if it has changed since it was read.
         """
-        before = workspace.task
+        await refuse_federation_0_6_0(self.connection, "start a workspace from an older copy")
         request = pb.RetryTaskRequest(
-            name=str(before.name),
+            name=str(workspace.task.name),
             request_id=self._ids.uuid7(),
-            etag=str(before.version),
+            etag=str(workspace.task.version),
             from_older_copy=True,
         )
-        after = task_from_pb(await self.connection.unary(TaskServiceStub, "RetryTask", request))
-        if after.checkpoint_origin == before.checkpoint_origin:
-            raise error(  # Compatibility with 0.6.0, which ignores the option.
-                Reason.VERSION_UNSUPPORTED,
-                "The federation cannot start a workspace from an older copy.",
-                remedy="Ask an administrator to upgrade it to 0.6.1.",
-            )
-        return Workspace(after)
+        response = await self.connection.unary(TaskServiceStub, "RetryTask", request)
+        return Workspace(task_from_pb(response))
 
     async def _new_inputs(
         self, name: str, data: Sequence[DataItem] | None, env: Mapping[str, str]
