@@ -1,5 +1,6 @@
 """Older versions refuse what they lack. tests/sites/test_upgrade.py has a whole upgrade."""
 
+import json
 import os
 import re
 import subprocess
@@ -14,7 +15,13 @@ import pytest
 from intertie.errors import IntertieError
 from intertie.sdk.client import Client
 from tests.support.cluster import User, make_cluster
-from tests.support.upgrade import OLD_COMMIT, REFUSED_COMMIT, TIMEOUT_S, MixedFederation
+from tests.support.upgrade import (
+    OLD_COMMIT,
+    PREVIOUS_COMMIT,
+    REFUSED_COMMIT,
+    TIMEOUT_S,
+    MixedFederation,
+)
 
 pytestmark = [
     pytest.mark.heavy,
@@ -86,3 +93,32 @@ async def test_a_refusal_names_the_part_that_is_too_old(federation: MixedFederat
         await client.cancel_task(name)
         await User(client).wait(await client.get_task(name), TIMEOUT_S)
         federation.replace_supervisor(node)
+
+
+def test_version_0_6_0_works_beside_this_one(federation: MixedFederation) -> None:
+    federation.start_old(PREVIOUS_COMMIT)
+    spec = "{name: fit, run: {command: [sh, -c, 'exit ${CODE:-1}']}}"
+    (federation.files / "task.yaml").write_text(spec)
+    submit = ("submit", "task.yaml", "--wait", "--set")
+    correct = ("task", "rerun", "fit", "--failed", "--wait", "--set", "run.env.CODE=0")
+
+    federation.upgrade("west")
+    federation.cli(*submit, "placement.only=[west]", "--set", "run.env.CODE=0")
+    assert federation.run([*submit, "placement.only=[east]"], old=False).returncode
+    assert "has version 0.6.0" in federation.run(correct, old=False).stderr
+
+    federation.upgrade("federation")
+    federation.cli(*correct)
+    task = json.loads(federation.cli("task", "show", "fit", "-o", "json", old=True))
+    assert len(task["runs"]) == 2  # The refused correction has started nothing.
+    federation.cli("task", "rerun", "fit", "--wait", old=True)
+
+    # The supervisors stay old. Each rank waits for the file of the other.
+    script = "cd $INTERTIE_CHECKPOINT_DIR; touch $INTERTIE_NODE_RANK; "
+    script += "until [ -e 0 -a -e 1 ]; do sleep 1; done"
+    gang = {"run": {"command": ["sh", "-c", script]}, "gang": {"nodes": 2}}
+    (federation.files / "gang.yaml").write_text(json.dumps(gang))
+    federation.upgrade("east")
+    for agent in ("east-2", "east-1"):
+        federation.upgrade(agent)
+        federation.cli("submit", "gang.yaml", "--wait")

@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import sysconfig
+import tomllib
 import venv
 from collections.abc import Sequence
 from pathlib import Path
@@ -20,6 +21,8 @@ REFUSED_COMMIT = "eab07173de55745aa07223ffea13d9142972355d"
 """Release 0.4.0, whose state and peers are refused (ADR 47)."""
 OLD_COMMIT = "6dd758804c6f138317aa6f9a7a94ee275551d477"
 """Release 0.5.0, from which an upgrade is tested."""
+PREVIOUS_COMMIT = "d0c5bd1754895f67adcc035fd581940635e02c19"
+"""Release 0.6.0, which has the same protocol version as the working tree."""
 
 TIMEOUT_S = 120
 PLAN = """
@@ -98,6 +101,11 @@ class MixedFederation:
         subprocess.run(["tar", "-x"], cwd=self._source, input=archive.stdout, check=True)
         venv.create(self._directory / "venv", symlinks=True)
         (site,) = self._directory.glob("venv/lib/*/site-packages")
+        # Without its own metadata, the old code would report the version of the working tree.
+        project = tomllib.loads((self._source / "client/pyproject.toml").read_text())["project"]
+        (site / "intertie.dist-info").mkdir()
+        metadata = f"Name: intertie\nVersion: {project['version']}\n"
+        (site / "intertie.dist-info/METADATA").write_text(metadata)
         self._imports.mkdir()
         packages = tuple(f"{tree / name}/" for tree in (ROOT, self._source) for name in PACKAGES)
         recorder = RECORD_IMPORTS.format(packages=packages, directory=self._imports)
