@@ -9,6 +9,7 @@ import pytest
 from federation.server.blob_access import FederationBlobAccess
 from intertie.api.federation.v1.task_service_pb2 import RetryTaskRequest
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.base.clock import SystemClock
 from intertie.errors import Exit
 from intertie.model.arrays import member_id
 from intertie.model.run_record import (
@@ -96,7 +97,7 @@ def test_constraints_can_move_a_task_on_an_older_agent(
     monkeypatch.setattr(Client, "run_record", AsyncMock(return_value=record))
     task = harness.submit("bare", "--image=python:3", "--set=run.python=[own]")
     harness.wait_for_run(task)
-    harness.report(task, state=RunState.RUNNING)
+    harness.report(task, state=RunState.RUNNING, started_ms=SystemClock().now().utc_ms)
     harness.end(task)
     harness.ok("task", "wait", task)
     result = harness.cli("task", "rerun", task, f"--set=run.cwd={cwd}", *NOWHERE)

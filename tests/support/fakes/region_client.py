@@ -90,6 +90,7 @@ class FakeRun:
     outputs: tuple[OutputTree, ...] = ()
     placements: int = 1
     image_digest: str = ""
+    started_ms: int = 0
 
 
 @dataclass(slots=True)
@@ -408,6 +409,7 @@ class FakeRegion(Peer[FromFederation]):
                 last_disk=run.last_disk,
                 outputs=run.outputs,
                 image_digest=run.image_digest,
+                started_ms=run.started_ms,
             )
         )
 
