@@ -144,7 +144,10 @@ CATALOGUE: Mapping[Reason, CatalogueEntry] = {
         "ALREADY_EXISTS", Exit.CONFLICT, _C, "The name is in use."
     ),
     Reason.NO_MATCHING_REGION: CatalogueEntry(
-        _PRE, Exit.REFUSED, _C, "No region can ever run the task, and fail_if_unmatched is set."
+        _PRE,
+        Exit.REFUSED,
+        _C,
+        "No region can ever run the task: with fail_if_unmatched, or after the requested update.",
     ),
     Reason.WRONG_STATE: CatalogueEntry(
         _PRE, Exit.CONFLICT, _C, "Not allowed in the current state."

@@ -123,6 +123,22 @@ class Admission:
         if settings.resources and (rejection := self._quotas.devices_error(task.project, spec)):
             raise rejection
 
+    def check_still_matches(self, task: Task, settings: UpdateSettings) -> None:
+        """Raise NO_MATCHING_REGION if an update excludes all regions that could run a task."""
+        router, now, spec = self._router, self._effects.now, spec_of(task)
+        if not router.could_ever(router.classes.of(spec, (), task.project), now):
+            return  # It may take several updates to repair such a task.
+        updated = router.classes.of(settings.applied_to(spec), (), task.project)
+        if router.could_ever(updated, now):
+            return
+        _, detail = router.explain_no_match(updated, now)
+        raise error(
+            Reason.NO_MATCHING_REGION,
+            f"{', '.join(settings.paths)}: no region could then run the task: {detail}.",
+            remedy="The task is unchanged. Choose a value that a region can meet, or cancel it "
+            f"and run: intertie task rerun {task.id} --set KEY=VALUE",
+        )
+
     def check_volumes(self, project: str, spec: TaskSpec) -> None:
         """Raise INVALID_FIELD if several regions offer a new task's volumes, and it names none."""
         names_regions = spec.placement.only or (spec.service and spec.service.replicas.regions)

@@ -86,9 +86,13 @@ class UpdateRequests:
             prices = prices_of(task, self.router.prices)
             if problem := self.ledger.budget_problem(task, settings.budget, prices):
                 raise invalid("budget", problem, remedy=_replacement_advice(task))
-        for member in members:
-            if not member.spec_ref:
-                validate(settings.applied_to(spec_of(member)))
+        with_own_spec = [member for member in members if not member.spec_ref]
+        for member in with_own_spec:
+            validate(settings.applied_to(spec_of(member)))
+        for each in (task, *with_own_spec):
+            # Lower limits are a way to end a run early, so a task that has started may get any.
+            if each.live_run is None or is_queued(each) or settings.resources is not None:
+                self.admission.check_still_matches(each, settings)
 
     def _updated(
         self, task: Task, settings: UpdateSettings, number: int, *, is_excess: bool

@@ -26,7 +26,7 @@ def add_updates(plan: Plan) -> Plan:
             delay_ms = rng.choice((rng.randint(10, 400), rng.randint(400, 9_000), near_timeout_ms))
             at_ms = min(request.at_ms + delay_ms, plan.safety_ms)
             update = _settings(rng, spec)
-            if request.project in BYSTANDERS and _may_exclude_every_region(spec, update):
+            if request.project in BYSTANDERS and _affords_only_faulty_region(spec, update):
                 continue
             if _may_exceed_hourly_budget(spec, update):
                 continue
@@ -34,22 +34,17 @@ def add_updates(plan: Plan) -> Plan:
     return replace(plan, requests=(*plan.requests, *updates))
 
 
-def _may_exclude_every_region(spec: TaskSpec, update: UpdateSettings) -> bool:
-    """A task waits for ever if its own estimate exceeds its deadline or its budget.
-
-    A bystander's task must succeed, and its limits have little to spare.
-    """
-    if spec.estimate is None:
-        return False
-    if update.deadline_ms:
-        return update.deadline_ms < spec.estimate.duration
+def _affords_only_faulty_region(spec: TaskSpec, update: UpdateSettings) -> bool:
+    """A bystander's task must succeed, but below 3/4 of its budget it must wait for berlin."""
     old = spec.budget.total if spec.budget else None
     new = update.budget.total if update.budget else None
-    return old is not None and new is not None and new.total_nanos < old.total_nanos
+    if spec.estimate is None or old is None or new is None:
+        return False
+    return 4 * new.total_nanos < 3 * old.total_nanos
 
 
 def _may_exceed_hourly_budget(spec: TaskSpec, update: UpdateSettings) -> bool:
-    """A plan's `per_hour` suits the CPUs of the submission. With more, a task may wait for ever."""
+    """With more CPUs, `per_hour` may allow only cheap regions, and those may never heal."""
     has_limit = spec.budget is not None and spec.budget.per_hour is not None
     return has_limit and update.resources is not None and update.resources.cpu > spec.resources.cpu
 

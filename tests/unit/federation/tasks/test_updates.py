@@ -18,7 +18,15 @@ from intertie.model.federation_session import (
     InventoryEntry,
 )
 from intertie.model.money import Money
-from intertie.model.spec import Accelerators, Budget, Estimate, Priority, Resources, RunSpec
+from intertie.model.spec import (
+    Accelerators,
+    Budget,
+    Estimate,
+    Priority,
+    Resources,
+    RunSpec,
+    Tolerance,
+)
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
 from intertie.model.task import Task
 from intertie.model.task_updates import TaskUpdate, UpdateSettings
@@ -214,14 +222,41 @@ def test_a_first_budget_needs_earlier_runs_that_cannot_be_billed(
 
 
 def test_a_deadline_below_the_estimate_is_shown_as_the_reason_to_wait(harness: CoreHarness) -> None:
-    task = harness.submit(make_spec(estimate=Estimate(duration=HOUR_MS)))
-    update(harness, task, deadline_ms=MINUTE_MS)
+    spec = make_spec(estimate=Estimate(duration=HOUR_MS))
+    task = harness.submit(changed(spec, tolerance=Tolerance(deadline=MINUTE_MS)))
+    update(harness, task, timeout_ms=HOUR_MS)
+    assert settings_of(harness, task).timeout_ms == HOUR_MS
     assert not harness.place()
     assert "deadline" in present(harness.wait_of(task)).detail
 
-    update(harness, task, deadline_ms=2 * HOUR_MS)
+    update(harness, task, deadline_ms=HOUR_MS)
     harness.advance(1)
     assert harness.place()
+
+
+@pytest.mark.parametrize("array", [0, 2])
+@pytest.mark.parametrize(
+    ("settings", "field"),
+    [
+        ({"deadline_ms": HOUR_MS - 1}, "tolerance.deadline"),
+        ({"budget": total(1)}, "budget"),
+        ({"resources": gpus(64)}, "resources"),
+    ],
+)
+def test_an_update_that_excludes_every_region_is_refused(
+    harness: CoreHarness, array: int, settings: dict[str, Any], field: str
+) -> None:
+    task = harness.submit(make_spec(estimate=Estimate(duration=HOUR_MS), array=array))
+    message = one(update(harness, task, **settings), Fail).error.message
+    assert message.startswith(f"{field}: no region could then run the task: eu: ")
+    assert harness.place()
+
+
+def test_a_running_task_can_get_a_deadline_below_its_estimate(harness: CoreHarness) -> None:
+    task = harness.run_task(make_spec(estimate=Estimate(duration=HOUR_MS)))
+    update(harness, task, deadline_ms=MINUTE_MS)
+    acknowledge(harness, task)
+    assert settings_of(harness, task).deadline_ms == MINUTE_MS
 
 
 def test_max_parallel_also_holds_back_the_queued_members(harness: CoreHarness) -> None:
