@@ -29,6 +29,8 @@ class CopyState:
     """Until when a region is not asked again, by region, and by the kind and run of the item."""
     confirmed: dict[tuple[str, int], str] = field(default_factory=dict)
     """The incarnation that last confirmed a copy, by region and `StoredItem.run`."""
+    missing: set[tuple[str, int | str]] = field(default_factory=set)
+    """What regions have denied having since the last transfer, by run or snapshot's manifest."""
     failed_run: int = 0
     """A run that could not fetch or restore the checkpoint from its current primary region."""
     bad_snapshot: SnapshotLocation | None = None
@@ -177,6 +179,15 @@ class CopyAttempts:
     def counts(self, task: Task, region: str) -> bool:
         """Return whether a location counts for data that a live task needs."""
         return self.is_safe(task, region) and self._regions.may_store(task, region)
+
+    def may_ask(self, task: Task, region: str, item: StoredItem) -> bool:
+        """Return whether a region can be asked now whether it has finished a copy."""
+        return (
+            self._regions.is_connected(region)
+            and self.counts(task, region)
+            and not self.is_backing_off(task, region, item.kind, item.run)
+            and self.has_capacity(task, region)
+        )
 
     def is_confirmed(self, task: Task, region: str, run: int) -> bool:
         """Return whether a connected region has confirmed a copy since its last start."""

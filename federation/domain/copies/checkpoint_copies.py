@@ -1,7 +1,8 @@
 """Keep enough copies of a checkpoint, whose regions can each have another snapshot.
 
 A region is recorded in `Task.copies` before it is asked, so that a deletion reaches it. Its
-snapshot is recorded when it is complete, and only then may it delete an older one. See
+snapshot is recorded when it is complete, and only then may it delete an older one. That
+confirmation can be lost, so the region is asked for it when no source is left. See
 docs/reference/checkpoints.md.
 """
 
@@ -81,8 +82,41 @@ class CheckpointCopies:
             empty = CheckpointCopy(origin=changed(source.origin, region=destination))
             self.catalog.save(task, with_copy(task, destination, empty))
         self.transfers.start(task.id, destination, request, source)
+        self.attempts.state(task).missing.clear()
         self.attempts.state(task).is_checkpoint_spare = False
         self.catalog.mark(task.id)
+
+    def find_copy(self, task: Task) -> None:
+        """Ask earlier destinations whether they have a snapshot that has no source now."""
+        unreachable = self._unreachable_snapshots(task)
+        item = find_item(task, ItemKind.CHECKPOINT) if unreachable else None
+        if item is None:
+            return
+        state = self.attempts.state(task)
+        busy = {t.destination for t in self.transfers.of_task(task.id) if t.item is None}
+        for wanted in unreachable:
+            for copy in task.copies:
+                region, ref = copy.region, wanted.checkpoint
+                is_known = copy.has(ref) or (region, ref.manifest) in state.missing
+                if is_known or region in busy or not self.attempts.may_ask(task, region, item):
+                    continue
+                origin = changed(wanted.origin, region=region)
+                request = self.regions.request(str(task.name), spec_of(task), origin)
+                request = changed(request, keep=ref.snapshots[0])
+                self.transfers.start(task.id, region, request, SnapshotLocation(origin, ref))
+                busy.add(region)
+
+    def _unreachable_snapshots(self, task: Task) -> list[SnapshotLocation]:
+        """Return those of the task's last two snapshots that are newer than all reachable ones."""
+        locations = locations_of(task) if task.copies else []
+        if not locations:
+            return []
+        newest = locations[0]
+        snapshots = [newest]
+        if (previous := newest.checkpoint.rolled_back()) is not None:
+            snapshots.append(SnapshotLocation(newest.origin, previous))
+        reachable = [each for each in locations if self.regions.is_connected(each.region)]
+        return [s for s in snapshots if all(each.position < s.position for each in reachable)]
 
     def _wanted_copies(self, task: Task, item: StoredItem) -> int:
         """Return how many regions should have the checkpoint now, apart from a handover."""
@@ -126,7 +160,8 @@ class CheckpointCopies:
             if self.attempts.is_backing_off(task, region, ItemKind.CHECKPOINT):
                 continue
             if stored is None:
-                self.transfers.start(task.id, region, ReleaseCopy(task=str(task.name)))
+                if not self._unreachable_snapshots(task):  # Otherwise it may have the only copy.
+                    self.transfers.start(task.id, region, ReleaseCopy(task=str(task.name)))
             elif not self.regions.may_store(task, region):
                 continue  # It is released when a permitted region has the snapshot.
             elif not self.attempts.is_confirmed(task, region, 0):
@@ -188,7 +223,7 @@ class CheckpointCopies:
             return
         state.reported = {each for each in state.reported if each[0] not in ("", destination)}
         has_both = len(request.snapshots) > 1 and not status.lacks_previous
-        kept = None if request.keep == request.snapshots[0] else request.keep
+        kept = None if request.keep == source.checkpoint.snapshots[0] else request.keep
         old, primary = copy_at(task, destination), task.checkpoint_origin
         old_writers = changed(task, checkpoint=old.checkpoint).writers if old else ()
         if not set(old_writers) <= set(changed(task, checkpoint=source.checkpoint).writers):
@@ -211,13 +246,16 @@ class CheckpointCopies:
                 item = changed(item, problem="", failures=0, retry_ms=0)
             # The source may have reported a loss during the transfer.
             after = without_lost_snapshots(with_item(after, item), self.regions)
-        is_first = request.keep is None
+        is_first = old is None or old.checkpoint is None or old.is_abandoned
         message = f"{destination} has a copy of snapshot {stored.step}"
         self.catalog.save(task, after, "CHECKPOINT_COPIED" if is_first else "", message)
 
     def _on_failure(self, task: Task, transfer: CopyTransfer, code: str, text: str) -> None:
         region, source = transfer.destination, transfer.source
         old = copy_at(task, region)
+        if code == COPY_MISSING and source is not None and source.region == region:
+            self.attempts.state(task).missing.add((region, source.checkpoint.manifest))
+            return
         if code == COPY_MISSING and old is not None and old.checkpoint is not None:
             message = f"{region} no longer has its copy of snapshot {old.checkpoint.step}"
             after = with_copy(task, region, CheckpointCopy(origin=old.origin))

@@ -289,6 +289,7 @@ class CopyController:
             self._items.check_reachable,
             self._check_transfers,
             self._fall_back,
+            self._checkpoints.find_copy,
             self._checkpoints.copy,
             self._checkpoints.check,
             self._items.reconcile,

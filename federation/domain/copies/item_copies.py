@@ -1,7 +1,7 @@
 """Copy, hand over, confirm and release the items whose content never changes.
 
 A region is recorded before it is asked, so that a deletion reaches it. Its copy counts once it is
-complete.
+complete. That confirmation can be lost, so the region is asked for it when no source is left.
 """
 
 from dataclasses import dataclass
@@ -14,6 +14,7 @@ from federation.domain.copies.items import (
     describe_item,
     snapshot_of,
     stored_items,
+    unconfirmed_regions,
     with_item,
 )
 from federation.domain.copies.regions import CopyRegions
@@ -72,6 +73,8 @@ class ItemCopies:
         return [i for i in stored_items(task) if i.kind is ItemKind.RESULTS and i.run in runs]
 
     def _reconcile(self, task: Task, item: StoredItem, *, is_read: bool) -> None:
+        if item.kind is ItemKind.RESULTS and self._find_copy(task, item):
+            return
         leaving = self.regions.connected_leaving()
         for region in sorted(leaving, key=lambda each: each not in item.intact_regions):
             if self.regions.depends_on(item, region):
@@ -90,6 +93,21 @@ class ItemCopies:
                 self._copy(task, item, is_spare=False)
         elif task.is_final and item.lacks_copy and item.retry_ms <= self.effects.now.utc_ms:
             self._copy(task, item, is_spare=True)
+
+    def _has_source(self, item: StoredItem) -> bool:
+        return any(map(self.regions.is_connected, item.intact_regions))
+
+    def _find_copy(self, task: Task, item: StoredItem) -> bool:
+        """Without a source, ask a region if it has finished its copy. Return whether one was."""
+        if self._has_source(item):
+            return False
+        missing = self.attempts.state(task).missing
+        for region in unconfirmed_regions(task, item):
+            if (region, item.run) not in missing and self.attempts.may_ask(task, region, item):
+                request = changed(self._request(task, item, region), check_only=True)
+                self.transfers.start(task.id, region, request, item=item)
+                return True
+        return False
 
     def _hand_over(self, task: Task, item: StoredItem, source: str) -> None:
         """Ask even a region that already has the item, because only a proof shows that."""
@@ -157,8 +175,10 @@ class ItemCopies:
         return changed(request, run=item.run, is_continued=item.run in continued_runs(task.runs))
 
     def _start(self, task: Task, item: StoredItem, region: str, request: CopyRequest) -> None:
-        if item.location(region) is None:
+        location = item.location(region)
+        if location is None or location.state is LocationState.LOST:
             self._save(task, item.with_location(region, LocationState.REQUESTED))
+        self.attempts.state(task).missing.discard((region, item.run))
         self.transfers.start(task.id, region, request, item=item)
 
     # --- results of transfers ---
@@ -167,6 +187,10 @@ class ItemCopies:
         """Apply the result of a transfer that has ended."""
         region, item = transfer.destination, _item_of(task, transfer)
         if item is None:  # The start of a workspace has replaced the payload.
+            return
+        is_unconfirmed = region in unconfirmed_regions(task, item)
+        if is_unconfirmed and status.error == COPY_MISSING:
+            self.attempts.state(task).missing.add((region, item.run))
             return
         if status.error:
             self._on_failure(task, item, transfer, status)
@@ -181,7 +205,7 @@ class ItemCopies:
             return
         self.attempts.confirm(task, region, item.run)
         old = item.location(region)
-        if _is_check(transfer) and region not in item.intact_regions:
+        if _is_check(transfer) and not is_unconfirmed and region not in item.intact_regions:
             return  # It has reported a loss since it was asked.
         copied = item.with_location(region, LocationState.COPY)
         if old is not None and old.is_damaged:
@@ -224,6 +248,8 @@ class ItemCopies:
         item = _item_of(task, transfer) if task is not None else None
         location = item.location(transfer.destination) if item is not None else None
         request = transfer.request
+        if item is not None and not self._has_source(item):
+            return  # The copy may be complete, and the only one.
         if request.run and (location is None or not location.has_data):
             self.effects.send(transfer.destination, ReleaseCopy(task=request.task, run=request.run))
 

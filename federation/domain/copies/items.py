@@ -80,6 +80,13 @@ def first_regions(task: Task, item: StoredItem) -> tuple[str, ...]:
     return tuple(run.region for run in task.runs if run.n == item.run)
 
 
+def unconfirmed_regions(task: Task, item: StoredItem) -> list[str]:
+    """Return the regions that were asked for a copy, and are not known to have one."""
+    if item.kind is ItemKind.CHECKPOINT:
+        return [copy.region for copy in task.copies if copy.checkpoint is None]
+    return [each.region for each in item.locations if each.state is LocationState.REQUESTED]
+
+
 def describe_item(item: StoredItem) -> str:
     """Name an item in an event."""
     return _DESCRIPTIONS[item.kind].format(run=item.run)

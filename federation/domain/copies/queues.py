@@ -2,7 +2,8 @@
 
 Items with the same project, rules and locations share a queue, in the order of their next attempts.
 Only the queues are in memory. One is read when its first item is due and a region can take it, so
-items without a possible destination cost nothing.
+items without a possible destination cost nothing. While its regions are unreachable, it is read
+once for each session of another region, which may have finished a copy without confirming it.
 """
 
 from collections import Counter
@@ -89,6 +90,8 @@ class CopyQueues:
         self._blocked: dict[str, None] = {}
         """The queues that are due, but have no source or no destination."""
         self._walks: dict[str, CatalogWalk] = {}
+        self._asked: dict[str, set[tuple[str, int]]] = {}
+        """The sessions for which a queue without a source was last read."""
         self.deadline: int | None = None
         """When `advance` must be called (boot_ns)."""
 
@@ -146,7 +149,8 @@ class CopyQueues:
             self._wake(key, 0)
         self._blocked.clear()
         for key in list(self._walks):
-            if not self.has_destination(self._queues[key]):
+            queue = self._queues[key]
+            if self._has_source(queue) and not self.has_destination(queue):
                 del self._walks[key]
                 self._blocked[key] = None
 
@@ -154,7 +158,7 @@ class CopyQueues:
         """Delete the empty queues, given that the tasks which ended before a time have expired."""
         for key, queue in list(self._queues.items()):
             if queue.used_ms + DAY_MS < before_ms:
-                for by_key in (self._queues, self._due_ms, self._blocked, self._walks):
+                for by_key in (self._queues, self._due_ms, self._blocked, self._walks, self._asked):
                     by_key.pop(key, None)
                 self._effects.erase_global(COPY_QUEUE, key)
 
@@ -174,14 +178,25 @@ class CopyQueues:
                 self.deadline = min(due_ns, self.deadline or due_ns)
             elif key not in self._walks and running[queue.project] < _MAX_WALKS:
                 del self._due_ms[key]
-                if self.has_destination(queue):
+                sessions = self._sessions_to_ask(queue)
+                can_copy = self.has_destination(queue)
+                if can_copy or sessions - self._asked.get(key, set()):
                     running[queue.project] += 1
                     request = ReadCatalog(kind=INDEX, scope=key, before=_order_at(now.utc_ms + 1))
                     self._walks[key] = CatalogWalk(self._catalog, request)
-                else:
+                if not can_copy:
                     self._blocked[key] = None
+                self._asked[key] = sessions
         for walk in self._walks.values():
             walk.advance()
+
+    def _has_source(self, queue: CopyQueue) -> bool:
+        return any(map(self._regions.is_connected, queue.regions))
+
+    def _sessions_to_ask(self, queue: CopyQueue) -> set[tuple[str, int]]:
+        if self._has_source(queue):
+            return set()
+        return self._regions.sessions(queue.project, queue.spec)
 
     def _use(self, task: Task, item: StoredItem) -> str:
         queue, now_ms = self.find(task, item), self._effects.now.utc_ms

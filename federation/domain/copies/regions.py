@@ -2,7 +2,7 @@
 
 from hashlib import sha256
 
-from federation.domain.copies.items import first_regions
+from federation.domain.copies.items import first_regions, unconfirmed_regions
 from federation.domain.copies.snapshots import wanted_copies
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
@@ -58,6 +58,11 @@ class CopyRegions:
         """Return whether a region has a session."""
         return bool(self._fleet.session_of(region))
 
+    def sessions(self, project: str, spec: TaskSpec) -> set[tuple[str, int]]:
+        """Return the connected regions that may store a task's data, each with its session."""
+        regions = filter(self.is_connected, self.eligible(project, spec, ""))
+        return {(region, self._fleet.session_of(region)) for region in regions}
+
     def is_gone(self, region: str) -> bool:
         """Return whether a region has left or was removed."""
         record = self._registry.records.get(region)
@@ -94,8 +99,9 @@ class CopyRegions:
         return sorted(filter(self.is_connected, self.leaving))
 
     def lacks_copy(self, task: Task, item: StoredItem) -> bool:
-        """Return whether too few regions have an item, and one of them could serve a copy."""
-        if item.wanted_copies < 2 or all(map(self.is_gone, item.intact_regions)):
+        """Return whether too few regions have an item, and a member may have it."""
+        holders = (*item.intact_regions, *unconfirmed_regions(task, item))
+        if item.wanted_copies < 2 or all(map(self.is_gone, holders)):
             return False
         counted = [r for r in item.intact_regions if self.is_durable(r) and self.may_store(task, r)]
         return len(counted) < item.wanted_copies

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from intertie.model.states import RegionState
-from intertie.model.stored_items import ItemKind, LocationState, StoredItem
+from intertie.model.stored_items import ItemKind, StoredItem
 from intertie.model.task import TaskEvent
 from intertie.rules.residency.paths import check_path_bounds
 from tests.simulator.checkers.data.items import DataChecker, ListedItem
@@ -99,7 +99,7 @@ class CopyChecker(DataChecker):
         if len(counted) >= item.copies:
             return ""
         sources = (counted if self._losses_of(item) else stored_in) & members
-        sources -= (_importers(item) | _unconfirmed(item, shown)) - counted
+        sources -= _importers(item) - counted
         # A restored region keeps the files that it has forgotten, but does not serve them.
         sources -= {location.region for location in shown.locations if location.is_damaged}
         destinations = self._destinations(item) - counted - self._full
@@ -138,13 +138,3 @@ def _importers(item: ListedItem) -> set[str]:
         return set()
     writers = {run.region for run in runs if run.token.epoch == ref.token.epoch}
     return {run.region for run in runs if run.token.epoch > ref.token.epoch} - writers
-
-
-def _unconfirmed(item: ListedItem, shown: StoredItem) -> set[str]:
-    """Return the regions that were asked for a copy, and whose answer was never stored.
-
-    Only a repeated transfer confirms such a copy, and that needs a source (ADR 57).
-    """
-    if item.kind is ItemKind.CHECKPOINT:
-        return {copy.region for copy in item.task.copies if copy.checkpoint is None}
-    return {each.region for each in shown.locations if each.state is LocationState.REQUESTED}

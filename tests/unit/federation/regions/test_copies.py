@@ -85,6 +85,9 @@ class Scene:
             for region, request in requests:
                 is_missing = request.snapshots and request.snapshots[0].step == missing_step
                 error = "DIGEST_MISMATCH" if is_missing else ""
+                checked = None if request.snapshots else request.keep
+                if checked and checked.step > self.held.get(region, 0):
+                    error = COPY_MISSING
                 status = CopyStatus(id=request.id, done=True, error=error, proof=request.proof_for)
                 self.harness.receive(status, region)
 

@@ -6,7 +6,7 @@ import pytest
 
 from federation.domain.events import DeleteTasks
 from intertie.base.values import changed
-from intertie.model.copies import CopyStatus, ReleaseCopy
+from intertie.model.copies import COPY_MISSING, CopyStatus, ReleaseCopy
 from intertie.model.federation_session import DeleteData
 from intertie.model.spec import CheckpointSpec, Placement, Residency
 from intertie.model.states import Outcome
@@ -161,3 +161,71 @@ def test_deletion_reaches_a_holder_that_was_asked_before_a_restart() -> None:
     scene.harness.connect("unused")
     effects = scene.harness.handle(DeleteTasks(tasks=(scene.current,)))
     assert dict(messages(effects, DeleteData)).keys() == {"eu", "us", "third"}
+
+
+def lose_source_and_confirmation(scene: Scene, how: str) -> None:
+    """`us` was asked for a copy. Its answer never arrives, and `eu` never returns."""
+    assert scene.requests()
+    if how == "restart":
+        scene.harness.restart()
+    else:
+        scene.harness.disconnect("us")
+        scene.harness.disconnect("eu")
+    if how == "removal":
+        scene.remove("eu")
+    scene.harness.advance(1)
+    scene.harness.connect("us")
+    if how == "outage":
+        scene.answer(error="REGION_UNREACHABLE")
+        scene.harness.advance(61)
+
+
+def answer_checks(scene: Scene, *, step: int, has_outputs: bool = False) -> None:
+    """Answer as a region that has this snapshot, and cannot fetch anything."""
+    while requests := scene.requests():
+        for region, request in requests:
+            if request.snapshots or (request.run and not request.check_only):
+                continue
+            has_it = request.keep.step == step if request.keep else has_outputs
+            status = CopyStatus(id=request.id, done=True, error="" if has_it else COPY_MISSING)
+            scene.harness.receive(status, region)
+
+
+@pytest.mark.parametrize("how", ["restart", "outage", "removal"])
+@pytest.mark.parametrize("is_complete", [True, False])
+def test_unconfirmed_outputs_are_found_without_their_source(how: str, is_complete: bool) -> None:
+    scene = Scene("us")
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    lose_source_and_confirmation(scene, how)
+    answer_checks(scene, step=0, has_outputs=is_complete)
+    assert scene.shown.runs[0].stored_at == ("us" if is_complete else "eu")
+    assert not list(messages(scene.harness.effects, ReleaseCopy))
+    assert scene.events("COPY_LOST") == []
+
+
+@pytest.mark.parametrize("how", ["restart", "outage", "removal"])
+@pytest.mark.parametrize("has_ended", [True, False])
+@pytest.mark.parametrize("step", [0, 1, 2])
+def test_unconfirmed_snapshot_is_found_without_its_source(
+    how: str, has_ended: bool, step: int
+) -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.save(2)
+    if has_ended:
+        scene.end(Outcome.SUCCEEDED)
+    lose_source_and_confirmation(scene, how)
+    answer_checks(scene, step=step)
+    assert scene.held == ({"us": step} if step else {})
+    assert all(each.when_full for _, each in messages(scene.harness.effects, ReleaseCopy))
+
+
+def test_unconfirmed_last_snapshot_replaces_the_older_one_of_its_copy() -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.answer()
+    scene.save(2)
+    scene.end(Outcome.SUCCEEDED)
+    lose_source_and_confirmation(scene, "restart")
+    answer_checks(scene, step=2)
+    assert scene.held == {"us": 2}
