@@ -8,7 +8,7 @@ from intertie.model.task import TaskEvent
 from intertie.rules.failure.recovery import Action
 from regional.domain.runs.run import RegionRank
 from tests.simulator.engine.history import Committed, Entry
-from tests.simulator.swarm.generate import generate_plan
+from tests.simulator.swarm.generate import generate_plan, plan_of
 from tests.simulator.swarm.run import simulate
 
 
@@ -19,6 +19,11 @@ def test_same_seed_produces_the_same_history() -> None:
     first, second = (list(map(repr, history)) for history in histories)
     assert first == second
     assert len(first) > 500
+
+
+@pytest.mark.parametrize("seed", [880014, 880022, 880046, 880060, 911510])
+def test_seed_that_once_failed_keeps_the_guarantees(seed: int) -> None:
+    assert not simulate(plan_of(seed)).violations
 
 
 @pytest.mark.heavy
