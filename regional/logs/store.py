@@ -176,7 +176,13 @@ class RunLogs:
             reference = self._reference(rank)
             size = head.row_bytes + block.size + _ROW_BYTES
             if is_last or size > SMALL_BYTES or block.start != received:
-                await self._space.admit(reference, size)
+                try:
+                    await self._space.admit(reference, size)
+                except IntertieError:
+                    # `seal` marks a missing end only if the head says that more was to come.
+                    if head.placement != rank.token and (head.is_complete or not head.placement):
+                        await self._append(rank, head, LogBlock(start=received))
+                    raise
                 self._space.release(reference)
             block = with_ordered_times(block, skew_ms, max(1, head.last_ms), self._now_ms())
             return await self._append(rank, head, block, is_last=is_last)

@@ -133,6 +133,23 @@ async def test_output_waits_on_the_node_while_the_region_is_full(
     assert await text(harness, command.task) == b"x" * 3 * MIB
 
 
+async def test_a_log_of_which_nothing_fitted_says_so_after_the_run(
+    harness: RegionHarness, spec: TaskSpec
+) -> None:
+    harness.overrides["retention.max_bytes"] = "64MiB"
+    command = await start_run(harness, spec)
+    references = data_of(harness).references
+    filler = references.new("other", "task", "results", StorageClass.RESULT)
+    await references.add(filler, {"0" * 64: 64 * MIB})
+    node = NodeLogs(harness)
+    with closing(node.files(command)) as files:
+        files.stdout.write(b"x" * 3 * MIB)
+    with pytest.raises(IntertieError, match="The store is full"):
+        await node.shipper().flush(command, 0)
+    await end_run(harness, command.task)
+    assert (await text(harness, command.task)).endswith(b"or the region was full]\n")
+
+
 async def test_wrong_clocks_are_corrected_and_bad_blocks_refused(
     harness: RegionHarness, spec: TaskSpec
 ) -> None:

@@ -8,6 +8,7 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.sdk.resources import LogChunk
 
+_CAUSES = b"the output was too fast or too long, or the region was full or unreachable"
 _MAX_HELD_BYTES = 64 << 10
 _HOLD_S = 1.0
 """How long a follower waits for the rest of an unfinished line before it shows the line."""
@@ -81,10 +82,8 @@ class _LineBuffer:
             start = held.data.find(b"\n") + 1
             omitted = held.offset + start - self._emitted
             marker = b"" if self._at_line_start else b"\n"
-            marker += b"[intertie: %d bytes omitted; the output was too fast or too long]\n"
-            ready.append(
-                changed(held, offset=self._emitted, data=marker % omitted, omitted=omitted)
-            )
+            marker += b"[intertie: %d bytes omitted; %s]\n" % (omitted, _CAUSES)
+            ready.append(changed(held, offset=self._emitted, data=marker, omitted=omitted))
         if start < size:
             ready.append(changed(held, offset=held.offset + start, data=held.data[start:size]))
         self._emitted = held.offset + size
