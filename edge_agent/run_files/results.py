@@ -123,15 +123,24 @@ class WorkDirectory:
     def link_undeclared(self, secrets: Collection[str], disk_bytes: int) -> list[str]:
         """Add new files to an empty output directory, and return warnings that name the others.
 
-        Each top-level entry is kept as a whole or not at all, the smallest first. Raises as
-        `link_declared`.
+        Raises as `link_declared`.
 
         Args:
             secrets: The values that no kept file may contain.
             disk_bytes: The run's `resources.disk`, which also limits the size of sparse files.
         """
+        kept, warnings = self.undeclared(disk_bytes)
+        leaking = {entry.path for entry in kept if secrets and self._contains(entry, secrets)}
+        self._link(entry for entry in kept if entry.path not in leaking)
+        return [*warnings, *_warning(leaking, "they contain the value of a secret")]
+
+    def undeclared(self, disk_bytes: int) -> tuple[list[FileRef], list[str]]:
+        """List the new files for an empty output directory, with a warning that names the others.
+
+        Each top-level entry is kept as a whole or not at all, the smallest first.
+        """
         if not self._replaces_output_directory():
-            return []
+            return [], []
         groups, too_many = self._new_by_top_level()
         kept, over_limit = list[FileRef](), list(too_many)
         left_bytes = max_bytes = min(MAX_UNDECLARED_BYTES, disk_bytes)
@@ -142,13 +151,8 @@ class WorkDirectory:
             else:
                 kept += entries
                 left_bytes -= size
-        leaking = {entry.path for entry in kept if secrets and self._contains(entry, secrets)}
-        self._link(entry for entry in kept if entry.path not in leaking)
         limit = f"{format_size(max_bytes)} and {MAX_UNDECLARED_FILES} files"
-        return [
-            *_warning(over_limit, f"the limit is {limit}"),
-            *_warning(leaking, "they contain the value of a secret"),
-        ]
+        return kept, _warning(over_limit, f"the limit is {limit}")
 
     def _replaces_output_directory(self) -> bool:
         """Whether the run left its output directory empty. The answer survives a crash."""

@@ -1,8 +1,9 @@
 """Upload the outputs, logs and final snapshot of an ended run to the region.
 
 Uploads wait while the region is unreachable. An error in the outputs is reported with the run's
-end, and does not prevent the upload of the logs. In a full region, declared results and logs wait
-for space. The disk waits only if it is a home, or the task is about to resume from it.
+end, and does not prevent the upload of the logs. In a full region, logs and outputs wait for space,
+except the undeclared outputs of a run that has not succeeded. The disk waits only if it is a home,
+or the task is about to resume from it.
 """
 
 import asyncio
@@ -46,7 +47,7 @@ from edge_agent.staging.log_shipper import LogShipper
 from edge_agent.supervisor.logs import LogReader
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.errors import IntertieError
+from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StartRun
 from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
@@ -151,9 +152,8 @@ class Collector:
             if request.command.outputs or not os.path.lexists(directories.no_outputs):
                 outputs = await self._export(tree, request)
             else:
-                with fail_if_full():
+                with nullcontext() if request.succeeded else fail_if_full():
                     outputs = await self._outputs(tree, request.command, is_undeclared=True)
-                outputs.errors.clear()  # The task asked for nothing, so the warning is enough.
             if request.succeeded:
                 warnings += await asyncio.to_thread(
                     _lost_models, request, directories, tree.uid, outputs
@@ -209,7 +209,7 @@ class Collector:
         if not must_wait:
             # A bug here must not cost the snapshot. Collecting the results meets it again.
             with self._bulkhead.catch(request.key, "outputs", lambda _: None):
-                headroom = await asyncio.to_thread(self._result_bytes, start, directories, out)
+                headroom = await asyncio.to_thread(self._result_bytes, request, directories, out)
         with nullcontext() if must_wait else fail_if_full(headroom):
             saved, problems = await snapshotter.upload_final(
                 request.snapshot,
@@ -227,13 +227,17 @@ class Collector:
                 )
         return saved, problems
 
-    def _result_bytes(self, start: StartRun, directories: RunDirectories, out: TreeReader) -> int:
-        """Return the space for the logs and the declared results. Blocks."""
+    def _result_bytes(self, request: Collect, directories: RunDirectories, out: TreeReader) -> int:
+        """Return the space for the logs and the outputs that wait for it. Blocks."""
+        start = request.command
         entries: list[FileRef] = []
         with suppress(IntertieError, RefusedError, OSError):  # Collecting them reports it.
             entries += select_outputs(out, start.outputs, Outputs())
-            if start.outputs and (work := self._find_work(start, directories, out.uid)):
+            work = self._find_work(start, directories, out.uid)
+            if work and start.outputs:
                 entries += work.declared(start.outputs)
+            elif work and request.succeeded and start.service is None:
+                entries += work.undeclared(start.disk)[0]
         logs = self._shipper.unsent_bytes(RunKey(start.task, start.token))
         return logs + min(plan_tree(map(Listed, entries)).new_bytes, start.disk)
 
@@ -315,7 +319,12 @@ class Collector:
                 return Outputs()
             # Also a warning, because the errors of a run that has failed anyway are not shown.
             message = f"the outputs cannot be kept: {error}"
-            return Outputs(errors=[message], warnings=[message])
+            if isinstance(error, IntertieError) and error.reason is Reason.QUOTA_EXCEEDED:
+                # A cancellation has ended the wait for space, so the task has not succeeded.
+                return Outputs(errors=[message], warnings=[message])
+            outputs = Outputs(errors=[message], warnings=[message])
+        if is_undeclared:
+            outputs.errors.clear()  # The task asked for nothing, so the warning is enough.
         return outputs
 
     async def _logs(

@@ -24,6 +24,7 @@ from intertie.wire.tasks import spec_to_pb
 from regional.app import Application as Region
 from regional.config import Config as RegionConfig
 from regional.metering.store import LogStore
+from serverlib.blobs.references import StorageClass
 from serverlib.blobs.store import BlobStore
 from serverlib.config import load
 from serverlib.rpc.channels import monitored_channels
@@ -422,3 +423,29 @@ async def test_results_come_before_last_disks_in_a_small_region(pool: Pool) -> N
     assert "The store is full" in message
     assert await kept_mib(second) == {"result": 3, "last_disk": 1}
     assert await kept_mib(first) == {"result": 0}
+
+
+@pytest.mark.usefixtures("node")
+async def test_a_success_waits_for_space_for_its_undeclared_outputs(pool: Pool) -> None:
+    assert pool.region is not None
+    data = pool.region.data
+    assert data is not None
+    data.space._max_bytes = 10 << 20
+    filler = data.references.new("other", "task", "results", StorageClass.RESULT)
+    await data.references.add(filler, {"0" * 64: 9 << 20})
+    kept = await pool.submit("head -c 5M /dev/urandom > model")
+
+    async def waits() -> bool:
+        run = await pool.run(kept)
+        return bool(run) and "The store is full" in str(run.conditions)
+
+    await eventually(waits, every_s=0.05, what="the wait for space")
+    await data.references.drop(filler)
+    assert (await pool.ended(kept))["outcome"] == "SUCCEEDED"
+    await data.tasks.sync(kept, 1)
+    sizes = {each.storage_class: each.size >> 20 for each in await data.tasks.owned(kept)}
+    assert sizes[StorageClass.RESULT] == 5
+
+    # The last disk has the same file, and must leave space for it.
+    task = await pool.submit("head -c 2500K /dev/urandom > model")
+    assert (await pool.ended(task))["outcome"] == "SUCCEEDED"
