@@ -26,6 +26,8 @@ class CopyChecker(DataChecker):
         self._healthy = frozenset[str]()
         self._full: set[str] = set()
         self._has_clock_step = False
+        self._forgotten: set[tuple[str, str]] = set()
+        """Tasks, each with a region whose backup was older than the task's snapshot."""
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:
@@ -46,6 +48,8 @@ class CopyChecker(DataChecker):
             match event:
                 case TaskEvent(reason="COPY_FAILED"):
                     self.occurrences["copy failed"] += 1
+                case TaskEvent(reason="DATA_DAMAGED") if "may lack snapshot" in event.message:
+                    self._forgotten.add((event.task, event.message.split()[0]))
                 case TaskEvent(reason="DATA_REPAIRED"):
                     self.occurrences["damage repaired"] += 1
                 case TaskEvent(reason="CHECKPOINT_COPY_USED"):
@@ -102,6 +106,9 @@ class CopyChecker(DataChecker):
         sources -= _importers(item) - counted
         # A restored region keeps the files that it has forgotten, but does not serve them.
         sources -= {location.region for location in shown.locations if location.is_damaged}
+        if item.kind is ItemKind.CHECKPOINT:  # It is no longer listed once a copy has replaced it.
+            name = str(item.task.name)
+            sources -= {region for task, region in self._forgotten if task == name} - counted
         destinations = self._destinations(item) - counted - self._full
         if item.copies > 1 and sources and destinations and not self._may_postpone(item, shown):
             return f"{item} is only in {sorted(counted)}, but {sorted(destinations)} can take it"
