@@ -8,7 +8,7 @@
 
 Work that depends on a permanently failed component may still wait. Examples are a `stay` run on a
 node without power, the cancellation or replacement of such a run, a task whose checkpoint or input
-is in a failed region, and one whose budget such a run has reserved.
+is in a failed region, and one whose budget or nodes such a run has reserved.
 """
 
 from collections import Counter
@@ -192,6 +192,8 @@ class LivenessChecker(Checker):
         is_reachable = task.region in healed.regions and nodes <= healed.nodes
         if not is_reachable and self._has_no_destination(task, healed):
             return
+        if not nodes and self._needs_nodes_of_stuck_gang(task, healed):
+            return
         spec = self._spec(task)
         needs_fence = run.at_home and spec.tolerance.on_disconnect is not OnDisconnect.MOVE
         if needs_fence and task.region not in healed.regions:
@@ -200,6 +202,18 @@ class LivenessChecker(Checker):
         if is_reachable or (is_move and task.state is not TaskState.CANCELLING):
             text = f"{task.id} is {task.state} at {task.region} ({run.state} on {run.node or '-'})"
             self.fail("L2", at_ms, text)
+
+    def _needs_nodes_of_stuck_gang(self, task: Task, healed: ClusterHealed) -> bool:
+        """Return whether a task fits only where a `stay` gang waits for a rank on a failed node."""
+        held = {
+            rank.node
+            for (region, _), run in self._runs.items()
+            if run.is_live and not run.is_move and run.node not in {"", *healed.nodes}
+            for rank in self._ranks(region, run.task, run.token.epoch)
+            if rank.is_live and rank.node in healed.nodes
+        }
+        others = changed(healed, nodes=healed.nodes - held)
+        return bool(held) and not any(self._could_run(task, r, others) for r in healed.regions)
 
     def _has_no_destination(self, task: Task, healed: ClusterHealed) -> bool:
         """Return whether a task rightly waits for the node or region that has its last save."""
