@@ -2,14 +2,14 @@
 
 The guarantee only applies while the region and its nodes are healthy: a partitioned node or an
 unkillable process keeps its resources. A reclaim is therefore checked only if its region had no
-fault between its creation and its deadline.
+fault between its creation and its deadline, and its nodes had reconnected after its last crash.
 """
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from intertie.model.agent_session import ScheduleStop
+from intertie.model.agent_session import AgentWelcome, ScheduleStop
 from intertie.model.lending import Reclaim, ReclaimState
 from intertie.model.token import Token
 from regional.domain.runs.run import RegionRank
@@ -44,6 +44,7 @@ class ReclaimChecker(Checker):
         self._region_of: dict[str, str] = {}
         self._open: dict[str, _OpenReclaim] = {}
         self._active_faults: dict[str, int] = {}
+        self._reconnecting: set[str] = set()
         self._seen: set[str] = set()
         self._at_home: set[tuple[str, Token]] = set()
         self._cpu: dict[str, int] = {}
@@ -55,6 +56,7 @@ class ReclaimChecker(Checker):
             NodeJoined: self._on_node_joined,
             Committed: self._on_commit,
             ScheduleStop: self._on_scheduled_stop,
+            AgentWelcome: lambda entry: self._reconnecting.discard(entry.target),
             FaultEvent: self._on_fault,
             ProcessEvent: self._on_process,
         }
@@ -79,6 +81,9 @@ class ReclaimChecker(Checker):
 
     def _on_fault(self, entry: FaultEvent) -> None:
         names = {entry.target, str(entry.detail.get("other", ""))}
+        if entry.kind == "crash":
+            nodes = {name for name, region in self._region_of.items() if region == entry.target}
+            self._reconnecting |= nodes - {entry.target}
         for region in {self._region_of[name] for name in names if name in self._region_of}:
             step = -1 if entry.is_over else 1
             self._active_faults[region] = self._active_faults.get(region, 0) + step
@@ -111,5 +116,6 @@ class ReclaimChecker(Checker):
         elif key not in self._seen:
             self._seen.add(key)
             due_ms = entry.at_ms + value.deadline_ms
-            is_fault_free = not self._active_faults.get(entry.store)
+            lacks_node = any(self._region_of[node] == entry.store for node in self._reconnecting)
+            is_fault_free = not (self._active_faults.get(entry.store) or lacks_node)
             self._open[key] = _OpenReclaim(entry.store, due_ms, value.quantity.cpu, is_fault_free)
