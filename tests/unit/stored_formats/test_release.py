@@ -37,7 +37,7 @@ def test_the_released_tables_are_unchanged(database: str) -> None:
     assert describe_schema(database) == released, "add a migration instead"
 
 
-@pytest.mark.parametrize("release", ["stores-0.5", "stores-0.6"])
+@pytest.mark.parametrize("release", ["stores-0.5", "stores-0.6", "stores-0.6.1"])
 def test_released_rows_keep_all_their_fields(release: str) -> None:
     for label, row in json.loads((RELEASE.with_name(release) / "rows.json").read_text())[
         "rows"
