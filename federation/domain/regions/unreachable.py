@@ -138,7 +138,7 @@ class UnreachableRegions:
             after = lifecycle.mark_unreachable(task, self._seen_ms(task.region), now.utc_ms)
             message = f"{task.region} is unreachable"
             if not is_movable(task):
-                message += f". The task waits for it. {fence_advice(task)}."
+                message += f". The task waits for it. {fence_advice(after)}."
             self._tasks.update(task, after, "UNREACHABLE", message)
             task = after
         if self._is_move_due(task) and self._may_reschedule(now.boot_ns):
