@@ -136,6 +136,22 @@ def test_a_region_that_keeps_refusing_runs_is_the_last_choice(
     assert scene.held[holder] == 2
 
 
+@pytest.mark.parametrize(
+    ("has_copy", "advice"), [(True, "gets snapshot 1 in us"), (False, "no other region has")]
+)
+def test_advice_to_fence_never_counts_on_the_unreachable_region(
+    has_copy: bool, advice: str
+) -> None:
+    scene = Scene("us")
+    scene.save(1)
+    if has_copy:
+        scene.answer()
+    scene.harness.disconnect("eu")
+    scene.harness.advance(120)
+    (message,) = scene.events("UNREACHABLE")
+    assert advice in message
+
+
 def test_fast_snapshots_do_not_restart_a_copy_even_across_disconnects() -> None:
     scene = Scene("us")
     scene.save(1)
