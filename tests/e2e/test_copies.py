@@ -317,14 +317,15 @@ async def test_task_with_a_damaged_copy_waits_for_the_intact_holder() -> None:
 async def test_user_continues_a_task_and_a_workspace_of_a_lost_region(tmp_path: Path) -> None:
     async with federation(WEST, EAST) as (cluster, user):
         task = await user.submit(SAVE_ONCE, "7", name="train", placement=IN_WEST, checkpoint=OFTEN)
-        script = "[ -e notes ] && echo restored || head -c 99999 /dev/zero > notes; sleep 900"
+        script = "[ -e notes ] && echo restored || head -c 999999 /dev/zero > notes; sleep 900"
         often = changed(OFTEN, settle=0)
         spec = user.spec(f"cd; {script}", name="lab", placement=IN_WEST, checkpoint=often)
         lab = (await user.client.create_workspace(spec)).task
 
         def is_home_copied(lab: Task) -> bool:
+            # An empty home already counts as 120 KiB, so the notes must be larger.
             ref = lab.checkpoint
-            return ref is not None and ref.size >= 99_999 and held(lab) == {"east": ref.step}
+            return ref is not None and ref.size >= 999_999 and held(lab) == {"east": ref.step}
 
         await user.wait_until(lab, is_home_copied, "a copy of the home")
         await user.wait_until(task, lambda t: held(t) == {"east": 1}, "a copy")
