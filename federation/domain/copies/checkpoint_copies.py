@@ -63,6 +63,10 @@ class CheckpointCopies:
         is_handover = source.region in self.regions.leaving
         have = {each.region for each in locations if each.position >= source.position}
         have = {region for region in have if self.attempts.counts(task, region)}
+        if task.is_final and not is_handover:
+            # A newer snapshot is unreachable, and counts only for a grace period. An ended task
+            # leaves memory before that period ends, so it gets the copy of the older one now.
+            have -= {each.region for each in locations if each.position > source.position}
         busy = {t.destination for t in self.transfers.of_task(task.id) if t.source is not None}
         if len(have | busy) >= wanted:
             return

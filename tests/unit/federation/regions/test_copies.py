@@ -152,6 +152,25 @@ def test_advice_to_fence_never_counts_on_the_unreachable_region(
     assert advice in message
 
 
+@pytest.mark.parametrize("has_failed_before", [False, True])
+def test_ended_task_gets_a_copy_of_its_older_snapshot_while_the_newest_is_unreachable(
+    has_failed_before: bool,
+) -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.answer()
+    scene.save(2)
+    if has_failed_before:
+        scene.answer(error="QUOTA_EXCEEDED")
+    scene.end(Outcome.FAILED, failure=FailureClass.USER)
+    scene.harness.disconnect("eu")
+    scene.harness.connect("asia")
+    for _ in range(30):
+        scene.hand_over(missing_step=2)
+        scene.harness.advance(10)
+    assert scene.held == {"us": 1, "asia": 1}
+
+
 def test_fast_snapshots_do_not_restart_a_copy_even_across_disconnects() -> None:
     scene = Scene("us")
     scene.save(1)
