@@ -125,7 +125,9 @@ class Admission:
 
     def check_still_matches(self, task: Task, settings: UpdateSettings) -> None:
         """Raise NO_MATCHING_REGION if an update excludes all regions that could run a task."""
-        router, now, spec = self._router, self._effects.now, spec_of(task)
+        router = self._router
+        now = self._effects.now
+        spec = spec_of(task)
         if not router.could_ever(router.classes.of(spec, (), task.project), now):
             return  # It may take several updates to repair such a task.
         updated = router.classes.of(settings.applied_to(spec), (), task.project)
