@@ -233,6 +233,9 @@ class ProcessReconciler:
         is_lost = process.end is not None and process.end.lost
         if process.started_ns is not None and not run.started_ns and not is_lost:
             run = self._with_start(run, process, process.started_ns)
+        elif is_lost and not run.boot_id:
+            # Its processes may have survived the supervisor, and only a later boot rules that out.
+            run = changed(run, boot_id=process.boot_id)
         if process.end is not None:
             self._end(run, process.end)
         elif process.running:
@@ -283,7 +286,7 @@ class ProcessReconciler:
 
     def _run_ms(self, run: NodeRun, end: ProcessEnd) -> int:
         """Return the run time. For a lost run, count only the time when it was known to be live."""
-        if run.boot_id != self._step.now.boot_id:
+        if not run.started_ns or run.boot_id != self._step.now.boot_id:
             return run.sampled_ms
         if not end.lost:
             return run.ran_ms(end.at_ns)

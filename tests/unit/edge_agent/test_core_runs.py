@@ -298,6 +298,20 @@ def test_reboot_clears_unkillable_evidence(agent: CoreHarness) -> None:
     assert end.evidence == {Evidence.LOST: "1"}
 
 
+def test_reboot_frees_an_unkillable_run_whose_start_was_never_reported(agent: CoreHarness) -> None:
+    process = agent.process(agent.start())
+    evidence = {Evidence.LOST: "1", Evidence.UNKILLABLE: "1"}
+    agent.report_exit(process, exit_code=None, lost=True, evidence=evidence)
+    before = agent.core.store.runs[process.key].end
+    assert before is not None
+    assert before.evidence == evidence
+    agent.clock.reboot()
+    agent.restart()
+    after = agent.core.store.runs[process.key].end
+    assert after is not None
+    assert after.evidence == {Evidence.LOST: "1"}
+
+
 def test_unkillable_run_is_reported_once_per_session(agent: CoreHarness) -> None:
     """A region that has fenced the run replies to each update with a stop command."""
     command = agent.start()
