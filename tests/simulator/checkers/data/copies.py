@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from intertie.model.states import RegionState
-from intertie.model.stored_items import ItemKind, StoredItem
+from intertie.model.stored_items import ItemKind, LocationState, StoredItem
 from intertie.model.task import TaskEvent
 from intertie.rules.residency.paths import check_path_bounds
 from tests.simulator.checkers.data.items import DataChecker, ListedItem
@@ -79,7 +79,7 @@ class CopyChecker(DataChecker):
             if problem := self._problem_of(item):
                 yield problem
         for region, reason in self._listing.handovers.items():
-            own = (item for item in items if region in self._stored_in(item))
+            own = (item for item in items if region in self._stored_in(item) | _outdated(item))
             can_finish = all(self._destinations(item) - self._full for item in own)
             can_finish &= not any(region in self._damaged_in(item) for item in items)
             if region in self._healthy and (can_finish or not reason):
@@ -145,3 +145,12 @@ def _importers(item: ListedItem) -> set[str]:
         return set()
     writers = {run.region for run in runs if run.token.epoch == ref.token.epoch}
     return {run.region for run in runs if run.token.epoch > ref.token.epoch} - writers
+
+
+def _outdated(item: ListedItem) -> set[str]:
+    """Return the regions that have an older snapshot of a checkpoint.
+
+    It may become the only one, so such a region stays until one that is not leaving has a snapshot.
+    """
+    locations = item.shown.locations if item.shown is not None else ()
+    return {each.region for each in locations if each.state is LocationState.OUTDATED}
