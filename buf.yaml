@@ -15,7 +15,7 @@ lint:
     ENUM_ZERO_VALUE_SUFFIX:
       - proto/intertie/api/etcd # etcd defines these enums, and their zero values have a meaning
     RPC_REQUEST_STANDARD_NAME:
-      - proto/intertie/api/federation/v1/debug_service.proto # links are relayed as debug sessions
+      - proto/intertie/api/federation/v1/debug_service_internal.proto # links are relayed as debug sessions
   disallow_comment_ignores: true
 breaking:
   use:

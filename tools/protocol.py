@@ -1,14 +1,18 @@
 """Lint the protocol with buf, compare it with the committed baseline, or accept a new baseline.
 
-buf reads `buf.yaml`.
+buf reads `buf.yaml`. The baseline has the whole protocol, as `tools.proto_tree` joins it.
 """
 
 import argparse
+import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Sequence
+from pathlib import Path
 
 from tools.environment import ROOT, buf_program
+from tools.proto_tree import write_whole
 
 BASELINE = "proto/baseline/v1.binpb"
 
@@ -20,13 +24,12 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     if options.action == "lint":
         return buf("lint", "proto")
-    if options.action == "breaking":
-        if not (ROOT / BASELINE).exists():
-            print(f"there is no {BASELINE}; make one with: make baseline")
-            return 1
-        return buf("breaking", "proto", "--exclude-imports", "--against", BASELINE)
-    (ROOT / BASELINE).parent.mkdir(parents=True, exist_ok=True)
-    return buf("build", "proto", "--exclude-source-info", "--output", BASELINE)
+    with tempfile.TemporaryDirectory() as directory:
+        write_whole(Path(directory) / "proto")
+        shutil.copy(ROOT / "buf.yaml", directory)
+        if options.action == "baseline":
+            return buf("build", directory, "--exclude-source-info", "--output", BASELINE)
+        return buf("breaking", directory, "--exclude-imports", "--against", BASELINE)
 
 
 def buf(*arguments: str) -> int:

@@ -1,7 +1,8 @@
 """Generate the Python stubs from `proto/`, or with `--check` report stale ones.
 
 `proto/intertie/api/x/v1/y.proto` becomes `client/intertie/api/x/v1/y_pb2.py`. Stubs for
-`proto/google` come from googleapis-common-protos.
+`proto/google` come from googleapis-common-protos. `y_pb2.py` also has what `y_internal.proto`
+defines (see `tools.proto_tree`).
 """
 
 import argparse
@@ -14,8 +15,8 @@ from pathlib import Path
 from grpc_tools import protoc
 
 from tools.environment import ROOT
+from tools.proto_tree import all_files, write_whole
 
-PROTO = ROOT / "proto"
 CLIENT = ROOT / "client"
 STUB_PATTERNS = ("*_pb2.py", "*_pb2.pyi", "*_pb2_grpc.py")
 
@@ -37,10 +38,10 @@ def main(arguments: Sequence[str]) -> int:
 
 def generate(target: Path) -> None:
     """Run protoc over every proto file, writing below `target`."""
-    sources = sorted(str(path.relative_to(PROTO)) for path in PROTO.glob("intertie/**/*.proto"))
-    if not sources:
-        return
-    includes = [f"-I{PROTO}", f"-I{files('grpc_tools') / '_proto'}"]
+    whole = target / "proto"
+    write_whole(whole)
+    sources = all_files(whole)
+    includes = [f"-I{whole}", f"-I{files('grpc_tools') / '_proto'}"]
     outputs = [f"--{kind}_out={target}" for kind in ("python", "pyi", "grpc_python")]
     status = protoc.main(["protoc", *includes, *outputs, *sources])
     if status != 0:

@@ -13,7 +13,7 @@ from pathlib import Path
 from google.protobuf import descriptor_pb2 as pb
 from grpc_tools import protoc
 
-from tools.stubs import PROTO
+from tools.proto_tree import PROTO, public_files
 
 PACKAGES = {
     "intertie.api.federation.v1": "Federation",
@@ -50,7 +50,7 @@ class Definition:
 
 def definitions() -> dict[str, Definition]:
     """Compile proto/, and return its definitions and imports by full name with a leading dot."""
-    sources = sorted(str(path.relative_to(PROTO)) for path in PROTO.glob("intertie/**/*.proto"))
+    sources = public_files()
     with tempfile.TemporaryDirectory() as directory:
         output = Path(directory) / "descriptors"
         includes = [f"-I{PROTO}", f"-I{files('grpc_tools') / '_proto'}"]
@@ -140,7 +140,7 @@ def page() -> str:
         parts += [
             reference.section(definition)
             for name, definition in sorted(known.items())
-            if definition.package == package and not name.endswith("SessionService")
+            if definition.package == package
             if isinstance(definition.proto, pb.ServiceDescriptorProto)
         ]
     types = [reference.section(definition) for definition in reference.used]  # `used` grows

@@ -6,6 +6,98 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class UploadBlobRequest(_message.Message):
+    __slots__ = ("sha256", "size_bytes", "offset", "data", "direct", "scope")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    size_bytes: int
+    offset: int
+    data: bytes
+    direct: DirectUpload
+    scope: BlobScope
+    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., direct: _Optional[_Union[DirectUpload, _Mapping]] = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ...) -> None: ...
+
+class UploadBlobResponse(_message.Message):
+    __slots__ = ("sha256", "size_bytes", "url", "exists", "batch")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
+    BATCH_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    size_bytes: int
+    url: BlobUrl
+    exists: bool
+    batch: _containers.RepeatedCompositeFieldContainer[BatchedBlob]
+    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., exists: bool = ..., batch: _Optional[_Iterable[_Union[BatchedBlob, _Mapping]]] = ...) -> None: ...
+
+class StatBlobsRequest(_message.Message):
+    __slots__ = ("sha256", "scope")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
+    sha256: _containers.RepeatedScalarFieldContainer[str]
+    scope: BlobScope
+    def __init__(self, sha256: _Optional[_Iterable[str]] = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ...) -> None: ...
+
+class BlobStat(_message.Message):
+    __slots__ = ("sha256", "exists", "size_bytes")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    EXISTS_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    exists: bool
+    size_bytes: int
+    def __init__(self, sha256: _Optional[str] = ..., exists: bool = ..., size_bytes: _Optional[int] = ...) -> None: ...
+
+class StatBlobsResponse(_message.Message):
+    __slots__ = ("blobs",)
+    BLOBS_FIELD_NUMBER: _ClassVar[int]
+    blobs: _containers.RepeatedCompositeFieldContainer[BlobStat]
+    def __init__(self, blobs: _Optional[_Iterable[_Union[BlobStat, _Mapping]]] = ...) -> None: ...
+
+class ReadBlobRequest(_message.Message):
+    __slots__ = ("sha256", "offset", "limit", "verify", "restoring_task", "accepted", "scope", "may_be_arriving", "batch")
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    VERIFY_FIELD_NUMBER: _ClassVar[int]
+    RESTORING_TASK_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTED_FIELD_NUMBER: _ClassVar[int]
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
+    MAY_BE_ARRIVING_FIELD_NUMBER: _ClassVar[int]
+    BATCH_FIELD_NUMBER: _ClassVar[int]
+    sha256: str
+    offset: int
+    limit: int
+    verify: bool
+    restoring_task: str
+    accepted: AcceptedUrls
+    scope: BlobScope
+    may_be_arriving: bool
+    batch: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., verify: bool = ..., restoring_task: _Optional[str] = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ..., may_be_arriving: bool = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class ReadBlobResponse(_message.Message):
+    __slots__ = ("data", "offset", "url", "size_bytes", "fetched_bytes", "batch")
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    OFFSET_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    FETCHED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    BATCH_FIELD_NUMBER: _ClassVar[int]
+    data: bytes
+    offset: int
+    url: BlobUrl
+    size_bytes: int
+    fetched_bytes: int
+    batch: _containers.RepeatedCompositeFieldContainer[BatchedBlob]
+    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., size_bytes: _Optional[int] = ..., fetched_bytes: _Optional[int] = ..., batch: _Optional[_Iterable[_Union[BatchedBlob, _Mapping]]] = ...) -> None: ...
+
 class BlobScope(_message.Message):
     __slots__ = ("task", "run", "claim", "tree", "fail_if_full", "headroom_bytes", "remaining_bytes")
     TASK_FIELD_NUMBER: _ClassVar[int]
@@ -37,22 +129,6 @@ class ReserveSpaceRequest(_message.Message):
 class ReserveSpaceResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
-
-class UploadBlobRequest(_message.Message):
-    __slots__ = ("sha256", "size_bytes", "offset", "data", "direct", "scope")
-    SHA256_FIELD_NUMBER: _ClassVar[int]
-    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
-    OFFSET_FIELD_NUMBER: _ClassVar[int]
-    DATA_FIELD_NUMBER: _ClassVar[int]
-    DIRECT_FIELD_NUMBER: _ClassVar[int]
-    SCOPE_FIELD_NUMBER: _ClassVar[int]
-    sha256: str
-    size_bytes: int
-    offset: int
-    data: bytes
-    direct: DirectUpload
-    scope: BlobScope
-    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., offset: _Optional[int] = ..., data: _Optional[bytes] = ..., direct: _Optional[_Union[DirectUpload, _Mapping]] = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ...) -> None: ...
 
 class BlobUrl(_message.Message):
     __slots__ = ("store_url", "headers", "port", "path")
@@ -91,20 +167,6 @@ class DirectUpload(_message.Message):
     batch: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, commit: bool = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
 
-class UploadBlobResponse(_message.Message):
-    __slots__ = ("sha256", "size_bytes", "url", "exists", "batch")
-    SHA256_FIELD_NUMBER: _ClassVar[int]
-    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
-    URL_FIELD_NUMBER: _ClassVar[int]
-    EXISTS_FIELD_NUMBER: _ClassVar[int]
-    BATCH_FIELD_NUMBER: _ClassVar[int]
-    sha256: str
-    size_bytes: int
-    url: BlobUrl
-    exists: bool
-    batch: _containers.RepeatedCompositeFieldContainer[BatchedBlob]
-    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., exists: bool = ..., batch: _Optional[_Iterable[_Union[BatchedBlob, _Mapping]]] = ...) -> None: ...
-
 class BatchedBlob(_message.Message):
     __slots__ = ("sha256", "size_bytes", "url")
     SHA256_FIELD_NUMBER: _ClassVar[int]
@@ -114,65 +176,3 @@ class BatchedBlob(_message.Message):
     size_bytes: int
     url: BlobUrl
     def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ...) -> None: ...
-
-class StatBlobsRequest(_message.Message):
-    __slots__ = ("sha256", "scope")
-    SHA256_FIELD_NUMBER: _ClassVar[int]
-    SCOPE_FIELD_NUMBER: _ClassVar[int]
-    sha256: _containers.RepeatedScalarFieldContainer[str]
-    scope: BlobScope
-    def __init__(self, sha256: _Optional[_Iterable[str]] = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ...) -> None: ...
-
-class BlobStat(_message.Message):
-    __slots__ = ("sha256", "exists", "size_bytes")
-    SHA256_FIELD_NUMBER: _ClassVar[int]
-    EXISTS_FIELD_NUMBER: _ClassVar[int]
-    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
-    sha256: str
-    exists: bool
-    size_bytes: int
-    def __init__(self, sha256: _Optional[str] = ..., exists: bool = ..., size_bytes: _Optional[int] = ...) -> None: ...
-
-class StatBlobsResponse(_message.Message):
-    __slots__ = ("blobs",)
-    BLOBS_FIELD_NUMBER: _ClassVar[int]
-    blobs: _containers.RepeatedCompositeFieldContainer[BlobStat]
-    def __init__(self, blobs: _Optional[_Iterable[_Union[BlobStat, _Mapping]]] = ...) -> None: ...
-
-class ReadBlobRequest(_message.Message):
-    __slots__ = ("sha256", "offset", "limit", "restoring_task", "accepted", "verify", "scope", "may_be_arriving", "batch")
-    SHA256_FIELD_NUMBER: _ClassVar[int]
-    OFFSET_FIELD_NUMBER: _ClassVar[int]
-    LIMIT_FIELD_NUMBER: _ClassVar[int]
-    RESTORING_TASK_FIELD_NUMBER: _ClassVar[int]
-    ACCEPTED_FIELD_NUMBER: _ClassVar[int]
-    VERIFY_FIELD_NUMBER: _ClassVar[int]
-    SCOPE_FIELD_NUMBER: _ClassVar[int]
-    MAY_BE_ARRIVING_FIELD_NUMBER: _ClassVar[int]
-    BATCH_FIELD_NUMBER: _ClassVar[int]
-    sha256: str
-    offset: int
-    limit: int
-    restoring_task: str
-    accepted: AcceptedUrls
-    verify: bool
-    scope: BlobScope
-    may_be_arriving: bool
-    batch: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., restoring_task: _Optional[str] = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ..., verify: bool = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ..., may_be_arriving: bool = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
-
-class ReadBlobResponse(_message.Message):
-    __slots__ = ("data", "offset", "url", "size_bytes", "fetched_bytes", "batch")
-    DATA_FIELD_NUMBER: _ClassVar[int]
-    OFFSET_FIELD_NUMBER: _ClassVar[int]
-    URL_FIELD_NUMBER: _ClassVar[int]
-    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
-    FETCHED_BYTES_FIELD_NUMBER: _ClassVar[int]
-    BATCH_FIELD_NUMBER: _ClassVar[int]
-    data: bytes
-    offset: int
-    url: BlobUrl
-    size_bytes: int
-    fetched_bytes: int
-    batch: _containers.RepeatedCompositeFieldContainer[BatchedBlob]
-    def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., size_bytes: _Optional[int] = ..., fetched_bytes: _Optional[int] = ..., batch: _Optional[_Iterable[_Union[BatchedBlob, _Mapping]]] = ...) -> None: ...

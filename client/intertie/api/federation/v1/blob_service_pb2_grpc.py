@@ -26,9 +26,8 @@ if _version_not_supported:
 
 
 class BlobServiceStub(object):
-    """Stores blobs by SHA-256. The federation (callers: clients, regions) and each region (callers: its
-    nodes) serve their own blob store. A gateway accepts the files of a payload, with a capability of
-    scope `upload`.
+    """Stores blobs by SHA-256. The federation and each region have their own blob store. A region's
+    gateway accepts the files of a payload, with a capability of scope `upload`.
     """
 
     def __init__(self, channel):
@@ -60,9 +59,8 @@ class BlobServiceStub(object):
 
 
 class BlobServiceServicer(object):
-    """Stores blobs by SHA-256. The federation (callers: clients, regions) and each region (callers: its
-    nodes) serve their own blob store. A gateway accepts the files of a payload, with a capability of
-    scope `upload`.
+    """Stores blobs by SHA-256. The federation and each region have their own blob store. A region's
+    gateway accepts the files of a payload, with a capability of scope `upload`.
     """
 
     def UploadBlob(self, request_iterator, context):
@@ -125,9 +123,8 @@ def add_BlobServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class BlobService(object):
-    """Stores blobs by SHA-256. The federation (callers: clients, regions) and each region (callers: its
-    nodes) serve their own blob store. A gateway accepts the files of a payload, with a capability of
-    scope `upload`.
+    """Stores blobs by SHA-256. The federation and each region have their own blob store. A region's
+    gateway accepts the files of a payload, with a capability of scope `upload`.
     """
 
     @staticmethod

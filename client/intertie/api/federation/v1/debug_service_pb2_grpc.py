@@ -26,8 +26,7 @@ if _version_not_supported:
 
 
 class DebugServiceStub(object):
-    """Debug sessions. Regions and agents have no inbound port, so they dial back: a server sends
-    `DialBack` on the peer's session, and then joins the two streams.
+    """Debug sessions.
     """
 
     def __init__(self, channel):
@@ -59,8 +58,7 @@ class DebugServiceStub(object):
 
 
 class DebugServiceServicer(object):
-    """Debug sessions. Regions and agents have no inbound port, so they dial back: a server sends
-    `DialBack` on the peer's session, and then joins the two streams.
+    """Debug sessions.
     """
 
     def Debug(self, request_iterator, context):
@@ -124,8 +122,7 @@ def add_DebugServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class DebugService(object):
-    """Debug sessions. Regions and agents have no inbound port, so they dial back: a server sends
-    `DialBack` on the peer's session, and then joins the two streams.
+    """Debug sessions.
     """
 
     @staticmethod

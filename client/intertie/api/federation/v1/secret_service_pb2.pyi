@@ -88,6 +88,20 @@ class LocateSecretResponse(_message.Message):
     regions: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, regions: _Optional[_Iterable[str]] = ...) -> None: ...
 
+class PutCiphertextRequest(_message.Message):
+    __slots__ = ("parent", "version", "ciphertext")
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    CIPHERTEXT_FIELD_NUMBER: _ClassVar[int]
+    parent: str
+    version: str
+    ciphertext: bytes
+    def __init__(self, parent: _Optional[str] = ..., version: _Optional[str] = ..., ciphertext: _Optional[bytes] = ...) -> None: ...
+
+class PutCiphertextResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class GetRunSecretsRequest(_message.Message):
     __slots__ = ("task", "run", "for_preparation")
     TASK_FIELD_NUMBER: _ClassVar[int]
@@ -115,20 +129,6 @@ class RunSecret(_message.Message):
     regions: _containers.RepeatedScalarFieldContainer[str]
     version: str
     def __init__(self, name: _Optional[str] = ..., value: _Optional[bytes] = ..., regions: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ...) -> None: ...
-
-class PutCiphertextRequest(_message.Message):
-    __slots__ = ("parent", "version", "ciphertext")
-    PARENT_FIELD_NUMBER: _ClassVar[int]
-    VERSION_FIELD_NUMBER: _ClassVar[int]
-    CIPHERTEXT_FIELD_NUMBER: _ClassVar[int]
-    parent: str
-    version: str
-    ciphertext: bytes
-    def __init__(self, parent: _Optional[str] = ..., version: _Optional[str] = ..., ciphertext: _Optional[bytes] = ...) -> None: ...
-
-class PutCiphertextResponse(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
 
 class GetCiphertextRequest(_message.Message):
     __slots__ = ("parent", "version")

@@ -58,15 +58,15 @@ class SecretServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.LocateSecretRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.LocateSecretResponse.FromString,
                 _registered_method=True)
-        self.GetRunSecrets = channel.unary_unary(
-                '/intertie.api.federation.v1.SecretService/GetRunSecrets',
-                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.GetRunSecretsRequest.SerializeToString,
-                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.GetRunSecretsResponse.FromString,
-                _registered_method=True)
         self.PutCiphertext = channel.unary_unary(
                 '/intertie.api.federation.v1.SecretService/PutCiphertext',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.PutCiphertextRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.PutCiphertextResponse.FromString,
+                _registered_method=True)
+        self.GetRunSecrets = channel.unary_unary(
+                '/intertie.api.federation.v1.SecretService/GetRunSecrets',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.GetRunSecretsRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.GetRunSecretsResponse.FromString,
                 _registered_method=True)
         self.GetCiphertext = channel.unary_unary(
                 '/intertie.api.federation.v1.SecretService/GetCiphertext',
@@ -110,16 +110,16 @@ class SecretServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def GetRunSecrets(self, request, context):
-        """Returns the secrets of an active run. Callers: the run's region at the federation, or the run's
-        node at the region.
+    def PutCiphertext(self, request, context):
+        """Stores the ciphertext of a restricted value. Only gateways serve it. Scope: `secrets`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def PutCiphertext(self, request, context):
-        """Stores the ciphertext of a restricted value. Only gateways serve it. Scope: `secrets`.
+    def GetRunSecrets(self, request, context):
+        """Returns the secrets of an active run. Callers: the run's region at the federation, or the run's
+        node at the region.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -155,15 +155,15 @@ def add_SecretServiceServicer_to_server(servicer, server):
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.LocateSecretRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.LocateSecretResponse.SerializeToString,
             ),
-            'GetRunSecrets': grpc.unary_unary_rpc_method_handler(
-                    servicer.GetRunSecrets,
-                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.GetRunSecretsRequest.FromString,
-                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.GetRunSecretsResponse.SerializeToString,
-            ),
             'PutCiphertext': grpc.unary_unary_rpc_method_handler(
                     servicer.PutCiphertext,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.PutCiphertextRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.PutCiphertextResponse.SerializeToString,
+            ),
+            'GetRunSecrets': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRunSecrets,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.GetRunSecretsRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.GetRunSecretsResponse.SerializeToString,
             ),
             'GetCiphertext': grpc.unary_unary_rpc_method_handler(
                     servicer.GetCiphertext,
@@ -294,33 +294,6 @@ class SecretService(object):
             _registered_method=True)
 
     @staticmethod
-    def GetRunSecrets(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/intertie.api.federation.v1.SecretService/GetRunSecrets',
-            intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.GetRunSecretsRequest.SerializeToString,
-            intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.GetRunSecretsResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
     def PutCiphertext(request,
             target,
             options=(),
@@ -337,6 +310,33 @@ class SecretService(object):
             '/intertie.api.federation.v1.SecretService/PutCiphertext',
             intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.PutCiphertextRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.PutCiphertextResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRunSecrets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.SecretService/GetRunSecrets',
+            intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.GetRunSecretsRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2.GetRunSecretsResponse.FromString,
             options,
             channel_credentials,
             insecure,

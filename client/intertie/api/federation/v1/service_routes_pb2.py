@@ -27,33 +27,33 @@ from intertie.api.federation.v1 import gateway_pb2 as intertie_dot_api_dot_feder
 from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__spec__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/intertie/api/federation/v1/service_routes.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a(intertie/api/federation/v1/gateway.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\x91\x04\n\x0cServiceRoute\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12=\n\x08protocol\x18\x03 \x01(\x0e\x32+.intertie.api.federation.v1.ServiceProtocol\x12\x12\n\nidempotent\x18\x04 \x01(\x08\x12\x18\n\x10queue_timeout_ms\x18\x05 \x01(\x03\x12\x1a\n\x12request_timeout_ms\x18\x06 \x01(\x03\x12\x13\n\x0bkey_sha256s\x18\x07 \x03(\t\x12\r\n\x05peers\x18\x08 \x03(\t\x12\x0f\n\x07sources\x18\t \x03(\t\x12\x38\n\tresidency\x18\n \x01(\x0b\x32%.intertie.api.federation.v1.Residency\x12\x0e\n\x06models\x18\x0b \x03(\t\x12=\n\x08\x61\x66\x66inity\x18\x0c \x01(\x0e\x32+.intertie.api.federation.v1.ServiceAffinity\x12K\n\nkey_limits\x18\r \x03(\x0b\x32\x37.intertie.api.federation.v1.ServiceRoute.KeyLimitsEntry\x12\x0e\n\x06public\x18\x14 \x01(\x08\x12\x0c\n\x04\x63ors\x18\x15 \x03(\t\x1a\x30\n\x0eKeyLimitsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"i\n\x0bServicePeer\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x34\n\x07gateway\x18\x02 \x01(\x0b\x32#.intertie.api.federation.v1.Gateway\x12\x14\n\x0cjurisdiction\x18\x03 \x01(\t\"\x81\x01\n\rServiceRoutes\x12\x38\n\x06routes\x18\x01 \x03(\x0b\x32(.intertie.api.federation.v1.ServiceRoute\x12\x36\n\x05peers\x18\x02 \x03(\x0b\x32\'.intertie.api.federation.v1.ServicePeer\"\x90\x02\n\x0bServiceLoad\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x11\n\tin_flight\x18\x03 \x01(\x05\x12\x0e\n\x06queued\x18\x04 \x01(\x05\x12\x0f\n\x07spilled\x18\x05 \x01(\x05\x12\r\n\x05ready\x18\x06 \x03(\t\x12;\n\x07traffic\x18\x07 \x01(\x0b\x32*.intertie.api.federation.v1.ServiceTraffic\x12\x33\n\x05usage\x18\x08 \x03(\x0b\x32$.intertie.api.federation.v1.KeyUsage\x12\x12\n\nwebsockets\x18\x14 \x01(\x05\x12\x19\n\x11queued_websockets\x18\x15 \x01(\x05\"\xa5\x01\n\x08KeyUsage\x12\x12\n\nkey_sha256\x18\x01 \x01(\t\x12.\n\nsince_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08requests\x18\x03 \x01(\x03\x12\x11\n\tuncounted\x18\x04 \x01(\x03\x12\x15\n\rprompt_tokens\x18\x05 \x01(\x03\x12\x19\n\x11\x63ompletion_tokens\x18\x06 \x01(\x03\"\xc9\x01\n\x0eServiceTraffic\x12\x10\n\x08requests\x18\x01 \x01(\x03\x12\x0e\n\x06\x65rrors\x18\x02 \x01(\x03\x12\x0e\n\x06p50_ms\x18\x03 \x01(\x03\x12\x0e\n\x06p95_ms\x18\x04 \x01(\x03\x12\x46\n\x06spills\x18\x05 \x03(\x0b\x32\x36.intertie.api.federation.v1.ServiceTraffic.SpillsEntry\x1a-\n\x0bSpillsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"N\n\x11ServiceLoadReport\x12\x39\n\x08services\x18\x01 \x03(\x0b\x32\'.intertie.api.federation.v1.ServiceLoadb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/intertie/api/federation/v1/service_routes.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a(intertie/api/federation/v1/gateway.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\xa5\x01\n\x08KeyUsage\x12\x12\n\nkey_sha256\x18\x01 \x01(\t\x12.\n\nsince_time\x18\x02 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08requests\x18\x03 \x01(\x03\x12\x11\n\tuncounted\x18\x04 \x01(\x03\x12\x15\n\rprompt_tokens\x18\x05 \x01(\x03\x12\x19\n\x11\x63ompletion_tokens\x18\x06 \x01(\x03\"\xc9\x01\n\x0eServiceTraffic\x12\x10\n\x08requests\x18\x01 \x01(\x03\x12\x0e\n\x06\x65rrors\x18\x02 \x01(\x03\x12\x0e\n\x06p50_ms\x18\x03 \x01(\x03\x12\x0e\n\x06p95_ms\x18\x04 \x01(\x03\x12\x46\n\x06spills\x18\x05 \x03(\x0b\x32\x36.intertie.api.federation.v1.ServiceTraffic.SpillsEntry\x1a-\n\x0bSpillsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"\x91\x04\n\x0cServiceRoute\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12=\n\x08protocol\x18\x03 \x01(\x0e\x32+.intertie.api.federation.v1.ServiceProtocol\x12\x12\n\nidempotent\x18\x04 \x01(\x08\x12\x18\n\x10queue_timeout_ms\x18\x05 \x01(\x03\x12\x1a\n\x12request_timeout_ms\x18\x06 \x01(\x03\x12\x13\n\x0bkey_sha256s\x18\x07 \x03(\t\x12\r\n\x05peers\x18\x08 \x03(\t\x12\x0f\n\x07sources\x18\t \x03(\t\x12\x38\n\tresidency\x18\n \x01(\x0b\x32%.intertie.api.federation.v1.Residency\x12\x0e\n\x06models\x18\x0b \x03(\t\x12=\n\x08\x61\x66\x66inity\x18\x0c \x01(\x0e\x32+.intertie.api.federation.v1.ServiceAffinity\x12K\n\nkey_limits\x18\r \x03(\x0b\x32\x37.intertie.api.federation.v1.ServiceRoute.KeyLimitsEntry\x12\x0e\n\x06public\x18\x14 \x01(\x08\x12\x0c\n\x04\x63ors\x18\x15 \x03(\t\x1a\x30\n\x0eKeyLimitsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x03:\x02\x38\x01\"i\n\x0bServicePeer\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x34\n\x07gateway\x18\x02 \x01(\x0b\x32#.intertie.api.federation.v1.Gateway\x12\x14\n\x0cjurisdiction\x18\x03 \x01(\t\"\x81\x01\n\rServiceRoutes\x12\x38\n\x06routes\x18\x01 \x03(\x0b\x32(.intertie.api.federation.v1.ServiceRoute\x12\x36\n\x05peers\x18\x02 \x03(\x0b\x32\'.intertie.api.federation.v1.ServicePeer\"\x90\x02\n\x0bServiceLoad\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x11\n\tin_flight\x18\x03 \x01(\x05\x12\x0e\n\x06queued\x18\x04 \x01(\x05\x12\x0f\n\x07spilled\x18\x05 \x01(\x05\x12\r\n\x05ready\x18\x06 \x03(\t\x12;\n\x07traffic\x18\x07 \x01(\x0b\x32*.intertie.api.federation.v1.ServiceTraffic\x12\x33\n\x05usage\x18\x08 \x03(\x0b\x32$.intertie.api.federation.v1.KeyUsage\x12\x12\n\nwebsockets\x18\x14 \x01(\x05\x12\x19\n\x11queued_websockets\x18\x15 \x01(\x05\"N\n\x11ServiceLoadReport\x12\x39\n\x08services\x18\x01 \x03(\x0b\x32\'.intertie.api.federation.v1.ServiceLoadb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.service_routes_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_SERVICEROUTE_KEYLIMITSENTRY']._loaded_options = None
-  _globals['_SERVICEROUTE_KEYLIMITSENTRY']._serialized_options = b'8\001'
   _globals['_SERVICETRAFFIC_SPILLSENTRY']._loaded_options = None
   _globals['_SERVICETRAFFIC_SPILLSENTRY']._serialized_options = b'8\001'
-  _globals['_SERVICEROUTE']._serialized_start=199
-  _globals['_SERVICEROUTE']._serialized_end=728
-  _globals['_SERVICEROUTE_KEYLIMITSENTRY']._serialized_start=680
-  _globals['_SERVICEROUTE_KEYLIMITSENTRY']._serialized_end=728
-  _globals['_SERVICEPEER']._serialized_start=730
-  _globals['_SERVICEPEER']._serialized_end=835
-  _globals['_SERVICEROUTES']._serialized_start=838
-  _globals['_SERVICEROUTES']._serialized_end=967
-  _globals['_SERVICELOAD']._serialized_start=970
-  _globals['_SERVICELOAD']._serialized_end=1242
-  _globals['_KEYUSAGE']._serialized_start=1245
-  _globals['_KEYUSAGE']._serialized_end=1410
-  _globals['_SERVICETRAFFIC']._serialized_start=1413
-  _globals['_SERVICETRAFFIC']._serialized_end=1614
-  _globals['_SERVICETRAFFIC_SPILLSENTRY']._serialized_start=1569
-  _globals['_SERVICETRAFFIC_SPILLSENTRY']._serialized_end=1614
+  _globals['_SERVICEROUTE_KEYLIMITSENTRY']._loaded_options = None
+  _globals['_SERVICEROUTE_KEYLIMITSENTRY']._serialized_options = b'8\001'
+  _globals['_KEYUSAGE']._serialized_start=199
+  _globals['_KEYUSAGE']._serialized_end=364
+  _globals['_SERVICETRAFFIC']._serialized_start=367
+  _globals['_SERVICETRAFFIC']._serialized_end=568
+  _globals['_SERVICETRAFFIC_SPILLSENTRY']._serialized_start=523
+  _globals['_SERVICETRAFFIC_SPILLSENTRY']._serialized_end=568
+  _globals['_SERVICEROUTE']._serialized_start=571
+  _globals['_SERVICEROUTE']._serialized_end=1100
+  _globals['_SERVICEROUTE_KEYLIMITSENTRY']._serialized_start=1052
+  _globals['_SERVICEROUTE_KEYLIMITSENTRY']._serialized_end=1100
+  _globals['_SERVICEPEER']._serialized_start=1102
+  _globals['_SERVICEPEER']._serialized_end=1207
+  _globals['_SERVICEROUTES']._serialized_start=1210
+  _globals['_SERVICEROUTES']._serialized_end=1339
+  _globals['_SERVICELOAD']._serialized_start=1342
+  _globals['_SERVICELOAD']._serialized_end=1614
   _globals['_SERVICELOADREPORT']._serialized_start=1616
   _globals['_SERVICELOADREPORT']._serialized_end=1694
 # @@protoc_insertion_point(module_scope)

@@ -11,6 +11,43 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class KeyUsage(_message.Message):
+    __slots__ = ("key_sha256", "since_time", "requests", "uncounted", "prompt_tokens", "completion_tokens")
+    KEY_SHA256_FIELD_NUMBER: _ClassVar[int]
+    SINCE_TIME_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
+    PROMPT_TOKENS_FIELD_NUMBER: _ClassVar[int]
+    COMPLETION_TOKENS_FIELD_NUMBER: _ClassVar[int]
+    key_sha256: str
+    since_time: _timestamp_pb2.Timestamp
+    requests: int
+    uncounted: int
+    prompt_tokens: int
+    completion_tokens: int
+    def __init__(self, key_sha256: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., requests: _Optional[int] = ..., uncounted: _Optional[int] = ..., prompt_tokens: _Optional[int] = ..., completion_tokens: _Optional[int] = ...) -> None: ...
+
+class ServiceTraffic(_message.Message):
+    __slots__ = ("requests", "errors", "p50_ms", "p95_ms", "spills")
+    class SpillsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    ERRORS_FIELD_NUMBER: _ClassVar[int]
+    P50_MS_FIELD_NUMBER: _ClassVar[int]
+    P95_MS_FIELD_NUMBER: _ClassVar[int]
+    SPILLS_FIELD_NUMBER: _ClassVar[int]
+    requests: int
+    errors: int
+    p50_ms: int
+    p95_ms: int
+    spills: _containers.ScalarMap[str, int]
+    def __init__(self, requests: _Optional[int] = ..., errors: _Optional[int] = ..., p50_ms: _Optional[int] = ..., p95_ms: _Optional[int] = ..., spills: _Optional[_Mapping[str, int]] = ...) -> None: ...
+
 class ServiceRoute(_message.Message):
     __slots__ = ("project", "name", "protocol", "idempotent", "queue_timeout_ms", "request_timeout_ms", "key_sha256s", "peers", "sources", "residency", "models", "affinity", "key_limits", "public", "cors")
     class KeyLimitsEntry(_message.Message):
@@ -93,43 +130,6 @@ class ServiceLoad(_message.Message):
     websockets: int
     queued_websockets: int
     def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., in_flight: _Optional[int] = ..., queued: _Optional[int] = ..., spilled: _Optional[int] = ..., ready: _Optional[_Iterable[str]] = ..., traffic: _Optional[_Union[ServiceTraffic, _Mapping]] = ..., usage: _Optional[_Iterable[_Union[KeyUsage, _Mapping]]] = ..., websockets: _Optional[int] = ..., queued_websockets: _Optional[int] = ...) -> None: ...
-
-class KeyUsage(_message.Message):
-    __slots__ = ("key_sha256", "since_time", "requests", "uncounted", "prompt_tokens", "completion_tokens")
-    KEY_SHA256_FIELD_NUMBER: _ClassVar[int]
-    SINCE_TIME_FIELD_NUMBER: _ClassVar[int]
-    REQUESTS_FIELD_NUMBER: _ClassVar[int]
-    UNCOUNTED_FIELD_NUMBER: _ClassVar[int]
-    PROMPT_TOKENS_FIELD_NUMBER: _ClassVar[int]
-    COMPLETION_TOKENS_FIELD_NUMBER: _ClassVar[int]
-    key_sha256: str
-    since_time: _timestamp_pb2.Timestamp
-    requests: int
-    uncounted: int
-    prompt_tokens: int
-    completion_tokens: int
-    def __init__(self, key_sha256: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., requests: _Optional[int] = ..., uncounted: _Optional[int] = ..., prompt_tokens: _Optional[int] = ..., completion_tokens: _Optional[int] = ...) -> None: ...
-
-class ServiceTraffic(_message.Message):
-    __slots__ = ("requests", "errors", "p50_ms", "p95_ms", "spills")
-    class SpillsEntry(_message.Message):
-        __slots__ = ("key", "value")
-        KEY_FIELD_NUMBER: _ClassVar[int]
-        VALUE_FIELD_NUMBER: _ClassVar[int]
-        key: str
-        value: int
-        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
-    REQUESTS_FIELD_NUMBER: _ClassVar[int]
-    ERRORS_FIELD_NUMBER: _ClassVar[int]
-    P50_MS_FIELD_NUMBER: _ClassVar[int]
-    P95_MS_FIELD_NUMBER: _ClassVar[int]
-    SPILLS_FIELD_NUMBER: _ClassVar[int]
-    requests: int
-    errors: int
-    p50_ms: int
-    p95_ms: int
-    spills: _containers.ScalarMap[str, int]
-    def __init__(self, requests: _Optional[int] = ..., errors: _Optional[int] = ..., p50_ms: _Optional[int] = ..., p95_ms: _Optional[int] = ..., spills: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class ServiceLoadReport(_message.Message):
     __slots__ = ("services",)

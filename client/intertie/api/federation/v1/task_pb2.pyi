@@ -40,11 +40,10 @@ CHECK_REASON_UNUSUAL_PRICE: CheckReason
 CHECK_REASON_STORAGE: CheckReason
 
 class Task(_message.Message):
-    __slots__ = ("name", "etag", "spec", "spec_ref", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "free_attempts", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "held", "retried_run", "relays", "resumed_from", "inherited_writers", "members", "waits_for", "producers", "queue_time", "pinned_region", "price_epoch", "copies", "user", "shared_with", "approved_by", "next_start", "ends_with_target", "failed_upstream", "lineage", "moved_payload", "asked_for_payload", "items", "update", "results_revision", "code_changed_run")
+    __slots__ = ("name", "etag", "spec", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "free_attempts", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "held", "retried_run", "relays", "resumed_from", "inherited_writers", "members", "waits_for", "producers", "queue_time", "pinned_region", "copies", "user", "shared_with", "approved_by", "next_start", "ends_with_target", "failed_upstream", "lineage", "moved_payload", "items", "update", "results_revision", "code_changed_run", "spec_ref", "price_epoch", "asked_for_payload")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ETAG_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
-    SPEC_REF_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     INDEX_FIELD_NUMBER: _ClassVar[int]
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
@@ -76,7 +75,6 @@ class Task(_message.Message):
     PRODUCERS_FIELD_NUMBER: _ClassVar[int]
     QUEUE_TIME_FIELD_NUMBER: _ClassVar[int]
     PINNED_REGION_FIELD_NUMBER: _ClassVar[int]
-    PRICE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     COPIES_FIELD_NUMBER: _ClassVar[int]
     USER_FIELD_NUMBER: _ClassVar[int]
     SHARED_WITH_FIELD_NUMBER: _ClassVar[int]
@@ -86,15 +84,16 @@ class Task(_message.Message):
     FAILED_UPSTREAM_FIELD_NUMBER: _ClassVar[int]
     LINEAGE_FIELD_NUMBER: _ClassVar[int]
     MOVED_PAYLOAD_FIELD_NUMBER: _ClassVar[int]
-    ASKED_FOR_PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     ITEMS_FIELD_NUMBER: _ClassVar[int]
     UPDATE_FIELD_NUMBER: _ClassVar[int]
     RESULTS_REVISION_FIELD_NUMBER: _ClassVar[int]
     CODE_CHANGED_RUN_FIELD_NUMBER: _ClassVar[int]
+    SPEC_REF_FIELD_NUMBER: _ClassVar[int]
+    PRICE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    ASKED_FOR_PAYLOAD_FIELD_NUMBER: _ClassVar[int]
     name: str
     etag: str
     spec: _task_spec_pb2.TaskSpec
-    spec_ref: str
     group: str
     index: int
     principal: str
@@ -126,7 +125,6 @@ class Task(_message.Message):
     producers: _containers.RepeatedCompositeFieldContainer[Producer]
     queue_time: _timestamp_pb2.Timestamp
     pinned_region: str
-    price_epoch: int
     copies: _containers.RepeatedCompositeFieldContainer[_files_pb2.CheckpointCopy]
     user: str
     shared_with: _containers.RepeatedScalarFieldContainer[str]
@@ -136,12 +134,14 @@ class Task(_message.Message):
     failed_upstream: str
     lineage: Lineage
     moved_payload: _task_spec_pb2.PayloadRef
-    asked_for_payload: _containers.RepeatedScalarFieldContainer[str]
     items: _containers.RepeatedCompositeFieldContainer[_stored_item_pb2.StoredItem]
     update: TaskUpdate
     results_revision: int
     code_changed_run: int
-    def __init__(self, name: _Optional[str] = ..., etag: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., spec_ref: _Optional[str] = ..., group: _Optional[str] = ..., index: _Optional[int] = ..., principal: _Optional[str] = ..., request_id: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., region: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., attempts: _Optional[int] = ..., free_attempts: _Optional[int] = ..., backoff: _Optional[int] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., message: _Optional[str] = ..., cancel_reason: _Optional[str] = ..., held: _Optional[_Union[_failure_pb2.Held, _Mapping]] = ..., retried_run: _Optional[int] = ..., relays: _Optional[_Iterable[str]] = ..., resumed_from: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., inherited_writers: _Optional[_Iterable[str]] = ..., members: _Optional[_Union[ArrayStatus, _Mapping]] = ..., waits_for: _Optional[_Iterable[str]] = ..., producers: _Optional[_Iterable[_Union[Producer, _Mapping]]] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., pinned_region: _Optional[str] = ..., price_epoch: _Optional[int] = ..., copies: _Optional[_Iterable[_Union[_files_pb2.CheckpointCopy, _Mapping]]] = ..., user: _Optional[str] = ..., shared_with: _Optional[_Iterable[str]] = ..., approved_by: _Optional[str] = ..., next_start: _Optional[_Union[WorkspaceChanges, _Mapping]] = ..., ends_with_target: bool = ..., failed_upstream: _Optional[str] = ..., lineage: _Optional[_Union[Lineage, _Mapping]] = ..., moved_payload: _Optional[_Union[_task_spec_pb2.PayloadRef, _Mapping]] = ..., asked_for_payload: _Optional[_Iterable[str]] = ..., items: _Optional[_Iterable[_Union[_stored_item_pb2.StoredItem, _Mapping]]] = ..., update: _Optional[_Union[TaskUpdate, _Mapping]] = ..., results_revision: _Optional[int] = ..., code_changed_run: _Optional[int] = ...) -> None: ...
+    spec_ref: str
+    price_epoch: int
+    asked_for_payload: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., etag: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., group: _Optional[str] = ..., index: _Optional[int] = ..., principal: _Optional[str] = ..., request_id: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., region: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., attempts: _Optional[int] = ..., free_attempts: _Optional[int] = ..., backoff: _Optional[int] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., message: _Optional[str] = ..., cancel_reason: _Optional[str] = ..., held: _Optional[_Union[_failure_pb2.Held, _Mapping]] = ..., retried_run: _Optional[int] = ..., relays: _Optional[_Iterable[str]] = ..., resumed_from: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., inherited_writers: _Optional[_Iterable[str]] = ..., members: _Optional[_Union[ArrayStatus, _Mapping]] = ..., waits_for: _Optional[_Iterable[str]] = ..., producers: _Optional[_Iterable[_Union[Producer, _Mapping]]] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., pinned_region: _Optional[str] = ..., copies: _Optional[_Iterable[_Union[_files_pb2.CheckpointCopy, _Mapping]]] = ..., user: _Optional[str] = ..., shared_with: _Optional[_Iterable[str]] = ..., approved_by: _Optional[str] = ..., next_start: _Optional[_Union[WorkspaceChanges, _Mapping]] = ..., ends_with_target: bool = ..., failed_upstream: _Optional[str] = ..., lineage: _Optional[_Union[Lineage, _Mapping]] = ..., moved_payload: _Optional[_Union[_task_spec_pb2.PayloadRef, _Mapping]] = ..., items: _Optional[_Iterable[_Union[_stored_item_pb2.StoredItem, _Mapping]]] = ..., update: _Optional[_Union[TaskUpdate, _Mapping]] = ..., results_revision: _Optional[int] = ..., code_changed_run: _Optional[int] = ..., spec_ref: _Optional[str] = ..., price_epoch: _Optional[int] = ..., asked_for_payload: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WorkspaceInputs(_message.Message):
     __slots__ = ("data", "payload", "env")
@@ -177,30 +177,6 @@ class WorkspaceChanges(_message.Message):
     submit_limit: _money_pb2.Money
     reclaimable: bool
     def __init__(self, inputs: _Optional[_Union[WorkspaceInputs, _Mapping]] = ..., resources: _Optional[_Union[_task_spec_pb2.Resources, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., submit_limit: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., reclaimable: bool = ...) -> None: ...
-
-class SetIdleTimeout(_message.Message):
-    __slots__ = ("task", "token", "timeout_ms")
-    TASK_FIELD_NUMBER: _ClassVar[int]
-    TOKEN_FIELD_NUMBER: _ClassVar[int]
-    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
-    task: str
-    token: _token_pb2.Token
-    timeout_ms: int
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
-
-class KeepSnapshots(_message.Message):
-    __slots__ = ("task", "token", "written_by", "manifests", "offered_step")
-    TASK_FIELD_NUMBER: _ClassVar[int]
-    TOKEN_FIELD_NUMBER: _ClassVar[int]
-    WRITTEN_BY_FIELD_NUMBER: _ClassVar[int]
-    MANIFESTS_FIELD_NUMBER: _ClassVar[int]
-    OFFERED_STEP_FIELD_NUMBER: _ClassVar[int]
-    task: str
-    token: _token_pb2.Token
-    written_by: _token_pb2.Token
-    manifests: _containers.RepeatedScalarFieldContainer[str]
-    offered_step: int
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., written_by: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., manifests: _Optional[_Iterable[str]] = ..., offered_step: _Optional[int] = ...) -> None: ...
 
 class ArrayStatus(_message.Message):
     __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes", "image_digests", "writers", "image_regions", "has_changed_code")
@@ -285,7 +261,7 @@ class Wait(_message.Message):
     def __init__(self, reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., detail: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., next: _Optional[str] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., position: _Optional[int] = ...) -> None: ...
 
 class Run(_message.Message):
-    __slots__ = ("n", "token", "region", "state", "outcome", "node", "jurisdiction", "variant", "placements", "assign_time", "start_time", "end_time", "exit_code", "signal", "failure_class", "cause", "message", "useful", "lost", "reclaimed", "staging", "billed_staging", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "grant_sha256", "decision", "failures", "attestation", "wait", "nodes", "image_digest", "placement_reasons", "holders", "checkpoint_from", "inherited_writers", "may_be_alive", "seen_time", "copied_to", "asked_to_copy", "move_to", "move_reason", "max_share", "conditions", "progress", "is_redacted", "prepared_in", "last_disk", "at_home", "reclaimable", "default_on_disconnect", "granted_settings", "update_number", "interruption", "move_cost", "save_warning", "all_conditions")
+    __slots__ = ("n", "token", "region", "state", "outcome", "node", "jurisdiction", "variant", "placements", "assign_time", "start_time", "end_time", "exit_code", "signal", "failure_class", "cause", "message", "useful", "lost", "reclaimed", "staging", "billed_staging", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "grant_sha256", "decision", "failures", "attestation", "wait", "nodes", "image_digest", "placement_reasons", "holders", "checkpoint_from", "inherited_writers", "may_be_alive", "seen_time", "copied_to", "move_to", "move_reason", "max_share", "conditions", "progress", "is_redacted", "prepared_in", "last_disk", "at_home", "reclaimable", "default_on_disconnect", "granted_settings", "interruption", "move_cost", "save_warning", "all_conditions", "asked_to_copy", "update_number")
     N_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
@@ -327,7 +303,6 @@ class Run(_message.Message):
     MAY_BE_ALIVE_FIELD_NUMBER: _ClassVar[int]
     SEEN_TIME_FIELD_NUMBER: _ClassVar[int]
     COPIED_TO_FIELD_NUMBER: _ClassVar[int]
-    ASKED_TO_COPY_FIELD_NUMBER: _ClassVar[int]
     MOVE_TO_FIELD_NUMBER: _ClassVar[int]
     MOVE_REASON_FIELD_NUMBER: _ClassVar[int]
     MAX_SHARE_FIELD_NUMBER: _ClassVar[int]
@@ -340,11 +315,12 @@ class Run(_message.Message):
     RECLAIMABLE_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_ON_DISCONNECT_FIELD_NUMBER: _ClassVar[int]
     GRANTED_SETTINGS_FIELD_NUMBER: _ClassVar[int]
-    UPDATE_NUMBER_FIELD_NUMBER: _ClassVar[int]
     INTERRUPTION_FIELD_NUMBER: _ClassVar[int]
     MOVE_COST_FIELD_NUMBER: _ClassVar[int]
     SAVE_WARNING_FIELD_NUMBER: _ClassVar[int]
     ALL_CONDITIONS_FIELD_NUMBER: _ClassVar[int]
+    ASKED_TO_COPY_FIELD_NUMBER: _ClassVar[int]
+    UPDATE_NUMBER_FIELD_NUMBER: _ClassVar[int]
     n: int
     token: _token_pb2.Token
     region: str
@@ -386,7 +362,6 @@ class Run(_message.Message):
     may_be_alive: bool
     seen_time: _timestamp_pb2.Timestamp
     copied_to: _containers.RepeatedScalarFieldContainer[str]
-    asked_to_copy: _containers.RepeatedScalarFieldContainer[str]
     move_to: str
     move_reason: str
     max_share: int
@@ -399,12 +374,13 @@ class Run(_message.Message):
     reclaimable: bool
     default_on_disconnect: _states_pb2.OnDisconnect
     granted_settings: UpdateSettings
-    update_number: int
     interruption: _move_cost_pb2.RunInterruption
     move_cost: _move_cost_pb2.MoveCost
     save_warning: str
     all_conditions: _containers.RepeatedCompositeFieldContainer[_run_conditions_pb2.RunCondition]
-    def __init__(self, n: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., region: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., variant: _Optional[int] = ..., placements: _Optional[int] = ..., assign_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[_Union[_states_pb2.Party, str]] = ..., message: _Optional[str] = ..., useful: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., lost: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reclaimed: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., staging: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., billed_staging: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., grant_sha256: _Optional[str] = ..., decision: _Optional[str] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., holders: _Optional[_Iterable[str]] = ..., checkpoint_from: _Optional[str] = ..., inherited_writers: _Optional[_Iterable[str]] = ..., may_be_alive: bool = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., copied_to: _Optional[_Iterable[str]] = ..., asked_to_copy: _Optional[_Iterable[str]] = ..., move_to: _Optional[str] = ..., move_reason: _Optional[str] = ..., max_share: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., is_redacted: bool = ..., prepared_in: _Optional[_Iterable[str]] = ..., last_disk: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., at_home: bool = ..., reclaimable: bool = ..., default_on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., granted_settings: _Optional[_Union[UpdateSettings, _Mapping]] = ..., update_number: _Optional[int] = ..., interruption: _Optional[_Union[_move_cost_pb2.RunInterruption, _Mapping]] = ..., move_cost: _Optional[_Union[_move_cost_pb2.MoveCost, _Mapping]] = ..., save_warning: _Optional[str] = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ...) -> None: ...
+    asked_to_copy: _containers.RepeatedScalarFieldContainer[str]
+    update_number: int
+    def __init__(self, n: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., region: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., variant: _Optional[int] = ..., placements: _Optional[int] = ..., assign_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[_Union[_states_pb2.Party, str]] = ..., message: _Optional[str] = ..., useful: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., lost: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reclaimed: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., staging: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., billed_staging: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., grant_sha256: _Optional[str] = ..., decision: _Optional[str] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., holders: _Optional[_Iterable[str]] = ..., checkpoint_from: _Optional[str] = ..., inherited_writers: _Optional[_Iterable[str]] = ..., may_be_alive: bool = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., copied_to: _Optional[_Iterable[str]] = ..., move_to: _Optional[str] = ..., move_reason: _Optional[str] = ..., max_share: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., is_redacted: bool = ..., prepared_in: _Optional[_Iterable[str]] = ..., last_disk: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., at_home: bool = ..., reclaimable: bool = ..., default_on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., granted_settings: _Optional[_Union[UpdateSettings, _Mapping]] = ..., interruption: _Optional[_Union[_move_cost_pb2.RunInterruption, _Mapping]] = ..., move_cost: _Optional[_Union[_move_cost_pb2.MoveCost, _Mapping]] = ..., save_warning: _Optional[str] = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., asked_to_copy: _Optional[_Iterable[str]] = ..., update_number: _Optional[int] = ...) -> None: ...
 
 class TaskEvent(_message.Message):
     __slots__ = ("task", "event_time", "before", "after", "reason", "actor", "run", "message", "run_state", "conditions", "progress", "all_conditions")
@@ -689,3 +665,27 @@ class TaskUpdate(_message.Message):
     needs_new_run: str
     budget_ms: int
     def __init__(self, number: _Optional[int] = ..., settings: _Optional[_Union[UpdateSettings, _Mapping]] = ..., is_pending: bool = ..., refusal: _Optional[str] = ..., needs_new_run: _Optional[str] = ..., budget_ms: _Optional[int] = ...) -> None: ...
+
+class SetIdleTimeout(_message.Message):
+    __slots__ = ("task", "token", "timeout_ms")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    token: _token_pb2.Token
+    timeout_ms: int
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
+
+class KeepSnapshots(_message.Message):
+    __slots__ = ("task", "token", "written_by", "manifests", "offered_step")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_BY_FIELD_NUMBER: _ClassVar[int]
+    MANIFESTS_FIELD_NUMBER: _ClassVar[int]
+    OFFERED_STEP_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    token: _token_pb2.Token
+    written_by: _token_pb2.Token
+    manifests: _containers.RepeatedScalarFieldContainer[str]
+    offered_step: int
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., written_by: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., manifests: _Optional[_Iterable[str]] = ..., offered_step: _Optional[int] = ...) -> None: ...

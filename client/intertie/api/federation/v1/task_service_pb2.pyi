@@ -25,46 +25,22 @@ class LocatePayloadResponse(_message.Message):
     def __init__(self, regions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CreateTaskRequest(_message.Message):
-    __slots__ = ("parent", "spec", "request_id", "validate_only", "fail_if_unmatched", "canonical_spec", "pending_uploads")
+    __slots__ = ("parent", "spec", "request_id", "validate_only", "fail_if_unmatched", "pending_uploads", "canonical_spec")
     PARENT_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     VALIDATE_ONLY_FIELD_NUMBER: _ClassVar[int]
     FAIL_IF_UNMATCHED_FIELD_NUMBER: _ClassVar[int]
-    CANONICAL_SPEC_FIELD_NUMBER: _ClassVar[int]
     PENDING_UPLOADS_FIELD_NUMBER: _ClassVar[int]
+    CANONICAL_SPEC_FIELD_NUMBER: _ClassVar[int]
     parent: str
     spec: _task_spec_pb2.TaskSpec
     request_id: str
     validate_only: bool
     fail_if_unmatched: bool
-    canonical_spec: bytes
     pending_uploads: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., request_id: _Optional[str] = ..., validate_only: bool = ..., fail_if_unmatched: bool = ..., canonical_spec: _Optional[bytes] = ..., pending_uploads: _Optional[_Iterable[str]] = ...) -> None: ...
-
-class SubmitTaskRequest(_message.Message):
-    __slots__ = ("parent", "canonical_spec", "request_id", "fail_if_unmatched", "blobs", "explain")
-    PARENT_FIELD_NUMBER: _ClassVar[int]
-    CANONICAL_SPEC_FIELD_NUMBER: _ClassVar[int]
-    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
-    FAIL_IF_UNMATCHED_FIELD_NUMBER: _ClassVar[int]
-    BLOBS_FIELD_NUMBER: _ClassVar[int]
-    EXPLAIN_FIELD_NUMBER: _ClassVar[int]
-    parent: str
     canonical_spec: bytes
-    request_id: str
-    fail_if_unmatched: bool
-    blobs: _containers.RepeatedScalarFieldContainer[bytes]
-    explain: bool
-    def __init__(self, parent: _Optional[str] = ..., canonical_spec: _Optional[bytes] = ..., request_id: _Optional[str] = ..., fail_if_unmatched: bool = ..., blobs: _Optional[_Iterable[bytes]] = ..., explain: bool = ...) -> None: ...
-
-class SubmitTaskResponse(_message.Message):
-    __slots__ = ("task", "plan")
-    TASK_FIELD_NUMBER: _ClassVar[int]
-    PLAN_FIELD_NUMBER: _ClassVar[int]
-    task: _task_pb2.Task
-    plan: _task_pb2.Plan
-    def __init__(self, task: _Optional[_Union[_task_pb2.Task, _Mapping]] = ..., plan: _Optional[_Union[_task_pb2.Plan, _Mapping]] = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., request_id: _Optional[str] = ..., validate_only: bool = ..., fail_if_unmatched: bool = ..., pending_uploads: _Optional[_Iterable[str]] = ..., canonical_spec: _Optional[bytes] = ...) -> None: ...
 
 class CheckResidencyRequest(_message.Message):
     __slots__ = ("parent", "spec")
@@ -84,58 +60,6 @@ class CheckResidencyResponse(_message.Message):
     residency: _task_spec_pb2.Residency
     def __init__(self, gateways: _Optional[_Iterable[str]] = ..., relay_allowed: bool = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ...) -> None: ...
 
-class ListRunLocationsRequest(_message.Message):
-    __slots__ = ("name", "run", "all_runs")
-    NAME_FIELD_NUMBER: _ClassVar[int]
-    RUN_FIELD_NUMBER: _ClassVar[int]
-    ALL_RUNS_FIELD_NUMBER: _ClassVar[int]
-    name: str
-    run: int
-    all_runs: bool
-    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., all_runs: bool = ...) -> None: ...
-
-class ListRunLocationsResponse(_message.Message):
-    __slots__ = ("runs", "is_waiting")
-    RUNS_FIELD_NUMBER: _ClassVar[int]
-    IS_WAITING_FIELD_NUMBER: _ClassVar[int]
-    runs: _containers.RepeatedCompositeFieldContainer[RunLocation]
-    is_waiting: bool
-    def __init__(self, runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ..., is_waiting: bool = ...) -> None: ...
-
-class ListProducersRequest(_message.Message):
-    __slots__ = ("name", "consumer", "page_token")
-    NAME_FIELD_NUMBER: _ClassVar[int]
-    CONSUMER_FIELD_NUMBER: _ClassVar[int]
-    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
-    name: str
-    consumer: str
-    page_token: str
-    def __init__(self, name: _Optional[str] = ..., consumer: _Optional[str] = ..., page_token: _Optional[str] = ...) -> None: ...
-
-class ListProducersResponse(_message.Message):
-    __slots__ = ("producers", "array_size", "next_page_token")
-    PRODUCERS_FIELD_NUMBER: _ClassVar[int]
-    ARRAY_SIZE_FIELD_NUMBER: _ClassVar[int]
-    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
-    producers: _containers.RepeatedCompositeFieldContainer[ProducerRuns]
-    array_size: int
-    next_page_token: str
-    def __init__(self, producers: _Optional[_Iterable[_Union[ProducerRuns, _Mapping]]] = ..., array_size: _Optional[int] = ..., next_page_token: _Optional[str] = ...) -> None: ...
-
-class ProducerRuns(_message.Message):
-    __slots__ = ("task", "display_name", "index", "runs", "max_run_bytes")
-    TASK_FIELD_NUMBER: _ClassVar[int]
-    DISPLAY_NAME_FIELD_NUMBER: _ClassVar[int]
-    INDEX_FIELD_NUMBER: _ClassVar[int]
-    RUNS_FIELD_NUMBER: _ClassVar[int]
-    MAX_RUN_BYTES_FIELD_NUMBER: _ClassVar[int]
-    task: str
-    display_name: str
-    index: int
-    runs: _containers.RepeatedCompositeFieldContainer[RunLocation]
-    max_run_bytes: int
-    def __init__(self, task: _Optional[str] = ..., display_name: _Optional[str] = ..., index: _Optional[int] = ..., runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ..., max_run_bytes: _Optional[int] = ...) -> None: ...
-
 class RunLocation(_message.Message):
     __slots__ = ("n", "region", "listing_sha256", "is_continued")
     N_FIELD_NUMBER: _ClassVar[int]
@@ -147,64 +71,6 @@ class RunLocation(_message.Message):
     listing_sha256: str
     is_continued: bool
     def __init__(self, n: _Optional[int] = ..., region: _Optional[str] = ..., listing_sha256: _Optional[str] = ..., is_continued: bool = ...) -> None: ...
-
-class CheckPayloadsRequest(_message.Message):
-    __slots__ = ("sha256",)
-    SHA256_FIELD_NUMBER: _ClassVar[int]
-    sha256: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, sha256: _Optional[_Iterable[str]] = ...) -> None: ...
-
-class CheckPayloadsResponse(_message.Message):
-    __slots__ = ("claimed",)
-    CLAIMED_FIELD_NUMBER: _ClassVar[int]
-    claimed: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, claimed: _Optional[_Iterable[str]] = ...) -> None: ...
-
-class CheckCheckpointsRequest(_message.Message):
-    __slots__ = ("runs",)
-    RUNS_FIELD_NUMBER: _ClassVar[int]
-    runs: _containers.RepeatedCompositeFieldContainer[StoredRun]
-    def __init__(self, runs: _Optional[_Iterable[_Union[StoredRun, _Mapping]]] = ...) -> None: ...
-
-class StoredRun(_message.Message):
-    __slots__ = ("task", "run", "manifest", "drops_last_disk", "lost_item", "is_damaged", "repaired_item")
-    TASK_FIELD_NUMBER: _ClassVar[int]
-    RUN_FIELD_NUMBER: _ClassVar[int]
-    MANIFEST_FIELD_NUMBER: _ClassVar[int]
-    DROPS_LAST_DISK_FIELD_NUMBER: _ClassVar[int]
-    LOST_ITEM_FIELD_NUMBER: _ClassVar[int]
-    IS_DAMAGED_FIELD_NUMBER: _ClassVar[int]
-    REPAIRED_ITEM_FIELD_NUMBER: _ClassVar[int]
-    task: str
-    run: int
-    manifest: str
-    drops_last_disk: bool
-    lost_item: str
-    is_damaged: bool
-    repaired_item: str
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., manifest: _Optional[str] = ..., drops_last_disk: bool = ..., lost_item: _Optional[str] = ..., is_damaged: bool = ..., repaired_item: _Optional[str] = ...) -> None: ...
-
-class StoredRunStatus(_message.Message):
-    __slots__ = ("is_live", "is_needed", "is_snapshot_needed", "is_superseded", "is_continued", "is_elsewhere")
-    IS_LIVE_FIELD_NUMBER: _ClassVar[int]
-    IS_NEEDED_FIELD_NUMBER: _ClassVar[int]
-    IS_SNAPSHOT_NEEDED_FIELD_NUMBER: _ClassVar[int]
-    IS_SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
-    IS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
-    IS_ELSEWHERE_FIELD_NUMBER: _ClassVar[int]
-    is_live: bool
-    is_needed: bool
-    is_snapshot_needed: bool
-    is_superseded: bool
-    is_continued: bool
-    is_elsewhere: bool
-    def __init__(self, is_live: bool = ..., is_needed: bool = ..., is_snapshot_needed: bool = ..., is_superseded: bool = ..., is_continued: bool = ..., is_elsewhere: bool = ...) -> None: ...
-
-class CheckCheckpointsResponse(_message.Message):
-    __slots__ = ("statuses",)
-    STATUSES_FIELD_NUMBER: _ClassVar[int]
-    statuses: _containers.RepeatedCompositeFieldContainer[StoredRunStatus]
-    def __init__(self, statuses: _Optional[_Iterable[_Union[StoredRunStatus, _Mapping]]] = ...) -> None: ...
 
 class BatchCreateTasksItem(_message.Message):
     __slots__ = ("spec", "request_id", "canonical_spec")
@@ -368,24 +234,24 @@ class RetryLimits(_message.Message):
     def __init__(self, timeout_ms: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., budget: _Optional[_Union[_task_spec_pb2.Budget, _Mapping]] = ...) -> None: ...
 
 class ReadTaskCheckpointRequest(_message.Message):
-    __slots__ = ("name", "sha256", "offset", "run", "consumer", "wants_url", "batch", "verify")
+    __slots__ = ("name", "sha256", "offset", "run", "verify", "consumer", "wants_url", "batch")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
+    VERIFY_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     WANTS_URL_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
-    VERIFY_FIELD_NUMBER: _ClassVar[int]
     name: str
     sha256: str
     offset: int
     run: int
+    verify: bool
     consumer: str
     wants_url: bool
     batch: _containers.RepeatedScalarFieldContainer[str]
-    verify: bool
-    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., wants_url: bool = ..., batch: _Optional[_Iterable[str]] = ..., verify: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ..., run: _Optional[int] = ..., verify: bool = ..., consumer: _Optional[str] = ..., wants_url: bool = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReadTaskCheckpointResponse(_message.Message):
     __slots__ = ("data", "offset", "url", "batch")
@@ -525,7 +391,7 @@ class ListRunsResponse(_message.Message):
     def __init__(self, runs: _Optional[_Iterable[_Union[_task_pb2.Run, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class ReadTaskLogsRequest(_message.Message):
-    __slots__ = ("name", "run", "rank", "stream", "offset", "tail_bytes", "follow", "consumer", "since_ms")
+    __slots__ = ("name", "run", "rank", "stream", "offset", "tail_bytes", "follow", "since_ms", "consumer")
     NAME_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
@@ -533,8 +399,8 @@ class ReadTaskLogsRequest(_message.Message):
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     TAIL_BYTES_FIELD_NUMBER: _ClassVar[int]
     FOLLOW_FIELD_NUMBER: _ClassVar[int]
-    CONSUMER_FIELD_NUMBER: _ClassVar[int]
     SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
     name: str
     run: int
     rank: int
@@ -542,9 +408,9 @@ class ReadTaskLogsRequest(_message.Message):
     offset: int
     tail_bytes: int
     follow: bool
-    consumer: str
     since_ms: int
-    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., tail_bytes: _Optional[int] = ..., follow: bool = ..., consumer: _Optional[str] = ..., since_ms: _Optional[int] = ...) -> None: ...
+    consumer: str
+    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., tail_bytes: _Optional[int] = ..., follow: bool = ..., since_ms: _Optional[int] = ..., consumer: _Optional[str] = ...) -> None: ...
 
 class ReadTaskLogsResponse(_message.Message):
     __slots__ = ("data", "offset", "index")
@@ -611,28 +477,28 @@ class ListTaskOutputsResponse(_message.Message):
     def __init__(self, outputs: _Optional[_Iterable[_Union[TaskOutput, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., other_runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ...) -> None: ...
 
 class ReadTaskOutputRequest(_message.Message):
-    __slots__ = ("name", "path", "offset", "rank", "run", "consumer", "sha256", "wants_url", "batch", "verify")
+    __slots__ = ("name", "path", "offset", "rank", "run", "sha256", "verify", "consumer", "wants_url", "batch")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     RANK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
-    CONSUMER_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
+    VERIFY_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
     WANTS_URL_FIELD_NUMBER: _ClassVar[int]
     BATCH_FIELD_NUMBER: _ClassVar[int]
-    VERIFY_FIELD_NUMBER: _ClassVar[int]
     name: str
     path: str
     offset: int
     rank: int
     run: int
-    consumer: str
     sha256: str
+    verify: bool
+    consumer: str
     wants_url: bool
     batch: _containers.RepeatedScalarFieldContainer[str]
-    verify: bool
-    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., consumer: _Optional[str] = ..., sha256: _Optional[str] = ..., wants_url: bool = ..., batch: _Optional[_Iterable[str]] = ..., verify: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., sha256: _Optional[str] = ..., verify: bool = ..., consumer: _Optional[str] = ..., wants_url: bool = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReadTaskOutputResponse(_message.Message):
     __slots__ = ("data", "offset", "url", "batch")
@@ -665,3 +531,137 @@ class ShareTaskRequest(_message.Message):
     name: str
     users: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, name: _Optional[str] = ..., users: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class SubmitTaskRequest(_message.Message):
+    __slots__ = ("parent", "canonical_spec", "request_id", "fail_if_unmatched", "blobs", "explain")
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    CANONICAL_SPEC_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    FAIL_IF_UNMATCHED_FIELD_NUMBER: _ClassVar[int]
+    BLOBS_FIELD_NUMBER: _ClassVar[int]
+    EXPLAIN_FIELD_NUMBER: _ClassVar[int]
+    parent: str
+    canonical_spec: bytes
+    request_id: str
+    fail_if_unmatched: bool
+    blobs: _containers.RepeatedScalarFieldContainer[bytes]
+    explain: bool
+    def __init__(self, parent: _Optional[str] = ..., canonical_spec: _Optional[bytes] = ..., request_id: _Optional[str] = ..., fail_if_unmatched: bool = ..., blobs: _Optional[_Iterable[bytes]] = ..., explain: bool = ...) -> None: ...
+
+class SubmitTaskResponse(_message.Message):
+    __slots__ = ("task", "plan")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    PLAN_FIELD_NUMBER: _ClassVar[int]
+    task: _task_pb2.Task
+    plan: _task_pb2.Plan
+    def __init__(self, task: _Optional[_Union[_task_pb2.Task, _Mapping]] = ..., plan: _Optional[_Union[_task_pb2.Plan, _Mapping]] = ...) -> None: ...
+
+class ListRunLocationsRequest(_message.Message):
+    __slots__ = ("name", "run", "all_runs")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    ALL_RUNS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    run: int
+    all_runs: bool
+    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., all_runs: bool = ...) -> None: ...
+
+class ListRunLocationsResponse(_message.Message):
+    __slots__ = ("runs", "is_waiting")
+    RUNS_FIELD_NUMBER: _ClassVar[int]
+    IS_WAITING_FIELD_NUMBER: _ClassVar[int]
+    runs: _containers.RepeatedCompositeFieldContainer[RunLocation]
+    is_waiting: bool
+    def __init__(self, runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ..., is_waiting: bool = ...) -> None: ...
+
+class ListProducersRequest(_message.Message):
+    __slots__ = ("name", "consumer", "page_token")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    CONSUMER_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    consumer: str
+    page_token: str
+    def __init__(self, name: _Optional[str] = ..., consumer: _Optional[str] = ..., page_token: _Optional[str] = ...) -> None: ...
+
+class ListProducersResponse(_message.Message):
+    __slots__ = ("producers", "array_size", "next_page_token")
+    PRODUCERS_FIELD_NUMBER: _ClassVar[int]
+    ARRAY_SIZE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    producers: _containers.RepeatedCompositeFieldContainer[ProducerRuns]
+    array_size: int
+    next_page_token: str
+    def __init__(self, producers: _Optional[_Iterable[_Union[ProducerRuns, _Mapping]]] = ..., array_size: _Optional[int] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+
+class ProducerRuns(_message.Message):
+    __slots__ = ("task", "display_name", "index", "runs", "max_run_bytes")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    DISPLAY_NAME_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    RUNS_FIELD_NUMBER: _ClassVar[int]
+    MAX_RUN_BYTES_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    display_name: str
+    index: int
+    runs: _containers.RepeatedCompositeFieldContainer[RunLocation]
+    max_run_bytes: int
+    def __init__(self, task: _Optional[str] = ..., display_name: _Optional[str] = ..., index: _Optional[int] = ..., runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ..., max_run_bytes: _Optional[int] = ...) -> None: ...
+
+class CheckPayloadsRequest(_message.Message):
+    __slots__ = ("sha256",)
+    SHA256_FIELD_NUMBER: _ClassVar[int]
+    sha256: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, sha256: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CheckPayloadsResponse(_message.Message):
+    __slots__ = ("claimed",)
+    CLAIMED_FIELD_NUMBER: _ClassVar[int]
+    claimed: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, claimed: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CheckCheckpointsRequest(_message.Message):
+    __slots__ = ("runs",)
+    RUNS_FIELD_NUMBER: _ClassVar[int]
+    runs: _containers.RepeatedCompositeFieldContainer[StoredRun]
+    def __init__(self, runs: _Optional[_Iterable[_Union[StoredRun, _Mapping]]] = ...) -> None: ...
+
+class StoredRun(_message.Message):
+    __slots__ = ("task", "run", "manifest", "drops_last_disk", "lost_item", "is_damaged", "repaired_item")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    RUN_FIELD_NUMBER: _ClassVar[int]
+    MANIFEST_FIELD_NUMBER: _ClassVar[int]
+    DROPS_LAST_DISK_FIELD_NUMBER: _ClassVar[int]
+    LOST_ITEM_FIELD_NUMBER: _ClassVar[int]
+    IS_DAMAGED_FIELD_NUMBER: _ClassVar[int]
+    REPAIRED_ITEM_FIELD_NUMBER: _ClassVar[int]
+    task: str
+    run: int
+    manifest: str
+    drops_last_disk: bool
+    lost_item: str
+    is_damaged: bool
+    repaired_item: str
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., manifest: _Optional[str] = ..., drops_last_disk: bool = ..., lost_item: _Optional[str] = ..., is_damaged: bool = ..., repaired_item: _Optional[str] = ...) -> None: ...
+
+class StoredRunStatus(_message.Message):
+    __slots__ = ("is_live", "is_needed", "is_snapshot_needed", "is_superseded", "is_continued", "is_elsewhere")
+    IS_LIVE_FIELD_NUMBER: _ClassVar[int]
+    IS_NEEDED_FIELD_NUMBER: _ClassVar[int]
+    IS_SNAPSHOT_NEEDED_FIELD_NUMBER: _ClassVar[int]
+    IS_SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
+    IS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
+    IS_ELSEWHERE_FIELD_NUMBER: _ClassVar[int]
+    is_live: bool
+    is_needed: bool
+    is_snapshot_needed: bool
+    is_superseded: bool
+    is_continued: bool
+    is_elsewhere: bool
+    def __init__(self, is_live: bool = ..., is_needed: bool = ..., is_snapshot_needed: bool = ..., is_superseded: bool = ..., is_continued: bool = ..., is_elsewhere: bool = ...) -> None: ...
+
+class CheckCheckpointsResponse(_message.Message):
+    __slots__ = ("statuses",)
+    STATUSES_FIELD_NUMBER: _ClassVar[int]
+    statuses: _containers.RepeatedCompositeFieldContainer[StoredRunStatus]
+    def __init__(self, statuses: _Optional[_Iterable[_Union[StoredRunStatus, _Mapping]]] = ...) -> None: ...

@@ -46,11 +46,6 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CreateTaskRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
                 _registered_method=True)
-        self.SubmitTask = channel.unary_unary(
-                '/intertie.api.federation.v1.TaskService/SubmitTask',
-                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.SubmitTaskRequest.SerializeToString,
-                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.SubmitTaskResponse.FromString,
-                _registered_method=True)
         self.BatchCreateTasks = channel.unary_unary(
                 '/intertie.api.federation.v1.TaskService/BatchCreateTasks',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCreateTasksRequest.SerializeToString,
@@ -156,6 +151,16 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.IssueCapabilityRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2.GatewayAccess.FromString,
                 _registered_method=True)
+        self.LocatePayload = channel.unary_unary(
+                '/intertie.api.federation.v1.TaskService/LocatePayload',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadResponse.FromString,
+                _registered_method=True)
+        self.SubmitTask = channel.unary_unary(
+                '/intertie.api.federation.v1.TaskService/SubmitTask',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.SubmitTaskRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.SubmitTaskResponse.FromString,
+                _registered_method=True)
         self.CheckPayloads = channel.unary_unary(
                 '/intertie.api.federation.v1.TaskService/CheckPayloads',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsRequest.SerializeToString,
@@ -176,11 +181,6 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsResponse.FromString,
                 _registered_method=True)
-        self.LocatePayload = channel.unary_unary(
-                '/intertie.api.federation.v1.TaskService/LocatePayload',
-                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadRequest.SerializeToString,
-                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadResponse.FromString,
-                _registered_method=True)
 
 
 class TaskServiceServicer(object):
@@ -193,13 +193,6 @@ class TaskServiceServicer(object):
 
     def CreateTask(self, request, context):
         """Submits a task or an array of tasks. The task is durably stored when the call returns.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def SubmitTask(self, request, context):
-        """Uploads a few small blobs, creates a task and explains it, in one round trip.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -360,6 +353,21 @@ class TaskServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def LocatePayload(self, request, context):
+        """Returns the regions that store a task's payload now. They differ from those in its spec after
+        one of them has left. Callers: those of GetTask, and the region that runs the task.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SubmitTask(self, request, context):
+        """Uploads a few small blobs, creates a task and explains it, in one round trip.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CheckPayloads(self, request, context):
         """Reports which payloads tasks use. A region deletes the others. Callers: regions.
         """
@@ -390,14 +398,6 @@ class TaskServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def LocatePayload(self, request, context):
-        """Returns the regions that store a task's payload now. They differ from those in its spec after
-        one of them has left. Callers: those of GetTask, and the region that runs the task.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
 
 def add_TaskServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -405,11 +405,6 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     servicer.CreateTask,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CreateTaskRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.SerializeToString,
-            ),
-            'SubmitTask': grpc.unary_unary_rpc_method_handler(
-                    servicer.SubmitTask,
-                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.SubmitTaskRequest.FromString,
-                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.SubmitTaskResponse.SerializeToString,
             ),
             'BatchCreateTasks': grpc.unary_unary_rpc_method_handler(
                     servicer.BatchCreateTasks,
@@ -516,6 +511,16 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.IssueCapabilityRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2.GatewayAccess.SerializeToString,
             ),
+            'LocatePayload': grpc.unary_unary_rpc_method_handler(
+                    servicer.LocatePayload,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadResponse.SerializeToString,
+            ),
+            'SubmitTask': grpc.unary_unary_rpc_method_handler(
+                    servicer.SubmitTask,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.SubmitTaskRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.SubmitTaskResponse.SerializeToString,
+            ),
             'CheckPayloads': grpc.unary_unary_rpc_method_handler(
                     servicer.CheckPayloads,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CheckPayloadsRequest.FromString,
@@ -535,11 +540,6 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     servicer.ListRunLocations,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsResponse.SerializeToString,
-            ),
-            'LocatePayload': grpc.unary_unary_rpc_method_handler(
-                    servicer.LocatePayload,
-                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadRequest.FromString,
-                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -574,33 +574,6 @@ class TaskService(object):
             '/intertie.api.federation.v1.TaskService/CreateTask',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CreateTaskRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def SubmitTask(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/intertie.api.federation.v1.TaskService/SubmitTask',
-            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.SubmitTaskRequest.SerializeToString,
-            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.SubmitTaskResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -1179,6 +1152,60 @@ class TaskService(object):
             _registered_method=True)
 
     @staticmethod
+    def LocatePayload(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/LocatePayload',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SubmitTask(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/SubmitTask',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.SubmitTaskRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.SubmitTaskResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def CheckPayloads(request,
             target,
             options=(),
@@ -1276,33 +1303,6 @@ class TaskService(object):
             '/intertie.api.federation.v1.TaskService/ListRunLocations',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def LocatePayload(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/intertie.api.federation.v1.TaskService/LocatePayload',
-            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadRequest.SerializeToString,
-            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.LocatePayloadResponse.FromString,
             options,
             channel_credentials,
             insecure,

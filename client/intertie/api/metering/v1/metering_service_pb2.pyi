@@ -70,54 +70,6 @@ class GetReceiptResponse(_message.Message):
     receipt: bytes
     def __init__(self, receipt: _Optional[bytes] = ...) -> None: ...
 
-class GetWitnessedRequest(_message.Message):
-    __slots__ = ("origin",)
-    ORIGIN_FIELD_NUMBER: _ClassVar[int]
-    origin: str
-    def __init__(self, origin: _Optional[str] = ...) -> None: ...
-
-class GetWitnessedResponse(_message.Message):
-    __slots__ = ("note", "mirrored_size", "archived_size")
-    NOTE_FIELD_NUMBER: _ClassVar[int]
-    MIRRORED_SIZE_FIELD_NUMBER: _ClassVar[int]
-    ARCHIVED_SIZE_FIELD_NUMBER: _ClassVar[int]
-    note: bytes
-    mirrored_size: int
-    archived_size: int
-    def __init__(self, note: _Optional[bytes] = ..., mirrored_size: _Optional[int] = ..., archived_size: _Optional[int] = ...) -> None: ...
-
-class AddLogCheckpointRequest(_message.Message):
-    __slots__ = ("body",)
-    BODY_FIELD_NUMBER: _ClassVar[int]
-    body: bytes
-    def __init__(self, body: _Optional[bytes] = ...) -> None: ...
-
-class AddLogCheckpointResponse(_message.Message):
-    __slots__ = ("status", "content_type", "body")
-    STATUS_FIELD_NUMBER: _ClassVar[int]
-    CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
-    BODY_FIELD_NUMBER: _ClassVar[int]
-    status: int
-    content_type: str
-    body: bytes
-    def __init__(self, status: _Optional[int] = ..., content_type: _Optional[str] = ..., body: _Optional[bytes] = ...) -> None: ...
-
-class PushEntriesRequest(_message.Message):
-    __slots__ = ("origin", "start", "entries")
-    ORIGIN_FIELD_NUMBER: _ClassVar[int]
-    START_FIELD_NUMBER: _ClassVar[int]
-    ENTRIES_FIELD_NUMBER: _ClassVar[int]
-    origin: str
-    start: int
-    entries: _containers.RepeatedScalarFieldContainer[bytes]
-    def __init__(self, origin: _Optional[str] = ..., start: _Optional[int] = ..., entries: _Optional[_Iterable[bytes]] = ...) -> None: ...
-
-class PushEntriesResponse(_message.Message):
-    __slots__ = ("mirrored_size",)
-    MIRRORED_SIZE_FIELD_NUMBER: _ClassVar[int]
-    mirrored_size: int
-    def __init__(self, mirrored_size: _Optional[int] = ...) -> None: ...
-
 class GetTrustFileRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
@@ -279,3 +231,51 @@ class ImportInvoiceResponse(_message.Message):
     number: str
     imported: bool
     def __init__(self, number: _Optional[str] = ..., imported: bool = ...) -> None: ...
+
+class GetWitnessedRequest(_message.Message):
+    __slots__ = ("origin",)
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    origin: str
+    def __init__(self, origin: _Optional[str] = ...) -> None: ...
+
+class GetWitnessedResponse(_message.Message):
+    __slots__ = ("note", "mirrored_size", "archived_size")
+    NOTE_FIELD_NUMBER: _ClassVar[int]
+    MIRRORED_SIZE_FIELD_NUMBER: _ClassVar[int]
+    ARCHIVED_SIZE_FIELD_NUMBER: _ClassVar[int]
+    note: bytes
+    mirrored_size: int
+    archived_size: int
+    def __init__(self, note: _Optional[bytes] = ..., mirrored_size: _Optional[int] = ..., archived_size: _Optional[int] = ...) -> None: ...
+
+class AddLogCheckpointRequest(_message.Message):
+    __slots__ = ("body",)
+    BODY_FIELD_NUMBER: _ClassVar[int]
+    body: bytes
+    def __init__(self, body: _Optional[bytes] = ...) -> None: ...
+
+class AddLogCheckpointResponse(_message.Message):
+    __slots__ = ("status", "content_type", "body")
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    CONTENT_TYPE_FIELD_NUMBER: _ClassVar[int]
+    BODY_FIELD_NUMBER: _ClassVar[int]
+    status: int
+    content_type: str
+    body: bytes
+    def __init__(self, status: _Optional[int] = ..., content_type: _Optional[str] = ..., body: _Optional[bytes] = ...) -> None: ...
+
+class PushEntriesRequest(_message.Message):
+    __slots__ = ("origin", "start", "entries")
+    ORIGIN_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    ENTRIES_FIELD_NUMBER: _ClassVar[int]
+    origin: str
+    start: int
+    entries: _containers.RepeatedScalarFieldContainer[bytes]
+    def __init__(self, origin: _Optional[str] = ..., start: _Optional[int] = ..., entries: _Optional[_Iterable[bytes]] = ...) -> None: ...
+
+class PushEntriesResponse(_message.Message):
+    __slots__ = ("mirrored_size",)
+    MIRRORED_SIZE_FIELD_NUMBER: _ClassVar[int]
+    mirrored_size: int
+    def __init__(self, mirrored_size: _Optional[int] = ...) -> None: ...

@@ -56,21 +56,6 @@ class MeteringServiceStub(object):
                 request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetReceiptRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetReceiptResponse.FromString,
                 _registered_method=True)
-        self.GetWitnessed = channel.unary_unary(
-                '/intertie.api.metering.v1.MeteringService/GetWitnessed',
-                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetWitnessedRequest.SerializeToString,
-                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetWitnessedResponse.FromString,
-                _registered_method=True)
-        self.AddLogCheckpoint = channel.unary_unary(
-                '/intertie.api.metering.v1.MeteringService/AddLogCheckpoint',
-                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.AddLogCheckpointRequest.SerializeToString,
-                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.AddLogCheckpointResponse.FromString,
-                _registered_method=True)
-        self.PushEntries = channel.unary_unary(
-                '/intertie.api.metering.v1.MeteringService/PushEntries',
-                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PushEntriesRequest.SerializeToString,
-                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PushEntriesResponse.FromString,
-                _registered_method=True)
         self.GetGrants = channel.unary_unary(
                 '/intertie.api.metering.v1.MeteringService/GetGrants',
                 request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetGrantsRequest.SerializeToString,
@@ -116,6 +101,21 @@ class MeteringServiceStub(object):
                 request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ArchiveLogsRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ArchiveLogsResponse.FromString,
                 _registered_method=True)
+        self.GetWitnessed = channel.unary_unary(
+                '/intertie.api.metering.v1.MeteringService/GetWitnessed',
+                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetWitnessedRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetWitnessedResponse.FromString,
+                _registered_method=True)
+        self.AddLogCheckpoint = channel.unary_unary(
+                '/intertie.api.metering.v1.MeteringService/AddLogCheckpoint',
+                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.AddLogCheckpointRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.AddLogCheckpointResponse.FromString,
+                _registered_method=True)
+        self.PushEntries = channel.unary_unary(
+                '/intertie.api.metering.v1.MeteringService/PushEntries',
+                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PushEntriesRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PushEntriesResponse.FromString,
+                _registered_method=True)
 
 
 class MeteringServiceServicer(object):
@@ -147,27 +147,6 @@ class MeteringServiceServicer(object):
 
     def GetReceipt(self, request, context):
         """Returns the receipt of one record.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def GetWitnessed(self, request, context):
-        """Returns the latest checkpoint that the witness cosigned for a log.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def AddLogCheckpoint(self, request, context):
-        """Asks the witness to cosign a checkpoint. Wraps the add-checkpoint call of C2SP tlog-witness.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
-    def PushEntries(self, request, context):
-        """Adds entries of the caller's own log to the mirror.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -237,6 +216,27 @@ class MeteringServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetWitnessed(self, request, context):
+        """Returns the latest checkpoint that the witness cosigned for a log.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AddLogCheckpoint(self, request, context):
+        """Asks the witness to cosign a checkpoint. Wraps the add-checkpoint call of C2SP tlog-witness.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PushEntries(self, request, context):
+        """Adds entries of the caller's own log to the mirror.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_MeteringServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -259,21 +259,6 @@ def add_MeteringServiceServicer_to_server(servicer, server):
                     servicer.GetReceipt,
                     request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetReceiptRequest.FromString,
                     response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetReceiptResponse.SerializeToString,
-            ),
-            'GetWitnessed': grpc.unary_unary_rpc_method_handler(
-                    servicer.GetWitnessed,
-                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetWitnessedRequest.FromString,
-                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetWitnessedResponse.SerializeToString,
-            ),
-            'AddLogCheckpoint': grpc.unary_unary_rpc_method_handler(
-                    servicer.AddLogCheckpoint,
-                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.AddLogCheckpointRequest.FromString,
-                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.AddLogCheckpointResponse.SerializeToString,
-            ),
-            'PushEntries': grpc.unary_unary_rpc_method_handler(
-                    servicer.PushEntries,
-                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PushEntriesRequest.FromString,
-                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PushEntriesResponse.SerializeToString,
             ),
             'GetGrants': grpc.unary_unary_rpc_method_handler(
                     servicer.GetGrants,
@@ -319,6 +304,21 @@ def add_MeteringServiceServicer_to_server(servicer, server):
                     servicer.ArchiveLogs,
                     request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ArchiveLogsRequest.FromString,
                     response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ArchiveLogsResponse.SerializeToString,
+            ),
+            'GetWitnessed': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetWitnessed,
+                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetWitnessedRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetWitnessedResponse.SerializeToString,
+            ),
+            'AddLogCheckpoint': grpc.unary_unary_rpc_method_handler(
+                    servicer.AddLogCheckpoint,
+                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.AddLogCheckpointRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.AddLogCheckpointResponse.SerializeToString,
+            ),
+            'PushEntries': grpc.unary_unary_rpc_method_handler(
+                    servicer.PushEntries,
+                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PushEntriesRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PushEntriesResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -431,87 +431,6 @@ class MeteringService(object):
             '/intertie.api.metering.v1.MeteringService/GetReceipt',
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetReceiptRequest.SerializeToString,
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetReceiptResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def GetWitnessed(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/intertie.api.metering.v1.MeteringService/GetWitnessed',
-            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetWitnessedRequest.SerializeToString,
-            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetWitnessedResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def AddLogCheckpoint(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/intertie.api.metering.v1.MeteringService/AddLogCheckpoint',
-            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.AddLogCheckpointRequest.SerializeToString,
-            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.AddLogCheckpointResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def PushEntries(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/intertie.api.metering.v1.MeteringService/PushEntries',
-            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PushEntriesRequest.SerializeToString,
-            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PushEntriesResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -755,6 +674,87 @@ class MeteringService(object):
             '/intertie.api.metering.v1.MeteringService/ArchiveLogs',
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ArchiveLogsRequest.SerializeToString,
             intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.ArchiveLogsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetWitnessed(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.metering.v1.MeteringService/GetWitnessed',
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetWitnessedRequest.SerializeToString,
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.GetWitnessedResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AddLogCheckpoint(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.metering.v1.MeteringService/AddLogCheckpoint',
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.AddLogCheckpointRequest.SerializeToString,
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.AddLogCheckpointResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PushEntries(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.metering.v1.MeteringService/PushEntries',
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PushEntriesRequest.SerializeToString,
+            intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2.PushEntriesResponse.FromString,
             options,
             channel_credentials,
             insecure,
