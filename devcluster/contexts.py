@@ -15,8 +15,9 @@ def _federation(description: Description) -> str:
 
 
 def write_contexts(layout: Layout, description: Description) -> None:
-    """Write the `dev`, `dev-admin` and `dev-billing` contexts. `dev` is current in a new file.
+    """Write the contexts `dev`, `dev-admin`, `dev-billing` and `dev-billing-reader`.
 
+    `dev` is current in a new file.
     `REGION-operator` calls the federation as that region's operator.
     Other contexts in the file and its current context are kept.
 
@@ -42,7 +43,12 @@ def write_contexts(layout: Layout, description: Description) -> None:
         )
 
     first = next(iter(description.present))
-    identities = {"dev": "user", "dev-admin": "admin", "dev-billing": "billing"}
+    identities = {
+        "dev": "user",
+        "dev-admin": "admin",
+        "dev-billing": "billing",
+        "dev-billing-reader": "billing-reader",
+    }
     contexts = [context(name, identity, first) for name, identity in identities.items()]
     if description.is_delayed:
         contexts += [context(name, f"user-{name}", name) for name in description.present]

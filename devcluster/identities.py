@@ -52,6 +52,7 @@ def identity_specs(description: Description) -> list[IdentitySpec]:
         ),
         IdentitySpec("admin", f"spiffe://{TRUST_DOMAIN}/admin/dev", "root"),
         IdentitySpec("billing", f"spiffe://{TRUST_DOMAIN}/billing/dev", "root"),
+        IdentitySpec("billing-reader", f"spiffe://{TRUST_DOMAIN}/billing-reader/dev", "root"),
         IdentitySpec("etcd", f"spiffe://{ETCD_DOMAIN}/federation/etcd", "etcd"),
         IdentitySpec("etcd-client", f"spiffe://{ETCD_DOMAIN}/federation/client", "etcd"),
     ]

@@ -60,7 +60,7 @@ from federation.server.secrets import Secrets
 from federation.server.services import ServiceDeps, add_enrollment, add_services, open_server
 from federation.server.snapshot import FederationSnapshots
 from federation.server.spending import SPENDING_INTERVAL_S, SpendingReader
-from federation.server.status import add_status
+from federation.server.status import add_status, spending_service_accounts
 from federation.server.task.event_feed import EventFeed
 from federation.server.task.lists import decode_event
 from federation.server.task.payloads import rank_regions
@@ -346,6 +346,9 @@ class Application(BaseApplication):
                     or [session(config.replica, lambda: self._etcd_session)]
                 ),
                 join_listener.conditions,
+                spending_service_accounts(
+                    config.replica, config.trust_domain, lambda: self._exporter.credentials
+                ),
             ],
         )
 

@@ -49,7 +49,7 @@ MAX_PENDING_BYTES = 1 << 40
 RTT_MAX_AGE_MS = 120_000
 """Age after which a round-trip measurement between regions is discarded."""
 _ANY_HOST = ("0.0.0.0:", "[::]:")
-ROLE_PATTERN = r"^(admin|billing|project/[a-z][a-z0-9-]{0,61}[a-z0-9])$"
+ROLE_PATTERN = r"^(admin|billing|billing-reader|project/[a-z][a-z0-9-]{0,61}[a-z0-9])$"
 _GROUP_ROLE_PATTERN = ROLE_PATTERN.replace("project", "(project|manager)")
 RENEWALS = 6
 """Number of times that a region renews its lease per lease period.
@@ -447,7 +447,8 @@ class OidcSection(Section):
     )
     groups: dict[str, tuple[Annotated[str, Field(pattern=_GROUP_ROLE_PATTERN)], ...]] = Field(
         default={},
-        description="Roles of each group: `project/ID`, `manager/ID`, `billing` or `admin`.",
+        description="Roles of each group: `project/ID`, `manager/ID`, `billing-reader`, "
+        "`billing` or `admin`.",
     )
     session_ttl: Millis = Field(
         default=millis("7d"),

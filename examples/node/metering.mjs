@@ -59,7 +59,7 @@ async function copy(origin, region, file) {
     if (isFirst) fs.ftruncateSync(file, state.bytes); // Drop what an interrupted call left unverified.
     isFirst = false;
     for (const entry of page?.entries ?? []) {
-      assert(entry.length > 0, "A record is hidden. Use an identity with the billing role.");
+      assert(entry.length > 0, "A record is hidden. Use an identity with the role billing-reader.");
       append(state, entry);
       fs.appendFileSync(file, Buffer.concat([entry, Buffer.from("\n")]));
     }

@@ -1,10 +1,11 @@
 """A replica's StatusService: its own conditions, then those of the regions."""
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from federation.server.billing.metering.billing import Billing
+from federation.server.enrollment.credentials import CredentialKind, CredentialStore
 from federation.server.etcd_conditions import members
 from federation.server.region.conditions import RegionConditions
 from federation.server.region.overview import home_overview
@@ -12,7 +13,8 @@ from federation.server.services import ServiceDeps
 from federation.server.storage import federation_storage
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
 from intertie.base.interfaces import Now, StoreUnavailableError
-from intertie.identity.spiffe import Role
+from intertie.errors import IntertieError
+from intertie.identity.spiffe import SPENDING_ROLES, Role, parse
 from intertie.model.condition import Condition
 from intertie.model.names import SHARDS
 from serverlib.blobs.usage import space_conditions, storage_samples
@@ -106,6 +108,41 @@ def _billing(billing: Billing) -> Source:
             )
             for region, count in sorted(counts.items())
             if caller().region in (None, region)
+        ]
+
+    return check
+
+
+def spending_service_accounts(
+    replica: str, trust_domain: str, store: Callable[[], CredentialStore | None]
+) -> Source:
+    """Return a condition for administrators that names each service account that can spend."""
+
+    async def check(_: Now) -> Iterable[Condition]:
+        credentials = store()
+        if credentials is None or caller().role is not Role.ADMIN:
+            return []
+        try:
+            async with asyncio.timeout(_BILLING_TIMEOUT_S):
+                stored = await credentials.all()
+        except (TimeoutError, StoreUnavailableError, IntertieError):
+            return []  # The condition of the store or of etcd reports an outage.
+        identities = {
+            credential.id: parse(credential.newest.subject, trust_domain)
+            for credential in stored
+            if credential.kind is CredentialKind.SERVICE
+            and credentials.state(credential) == "active"
+        }
+        return [
+            Condition(
+                subject=replica,
+                name="service account",
+                need="any; a program that only reads needs the role billing-reader",
+                have=f"{identity.path} can spend money (credential {id_})",
+                passed=True,  # A program that closes each month needs this right.
+            )
+            for id_, identity in identities.items()
+            if identity.role in SPENDING_ROLES
         ]
 
     return check

@@ -7,17 +7,14 @@ regions is checked in `layers.authorization`, and access within a project in
 
 from collections.abc import Mapping
 
-from intertie.identity.spiffe import Role
+from intertie.identity.spiffe import BILLING_READ_ROLES, RENEWED_BY_FEDERATION, SPENDING_ROLES, Role
 
 _PEOPLE = frozenset({Role.PROJECT, Role.ADMIN})
 _PROJECT = frozenset({Role.PROJECT})
 _ADMIN = frozenset({Role.ADMIN})
-_ACCOUNTANTS = frozenset({Role.ADMIN, Role.BILLING})
 _SCHEDULER = frozenset({Role.SCHEDULER})
 _OPERATOR = frozenset({Role.OPERATOR})
-_LOG_READERS = frozenset(
-    {Role.BILLING, Role.ADMIN, Role.PROJECT, Role.WITNESS, Role.SCHEDULER, Role.OPERATOR}
-)
+_LOG_READERS = BILLING_READ_ROLES | {Role.PROJECT, Role.WITNESS, Role.SCHEDULER, Role.OPERATOR}
 _GATEWAY_ONLY = frozenset[Role]()
 _CERTIFIED = frozenset(Role) - {Role.ANONYMOUS}
 _JOINING = frozenset({Role.ANONYMOUS})
@@ -100,9 +97,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "EnrollmentService/CreateJoinToken": _PEOPLE,
     _FEDERATION + "EnrollmentService/RequestJoin": _JOINING,
     _FEDERATION + "EnrollmentService/GetJoin": _JOINING,
-    _FEDERATION + "EnrollmentService/RenewCertificate": frozenset(
-        {Role.ADMIN, Role.PROJECT, Role.BILLING, Role.WITNESS}
-    ),
+    _FEDERATION + "EnrollmentService/RenewCertificate": RENEWED_BY_FEDERATION,
     _FEDERATION + "EnrollmentService/RevokeIdentity": _ADMIN,
     _FEDERATION + "EnrollmentService/ListIdentities": _ADMIN,
     _FEDERATION + "EnrollmentService/WhoAmI": _CERTIFIED,
@@ -113,25 +108,25 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "CredentialService/Login": _JOINING,
     _FEDERATION + "CredentialService/Refresh": _JOINING,
     _FEDERATION + "CredentialService/CreateServiceAccount": _PEOPLE,
-    _FEDERATION + "CredentialService/ListCredentials": _PEOPLE | {Role.BILLING},
-    _FEDERATION + "CredentialService/RevokeCredential": _PEOPLE | {Role.BILLING},
-    _FEDERATION + "ConsoleService/CreateConsoleLink": _OPERATOR | _PEOPLE | _ACCOUNTANTS,
+    _FEDERATION + "CredentialService/ListCredentials": _PEOPLE | BILLING_READ_ROLES,
+    _FEDERATION + "CredentialService/RevokeCredential": _PEOPLE | BILLING_READ_ROLES,
+    _FEDERATION + "ConsoleService/CreateConsoleLink": _OPERATOR | _PEOPLE | BILLING_READ_ROLES,
     _FEDERATION + "AuditService/ListAuditEntries": _ADMIN,
     _FEDERATION + "AuditService/ExportLogs": _ADMIN,
     _FEDERATION + "AuditService/ExchangeHeads": _SCHEDULER,
-    _FEDERATION + "ProjectService/GetProject": _PEOPLE | _ACCOUNTANTS,
+    _FEDERATION + "ProjectService/GetProject": _PEOPLE | BILLING_READ_ROLES,
     _FEDERATION + "ProjectService/GetProjectTrust": _PEOPLE,
     _FEDERATION + "ProjectService/SetProjectTrust": _PEOPLE,
     _FEDERATION + "ProjectService/SetProjectHome": _PEOPLE,
-    _FEDERATION + "ProjectService/ListProjects": _PEOPLE | _ACCOUNTANTS,
+    _FEDERATION + "ProjectService/ListProjects": _PEOPLE | BILLING_READ_ROLES,
     _FEDERATION + "ProjectService/GetActivity": _PEOPLE,
     _FEDERATION + "ProjectService/CreateProject": _ADMIN,
     _FEDERATION + "ProjectService/UpdateProject": _PEOPLE,
-    _FEDERATION + "AccountService/GetAccount": _PEOPLE | _ACCOUNTANTS,
-    _FEDERATION + "AccountService/ListAccounts": _PEOPLE | _ACCOUNTANTS,
-    _FEDERATION + "AccountService/CreateAccount": _ACCOUNTANTS,
-    _FEDERATION + "AccountService/UpdateAccount": _ACCOUNTANTS,
-    _FEDERATION + "AccountService/AddPackage": _ACCOUNTANTS,
+    _FEDERATION + "AccountService/GetAccount": _PEOPLE | BILLING_READ_ROLES,
+    _FEDERATION + "AccountService/ListAccounts": _PEOPLE | BILLING_READ_ROLES,
+    _FEDERATION + "AccountService/CreateAccount": SPENDING_ROLES,
+    _FEDERATION + "AccountService/UpdateAccount": SPENDING_ROLES,
+    _FEDERATION + "AccountService/AddPackage": SPENDING_ROLES,
     _FEDERATION + "PolicyService/GetPolicy": _PEOPLE | _OPERATOR | _SCHEDULER,
     _FEDERATION + "PolicyService/SetPolicy": _ADMIN,
     _FEDERATION + "PolicyService/ListPolicyVersions": _PEOPLE | _OPERATOR | _SCHEDULER,
@@ -181,7 +176,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _METERING + "MeteringService/PullEntries": _LOG_READERS,
     _METERING + "MeteringService/GetLogCheckpoint": _LOG_READERS,
     _METERING + "MeteringService/GetReceipt": _LOG_READERS,
-    _METERING + "MeteringService/ArchiveLogs": frozenset({Role.BILLING, Role.ADMIN}),
+    _METERING + "MeteringService/ArchiveLogs": SPENDING_ROLES,
     _METERING + "MeteringService/GetWitnessed": _SCHEDULER,
     _METERING + "MeteringService/AddLogCheckpoint": _SCHEDULER,
     _METERING + "MeteringService/PushEntries": _SCHEDULER,
@@ -189,16 +184,16 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _METERING + "MeteringService/GetGrants": _LOG_READERS,
     _METERING + "MeteringService/PublishTariff": _ADMIN | _OPERATOR,
     _METERING + "MeteringService/GetPriceLists": _LOG_READERS,
-    _METERING + "MeteringService/ClosePeriod": frozenset({Role.BILLING, Role.ADMIN}),
-    _METERING + "MeteringService/ImportInvoice": _ACCOUNTANTS,
-    _METERING + "MeteringService/PullInvoices": frozenset({Role.BILLING, Role.ADMIN, Role.PROJECT}),
-    _METERING + "MeteringService/GetStatement": frozenset({Role.BILLING, Role.ADMIN, Role.PROJECT}),
+    _METERING + "MeteringService/ClosePeriod": SPENDING_ROLES,
+    _METERING + "MeteringService/ImportInvoice": SPENDING_ROLES,
+    _METERING + "MeteringService/PullInvoices": BILLING_READ_ROLES | _PROJECT,
+    _METERING + "MeteringService/GetStatement": BILLING_READ_ROLES | _PROJECT,
     _METERING + "MeteringService/FollowEntries": _LOG_READERS,
-    _METERING + "DisputeService/OpenDispute": _ACCOUNTANTS | _PROJECT,
-    _METERING + "DisputeService/PullDisputes": _ACCOUNTANTS | _PROJECT | _OPERATOR,
-    _METERING + "DisputeService/RejectDispute": _ACCOUNTANTS | _PROJECT | _OPERATOR,
-    _METERING + "DisputeService/IssueCredit": _ACCOUNTANTS | _OPERATOR,
-    _METERING + "ReportService/ReadReport": _PEOPLE | {Role.BILLING, Role.OPERATOR},
+    _METERING + "DisputeService/OpenDispute": SPENDING_ROLES | _PROJECT,
+    _METERING + "DisputeService/PullDisputes": BILLING_READ_ROLES | _PROJECT | _OPERATOR,
+    _METERING + "DisputeService/RejectDispute": SPENDING_ROLES | _PROJECT | _OPERATOR,
+    _METERING + "DisputeService/IssueCredit": SPENDING_ROLES | _OPERATOR,
+    _METERING + "ReportService/ReadReport": BILLING_READ_ROLES | _PROJECT | _OPERATOR,
     "/grpc.health.v1.Health/Check": _CERTIFIED,
     "/grpc.health.v1.Health/List": _CERTIFIED,
     "/grpc.health.v1.Health/Watch": _CERTIFIED,

@@ -27,7 +27,7 @@ class BillingSystem:
         self.cluster = cluster
         self.home = install_node_examples(directory)
         contexts = self.json("auth", "context", "list")["contexts"]
-        context = next(each for each in contexts if each["name"] == "dev-billing")
+        context = next(each for each in contexts if each["name"] == "dev-billing-reader")
         names = {"FEDERATION": "endpoint", "SERVER_NAME": "server_name", "IDENTITY": "identity"}
         self.env = os.environ | {variable: context[key] for variable, key in names.items()}
         (self.home / "trust.policy").write_text(self.cli("bill", "metering", "trust"))

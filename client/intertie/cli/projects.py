@@ -136,7 +136,7 @@ def show(
     found = call_api(open_projects(ctx), lambda client: client.get(project))
     admin = open_admin(ctx)
     related: list[RelatedList[Any]] = []
-    if admin.role is not Role.BILLING:
+    if admin.role not in (Role.BILLING, Role.BILLING_READER):
         related.append(_homes(found, _regions(ctx)))
         people = fetch_all(admin, lambda client: client.list_members(found.id))
         related.append(RelatedList("Members", members.MEMBERS, people))

@@ -20,6 +20,7 @@ _TOKENS: Mapping[Role, str] = {
     Role.PROJECT: "client --project {project} --name {name}",
     Role.ADMIN: "admin --name {name}",
     Role.BILLING: "billing --name {name}",
+    Role.BILLING_READER: "billing-reader --name {name}",
 }
 """Arguments of `intertie admin token create --role` for the roles that join with a token."""
 

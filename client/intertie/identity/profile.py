@@ -26,6 +26,7 @@ LEAF_TTL_MS: Mapping[Role, int] = {
     Role.PROJECT: 12 * HOUR_MS,
     Role.OPERATOR: 12 * HOUR_MS,
     Role.BILLING: 12 * HOUR_MS,
+    Role.BILLING_READER: 12 * HOUR_MS,
     Role.WITNESS: 12 * HOUR_MS,
 }
 

@@ -18,7 +18,9 @@ MAX_ID_BYTES = 2048
 _REGION = re.compile(r"[a-z][a-z0-9-]{1,30}")
 _NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
-RESERVED_REGIONS = frozenset({"federation", "admin", "project", "billing", "witness", "here"})
+RESERVED_REGIONS = frozenset(
+    {"federation", "admin", "project", "billing", "billing-reader", "witness", "here"}
+)
 """A region with one of these names could issue the host names of federation identities."""
 
 
@@ -29,6 +31,8 @@ class Role(StrEnum):
     ADMIN = "admin"
     PROJECT = "project"
     BILLING = "billing"
+    BILLING_READER = "billing-reader"
+    """Reads all that `billing` reads, and changes nothing."""
     WITNESS = "witness"
     SCHEDULER = "scheduler"
     OPERATOR = "operator"
@@ -42,6 +46,7 @@ _FEDERATION_PATHS: Mapping[str, Role] = {
     "admin": Role.ADMIN,
     "project": Role.PROJECT,
     "billing": Role.BILLING,
+    "billing-reader": Role.BILLING_READER,
     "witness": Role.WITNESS,
 }
 _REGION_PATHS: Mapping[str, Role] = {
@@ -50,6 +55,15 @@ _REGION_PATHS: Mapping[str, Role] = {
     "node": Role.NODE,
 }
 _SEGMENTS: Mapping[Role, int] = {Role.SCHEDULER: 1, Role.PROJECT: 3}
+
+SPENDING_ROLES = frozenset({Role.ADMIN, Role.BILLING})
+"""Roles that change what any payer owes: they close periods, issue credits and edit accounts."""
+
+BILLING_READ_ROLES = SPENDING_ROLES | {Role.BILLING_READER}
+"""Roles that read the usage, charges and invoices of all payers."""
+
+RENEWED_BY_FEDERATION = BILLING_READ_ROLES | {Role.PROJECT, Role.WITNESS}
+"""Roles that renew their certificates at the federation's enrollment service."""
 
 SERVING_ROLES = frozenset({Role.FEDERATION, Role.SCHEDULER, Role.WITNESS})
 """Roles that accept connections. Only their certificates may contain extra host names."""

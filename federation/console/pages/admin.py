@@ -79,10 +79,12 @@ async def create_token(visit: Visit) -> Response:
     """Create a join token and show it, which is possible only once."""
     form = await read_form(visit.request)
     try:
-        if form.get("role") not in ("region", "client", "admin", "billing"):
-            raise invalid("role", "must be region, client, admin or billing")
+        if form.get("role") not in ("region", "client", "admin", "billing", "billing-reader"):
+            raise invalid("role", "must be region, client, admin, billing or billing-reader")
+        is_reader = form["role"] == Role.BILLING_READER
         token = await AdminClient(visit.connection).create_token(
-            Purpose(form["role"]),
+            Purpose.BILLING if is_reader else Purpose(form["role"]),
+            read_only=is_reader,
             region=form.get("region", "").strip(),
             project=form.get("project", "").strip(),
             member=form.get("member", "").strip(),

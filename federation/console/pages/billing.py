@@ -15,7 +15,7 @@ from intertie.billing.metering.intervals import month_of
 from intertie.billing.pricing.invoice import PAYLOAD_TYPE, Invoice
 from intertie.errors import IntertieError, invalid
 from intertie.formats.invoice import document_of, render_html
-from intertie.identity.spiffe import Role
+from intertie.identity.spiffe import BILLING_READ_ROLES, Role
 from intertie.model.account import format_amount
 from intertie.sdk.metering.client import MeteringClient
 from intertie.sdk.metering.grants import parse_keys
@@ -182,7 +182,7 @@ SECTION = NavigationSection(
     title=translatable("Billing"),
     free_title=translatable("Usage"),
     path="/billing",
-    roles=(Role.PROJECT, Role.ADMIN, Role.BILLING),
+    roles={Role.PROJECT, *BILLING_READ_ROLES},
     pages={
         "GET /billing": show_spending,
         "GET /billing/usage.csv": export_usage,

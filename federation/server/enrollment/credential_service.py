@@ -27,7 +27,7 @@ from intertie.identity.location import check_location
 from intertie.identity.profile import CA_TTL_MS
 from intertie.identity.public_keys import key_digest
 from intertie.identity.serials import credential_of
-from intertie.identity.spiffe import Role, parse
+from intertie.identity.spiffe import RENEWED_BY_FEDERATION, Role, parse
 from intertie.model.members import MemberRole
 from intertie.model.units import DAY_MS
 from intertie.wire.scalars import fill_timestamp
@@ -115,7 +115,7 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
         project = request.role.partition("/")[2]
         require_manager(self._members.tasks, caller(), project, "create this service account")
         if not re.fullmatch(ROLE_PATTERN, request.role):
-            raise invalid("role", "must be project/PROJECT, billing or admin.")
+            raise invalid("role", "must be project/PROJECT, billing-reader, billing or admin.")
         subject = self._subject(request.role, request.member)
         check_location(request.location, parse(subject, enrollment.access.trust_domain).role)
         self._members.check_invitation(caller(), subject, MemberRole.SERVICE)
@@ -200,7 +200,7 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
         )
         if credential_of(proof.identity.serial):
             return await self._credentials.refresh_with_key(proof)
-        if proof.identity.role not in (Role.ADMIN, Role.PROJECT, Role.BILLING, Role.WITNESS):
+        if proof.identity.role not in RENEWED_BY_FEDERATION:
             raise credential_error(f"{proof.identity} cannot refresh at the federation.")
         # The presented certificate may be forged, or an earlier one with another location.
         recorded = await self._enrollment.registry.issuance(str(proof.identity))

@@ -136,7 +136,8 @@ def login_of(claims: dict[str, Any]) -> str:
 def roles_of(claims: dict[str, Any], settings: OidcSection) -> tuple[str, ...]:
     """Return the roles that the user's groups grant, least privileged first."""
     roles = dict.fromkeys(role.replace(_MANAGER, "project/") for role in _granted(claims, settings))
-    return tuple(sorted(roles, key=lambda role: (role == "admin", role == "billing")))
+    privilege = {"billing-reader": 1, "billing": 2, "admin": 3}
+    return tuple(sorted(roles, key=lambda role: privilege.get(role, 0)))
 
 
 def _granted(claims: dict[str, Any], settings: OidcSection) -> list[str]:

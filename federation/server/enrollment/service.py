@@ -21,7 +21,7 @@ from intertie.identity.join_string import Purpose, hash_secret, new_join_string
 from intertie.identity.key_proof import credential_error
 from intertie.identity.location import check_location
 from intertie.identity.serials import credential_of
-from intertie.identity.spiffe import parse, region_trust_domain
+from intertie.identity.spiffe import Role, parse, region_trust_domain
 from intertie.model.members import MemberRole
 from intertie.model.names import PROJECT
 from intertie.model.units import HOUR_MS
@@ -77,6 +77,8 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
             warning = self._members.check_invitation(caller(), subject, MemberRole.MEMBER)
         if request.manager and purpose is not Purpose.CLIENT:
             raise invalid("manager", f"must be omitted for a {purpose}.")
+        if request.read_only and purpose is not Purpose.BILLING:
+            raise invalid("read_only", f"must be omitted for a {purpose}.")
         if purpose is Purpose.REGION:
             enrollment.check_region(request.region)
             if taken := region_name_error(request.region, self._members.tasks.core.projects.exists):
@@ -246,9 +248,10 @@ def _subject(purpose: Purpose, request: pb.CreateJoinTokenRequest, trust_domain:
         raise invalid("project", f"{request.project[:80]!r} does not match {PROJECT.pattern}.")
     if purpose is Purpose.REGION:
         return f"spiffe://{region_trust_domain(request.region, trust_domain)}/scheduler"
+    billing_role = Role.BILLING_READER if request.read_only else Role.BILLING
     path = {
         Purpose.CLIENT: f"project/{request.project}/{request.member}",
         Purpose.ADMIN: f"admin/{request.member}",
-        Purpose.BILLING: f"billing/{request.member}",
+        Purpose.BILLING: f"{billing_role}/{request.member}",
     }[purpose]
     return str(parse(f"spiffe://{trust_domain}/{path}", trust_domain))

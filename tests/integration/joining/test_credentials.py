@@ -16,6 +16,7 @@ from intertie.base.values import changed
 from intertie.errors import Exit, IntertieError, Reason
 from intertie.identity.authority import create_root, new_key
 from intertie.identity.issue import create_csr, issue
+from intertie.identity.join_string import parse_join_string
 from intertie.identity.load import CREDENTIAL_VARIABLE, PENDING_KEY, load, write_identity
 from intertie.identity.pending_key import load_or_create_key
 from intertie.model.spec import RunSpec, TaskSpec
@@ -102,6 +103,29 @@ def test_refreshes_are_limited_per_credential(
     harness.cli("auth", "whoami", config="first/none.toml")
     refused = harness.cli("auth", "whoami", config="second/none.toml", expect=UNAVAILABLE)
     assert "within a minute" in refused.output
+
+
+def test_billing_reader_cannot_spend_and_status_names_the_accounts_that_can(
+    harness: JoinHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def spenders() -> list[str]:
+        conditions = harness.json("status")["conditions"]
+        return [each["have"].split()[0] for each in conditions if each["name"] == "service account"]
+
+    reader = service_account(harness, "billing-reader")
+    assert spenders() == []
+    spender = parse_join_string(service_account(harness, "billing"))
+    assert spenders() == ["billing/job"]
+    harness.cli("auth", "credential", "revoke", spender.credential_id, "--reason", "it only reads")
+    assert spenders() == []
+
+    monkeypatch.setenv(CREDENTIAL_VARIABLE, reader)
+    for command in (("metering", "trust"), ("disputes",), ("account", "show"), ("usage",)):
+        harness.cli("bill", *command, config="erp/none.toml")
+    credit = ("credit", "projects/demo/tasks/x", "--amount", "1000000 EUR", "--reason", "a gift")
+    for change in (credit, ("close", "--early"), ("account", "create", "acme")):
+        refused = harness.cli("bill", *change, config="erp/none.toml", expect=DENIED)
+        assert "billing-reader" in refused.output
 
 
 def test_lost_response_is_not_taken_for_a_replay(harness: JoinHarness) -> None:

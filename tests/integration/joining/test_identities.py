@@ -63,13 +63,14 @@ def test_user_joins_and_the_client_renews_its_certificate(harness: JoinHarness) 
     assert listed["serial"] == serial(identity)
 
 
-def test_repeated_join_creates_one_identity(harness: JoinHarness) -> None:
-    token = harness.token("billing", "--name", "erp")
+@pytest.mark.parametrize("role", ["billing", "billing-reader"])
+def test_repeated_join_creates_one_identity(harness: JoinHarness, role: str) -> None:
+    token = harness.token(role, "--name", "erp")
     for _ in range(2):
         assert (
-            f"joined as spiffe://{TD}/billing/erp" in harness.join(token, config="erp.toml").stdout
+            f"joined as spiffe://{TD}/{role}/erp" in harness.join(token, config="erp.toml").stdout
         )
-    assert harness.json("auth", "whoami", config="erp.toml")["role"] == "billing"
+    assert harness.json("auth", "whoami", config="erp.toml")["role"] == role
     assert len(harness.json("admin", "identity", "list")["identities"]) == 1
 
 

@@ -25,6 +25,7 @@ IDS = {
     Role.ADMIN: f"spiffe://{TD}/admin/ann",
     Role.PROJECT: f"spiffe://{TD}/project/genome/bob",
     Role.BILLING: f"spiffe://{TD}/billing/erp",
+    Role.BILLING_READER: f"spiffe://{TD}/billing-reader/erp",
     Role.WITNESS: f"spiffe://{TD}/witness/w1",
     Role.SCHEDULER: f"spiffe://eu.{TD}/scheduler",
     Role.OPERATOR: f"spiffe://eu.{TD}/operator/olga",
@@ -74,6 +75,16 @@ def test_rule_admits_only_its_roles(method: str) -> None:
             rule.check(identity(role))
         wanted = Reason.UNAUTHENTICATED if role is Role.ANONYMOUS else Reason.PERMISSION_DENIED
         assert caught.value.reason is wanted
+
+
+def test_billing_reader_has_every_read_of_billing_and_changes_only_its_own_login() -> None:
+    def methods(role: Role) -> set[str]:
+        return {method.rpartition("/")[2] for method, roles in METHODS.items() if role in roles}
+
+    verbs = ("Get", "List", "Pull", "Follow", "Read", "Watch", "Check", "WhoAmI", "ServerRefl")
+    reads = {method for method in methods(Role.BILLING) if method.startswith(verbs)}
+    own_login = {"RenewCertificate", "RevokeCredential", "CreateConsoleLink"}
+    assert methods(Role.BILLING_READER) == reads | own_login
 
 
 def test_billing_reads_metering_and_nothing_else() -> None:

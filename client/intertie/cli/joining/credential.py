@@ -37,7 +37,9 @@ CREDENTIALS: View[Credential] = View(
 def create(
     ctx: typer.Context,
     name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the program.")],
-    role: Annotated[str, typer.Option(help="project/ID, billing or admin.")],
+    role: Annotated[
+        str, typer.Option(help="project/ID, billing-reader, billing (can spend) or admin.")
+    ],
     ttl: Annotated[str, typer.Option(help="Lifetime of the secret.")] = "365d",
     location: UserLocation = "",
     output: Output = Format.TABLE,

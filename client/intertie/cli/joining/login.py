@@ -34,7 +34,8 @@ def login(
         str, typer.Option(help="Pin of the root CA, from `intertie admin ca show`.")
     ] = "",
     role: Annotated[
-        str, typer.Option(help="project/ID, billing or admin. Default: your least privileged.")
+        str,
+        typer.Option(help="project/ID, billing-reader, billing or admin. Default: the lowest."),
     ] = "",
     no_browser: Annotated[
         bool, typer.Option("--no-browser", help="Use a browser elsewhere. The default over SSH.")

@@ -36,6 +36,13 @@ class TokenRole(StrEnum):
     MANAGER = "manager"
     ADMIN = "admin"
     BILLING = "billing"
+    BILLING_READER = "billing-reader"
+
+    @property
+    def purpose(self) -> Purpose:
+        """The kind of token. A manager and a reader are variants of another kind."""
+        variants = {TokenRole.MANAGER: Purpose.CLIENT, TokenRole.BILLING_READER: Purpose.BILLING}
+        return variants.get(self) or Purpose(self.value)
 
 
 TOKENS: View[JoinToken] = View(
@@ -121,7 +128,8 @@ def create(
     async def call() -> JoinToken:
         async with open_admin(ctx) as client:
             return await client.create_token(
-                Purpose.CLIENT if role is TokenRole.MANAGER else Purpose(role.value),
+                role.purpose,
+                read_only=role is TokenRole.BILLING_READER,
                 manager=role is TokenRole.MANAGER,
                 region=region,
                 project=project,

@@ -81,6 +81,7 @@ class AdminClient(ServiceClient):
         pre_approved: bool = False,
         location: str = "",
         manager: bool = False,
+        read_only: bool = False,
     ) -> JoinToken:
         """Create a join token.
 
@@ -93,6 +94,7 @@ class AdminClient(ServiceClient):
             pre_approved: Let a region join without a separate approval.
             location: Jurisdiction path from which a user reads results, for residency.
             manager: Make the user a manager of the project.
+            read_only: Grant the role `billing-reader`, for a billing token.
 
         Returns:
             The token with its secret, which cannot be retrieved again.
@@ -103,6 +105,7 @@ class AdminClient(ServiceClient):
             project=project,
             member=member,
             pre_approved=pre_approved,
+            read_only=read_only,
             location=location,
             manager=manager,
             request_id=self._ids.uuid7(),
@@ -129,7 +132,7 @@ class AdminClient(ServiceClient):
     async def create_service_account(
         self, name: str, role: str, ttl_ms: int, *, location: str = ""
     ) -> Credential:
-        """Create a credential for `project/ID`, `billing` or `admin`, with its secret."""
+        """Create a credential for `project/ID`, `billing-reader`, `billing` or `admin`."""
         request = credential_pb.CreateServiceAccountRequest(
             member=name, role=role, location=location, request_id=self._ids.uuid7()
         )

@@ -23,7 +23,7 @@ from intertie.identity.files import file_error
 from intertie.identity.issue import Issued
 from intertie.identity.load import IdentityDirectory, read_join_endpoints
 from intertie.identity.profile import is_from_future
-from intertie.identity.spiffe import Role
+from intertie.identity.spiffe import RENEWED_BY_FEDERATION, Role
 from intertie.transport.channels import Channels
 from intertie.transport.renewal import Renewal
 from intertie.transport.rpc_errors import error_from_rpc
@@ -32,8 +32,6 @@ POLL_INTERVAL_S = 1.0
 MAX_RETRY_DELAY_S = 60.0
 CLOSE_TIMEOUT_S = 5.0
 """How long `close` waits for a renewal in progress."""
-
-_FEDERATION_ROLES = frozenset({Role.PROJECT, Role.ADMIN, Role.BILLING, Role.WITNESS})
 
 
 class CertificateRenewer:
@@ -120,7 +118,9 @@ class CertificateRenewer:
     def _is_issuer(self) -> bool:
         identity = self._identity.current.identity
         regional = self._server_name.startswith("scheduler.")
-        return identity.role is Role.OPERATOR if regional else identity.role in _FEDERATION_ROLES
+        return (
+            identity.role is Role.OPERATOR if regional else identity.role in RENEWED_BY_FEDERATION
+        )
 
     async def _request_certificate(self, csr_pem: bytes) -> Issued:
         from intertie.identity.local_issuer import issue_locally

@@ -29,7 +29,7 @@ from intertie.billing.metering.grant_file import encode_grant_file, open_grant_f
 from intertie.billing.metering.observation import RunObservation
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
-from intertie.identity.spiffe import Role
+from intertie.identity.spiffe import BILLING_READ_ROLES, Role
 from serverlib.blobs.archive import Archive
 
 MAX_GRANTS = 1_000
@@ -155,4 +155,4 @@ def _path(digest: str) -> str:
 def _may_see(grant: Grant, identity: Identity) -> bool:
     if identity.role is Role.PROJECT:
         return identity.project in (grant.payer, grant.project)
-    return identity.role in (Role.ADMIN, Role.BILLING) or identity.region == grant.region
+    return identity.role in BILLING_READ_ROLES or identity.region == grant.region

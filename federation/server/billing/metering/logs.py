@@ -19,12 +19,11 @@ from intertie.billing.metering.log.witness import WitnessDecision
 from intertie.billing.metering.verify import region_of
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.identity import Identity
-from intertie.identity.spiffe import Role
+from intertie.identity.spiffe import BILLING_READ_ROLES, Role
 
 WITNESS = "federation"
 """The name of the federation's witness in the trust file."""
 _OF_ONE_REGION = frozenset({Role.SCHEDULER, Role.OPERATOR})
-_SEES_ALL = frozenset({Role.BILLING, Role.ADMIN})
 
 
 class MeteringHead(Protocol):
@@ -197,7 +196,7 @@ class LogCatalog:
 def is_visible(leaf: bytes, identity: Identity) -> bool:
     """Return whether a caller may read the content of an entry, not only its hash."""
     if (
-        identity.role in _SEES_ALL or identity.role in _OF_ONE_REGION
+        identity.role in BILLING_READ_ROLES or identity.role in _OF_ONE_REGION
     ):  # Access to the log is already checked.
         return True
     if identity.role is not Role.PROJECT:

@@ -30,7 +30,7 @@ from intertie.billing.reports.homes import BY_HOME
 from intertie.billing.reports.table import Columns, Page, Row, columns_of
 from intertie.billing.reports.usage import PAYBACK, SUM_COLUMNS
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.identity.spiffe import Role
+from intertie.identity.spiffe import BILLING_READ_ROLES, Role
 from intertie.model import money
 from intertie.model.days import day_of, month_after
 from intertie.model.names import LABEL_KEY
@@ -87,7 +87,7 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
             report = self._users
         if usage_by == "home":
             report = self._homes  # Every role may read its own part.
-        elif caller().role not in (Role.BILLING, Role.ADMIN, _ALSO_READ_BY.get(request.kind)):
+        elif caller().role not in (*BILLING_READ_ROLES, _ALSO_READ_BY.get(request.kind)):
             raise _denied("this report")
         month = request.month or month_of(self._clock.now().utc_ms)
         if not _MONTH.fullmatch(month):
@@ -260,4 +260,4 @@ def parse_amount(field: str, text: str) -> money.Money | None:
 
 def _denied(what: str) -> IntertieError:
     message = f"{caller()} may not read {what}."
-    return error(Reason.PERMISSION_DENIED, message, remedy="Use an identity with the billing role.")
+    return error(Reason.PERMISSION_DENIED, message, remedy="Use the role billing-reader.")

@@ -27,51 +27,51 @@ from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__
 from intertie.api.federation.v1 import join_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_join__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n3intertie/api/federation/v1/enrollment_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a%intertie/api/federation/v1/join.proto\"\xf8\x01\n\x16\x43reateJoinTokenRequest\x12\x38\n\x07purpose\x18\x01 \x01(\x0e\x32\'.intertie.api.federation.v1.JoinPurpose\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\x0f\n\x07project\x18\x03 \x01(\t\x12\x0e\n\x06member\x18\x04 \x01(\t\x12&\n\x03ttl\x18\x05 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x14\n\x0cpre_approved\x18\x06 \x01(\x08\x12\x12\n\nrequest_id\x18\x07 \x01(\t\x12\x10\n\x08location\x18\x08 \x01(\t\x12\x0f\n\x07manager\x18\t \x01(\x08\"\xee\x01\n\x12RequestJoinRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0f\n\x07\x63sr_pem\x18\x02 \x01(\x0c\x12\x14\n\x0cjurisdiction\x18\x03 \x01(\t\x12\r\n\x05hosts\x18\x04 \x03(\t\x12\x10\n\x08software\x18\x05 \x01(\t\x12\x14\n\x0cprotocol_min\x18\x06 \x01(\x05\x12\x14\n\x0cprotocol_max\x18\x07 \x01(\x05\x12\x15\n\rvalidate_only\x18\x08 \x01(\x08\x12>\n\rlog_key_proof\x18\t \x01(\x0b\x32\'.intertie.api.federation.v1.LogKeyProof\"C\n\x0bLogKeyProof\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x11\n\tsigned_ms\x18\x02 \x01(\x03\x12\x11\n\tsignature\x18\x03 \x01(\x0c\"-\n\x0eGetJoinRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05token\x18\x02 \x01(\t\"*\n\x17RenewCertificateRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\"\\\n\x15RevokeIdentityRequest\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x0e\n\x06serial\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"\xb6\x01\n\x03\x42\x61n\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x0e\n\x06serial\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x11\n\tbanned_by\x18\x04 \x01(\t\x12/\n\x0b\x63reate_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12:\n\x07removal\x18\n \x01(\x0b\x32).intertie.api.federation.v1.MemberRemoval\"\xc8\x01\n\x0eIssuedIdentity\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x12\n\nkey_sha256\x18\x02 \x01(\t\x12\x0e\n\x06serial\x18\x03 \x01(\t\x12.\n\nissue_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12/\n\x0b\x65xpire_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06\x62\x61nned\x18\x06 \x01(\x08\x12\x10\n\x08location\x18\x07 \x01(\t\">\n\x15ListIdentitiesRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"q\n\x16ListIdentitiesResponse\x12>\n\nidentities\x18\x01 \x03(\x0b\x32*.intertie.api.federation.v1.IssuedIdentity\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\x0f\n\rWhoAmIRequest\"\xa3\x01\n\x0eWhoAmIResponse\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\x12\x0f\n\x07project\x18\x03 \x01(\t\x12\x0e\n\x06region\x18\x04 \x01(\t\x12\x0e\n\x06serial\x18\x05 \x01(\t\x12/\n\x0b\x65xpire_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08location\x18\x07 \x01(\t\"v\n\rProjectMember\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x34\n\x04role\x18\x03 \x01(\x0e\x32&.intertie.api.federation.v1.MemberRole\x12\x10\n\x08\x62y_group\x18\x04 \x01(\x08\"K\n\x12ListMembersRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\"j\n\x13ListMembersResponse\x12:\n\x07members\x18\x01 \x03(\x0b\x32).intertie.api.federation.v1.ProjectMember\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"F\n\x13UpdateMemberRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06member\x18\x02 \x01(\t\x12\x0f\n\x07manager\x18\x03 \x01(\x08\"n\n\x13RemoveMemberRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06member\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x10\n\x08\x65nd_work\x18\x04 \x01(\x08\x12\x15\n\rvalidate_only\x18\x05 \x01(\x08\"\x9a\x01\n\rMemberRemoval\x12\x0c\n\x04keys\x18\x01 \x03(\t\x12\x18\n\x10service_accounts\x18\x02 \x03(\t\x12\r\n\x05tasks\x18\x03 \x03(\t\x12\x12\n\ntask_count\x18\x04 \x01(\x05\x12\x12\n\nworkspaces\x18\x05 \x03(\t\x12\x10\n\x08services\x18\x06 \x03(\t\x12\x18\n\x10was_last_manager\x18\x07 \x01(\x08*\x8c\x01\n\nMemberRole\x12\x1b\n\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x16\n\x12MEMBER_ROLE_MEMBER\x10\x01\x12\x17\n\x13MEMBER_ROLE_MANAGER\x10\x02\x12\x17\n\x13MEMBER_ROLE_SERVICE\x10\x03\x12\x17\n\x13MEMBER_ROLE_REMOVED\x10\x04\x32\xb5\x08\n\x11\x45nrollmentService\x12l\n\x0f\x43reateJoinToken\x12\x32.intertie.api.federation.v1.CreateJoinTokenRequest\x1a%.intertie.api.federation.v1.JoinToken\x12_\n\x0bRequestJoin\x12..intertie.api.federation.v1.RequestJoinRequest\x1a .intertie.api.federation.v1.Join\x12W\n\x07GetJoin\x12*.intertie.api.federation.v1.GetJoinRequest\x1a .intertie.api.federation.v1.Join\x12p\n\x10RenewCertificate\x12\x33.intertie.api.federation.v1.RenewCertificateRequest\x1a\'.intertie.api.federation.v1.Credentials\x12\x64\n\x0eRevokeIdentity\x12\x31.intertie.api.federation.v1.RevokeIdentityRequest\x1a\x1f.intertie.api.federation.v1.Ban\x12w\n\x0eListIdentities\x12\x31.intertie.api.federation.v1.ListIdentitiesRequest\x1a\x32.intertie.api.federation.v1.ListIdentitiesResponse\x12_\n\x06WhoAmI\x12).intertie.api.federation.v1.WhoAmIRequest\x1a*.intertie.api.federation.v1.WhoAmIResponse\x12n\n\x0bListMembers\x12..intertie.api.federation.v1.ListMembersRequest\x1a/.intertie.api.federation.v1.ListMembersResponse\x12j\n\x0cUpdateMember\x12/.intertie.api.federation.v1.UpdateMemberRequest\x1a).intertie.api.federation.v1.ProjectMember\x12j\n\x0cRemoveMember\x12/.intertie.api.federation.v1.RemoveMemberRequest\x1a).intertie.api.federation.v1.MemberRemovalb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n3intertie/api/federation/v1/enrollment_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a%intertie/api/federation/v1/join.proto\"\x8b\x02\n\x16\x43reateJoinTokenRequest\x12\x38\n\x07purpose\x18\x01 \x01(\x0e\x32\'.intertie.api.federation.v1.JoinPurpose\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\x0f\n\x07project\x18\x03 \x01(\t\x12\x0e\n\x06member\x18\x04 \x01(\t\x12&\n\x03ttl\x18\x05 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x14\n\x0cpre_approved\x18\x06 \x01(\x08\x12\x12\n\nrequest_id\x18\x07 \x01(\t\x12\x10\n\x08location\x18\x08 \x01(\t\x12\x0f\n\x07manager\x18\t \x01(\x08\x12\x11\n\tread_only\x18\n \x01(\x08\"\xee\x01\n\x12RequestJoinRequest\x12\r\n\x05token\x18\x01 \x01(\t\x12\x0f\n\x07\x63sr_pem\x18\x02 \x01(\x0c\x12\x14\n\x0cjurisdiction\x18\x03 \x01(\t\x12\r\n\x05hosts\x18\x04 \x03(\t\x12\x10\n\x08software\x18\x05 \x01(\t\x12\x14\n\x0cprotocol_min\x18\x06 \x01(\x05\x12\x14\n\x0cprotocol_max\x18\x07 \x01(\x05\x12\x15\n\rvalidate_only\x18\x08 \x01(\x08\x12>\n\rlog_key_proof\x18\t \x01(\x0b\x32\'.intertie.api.federation.v1.LogKeyProof\"C\n\x0bLogKeyProof\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x11\n\tsigned_ms\x18\x02 \x01(\x03\x12\x11\n\tsignature\x18\x03 \x01(\x0c\"-\n\x0eGetJoinRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05token\x18\x02 \x01(\t\"*\n\x17RenewCertificateRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\"\\\n\x15RevokeIdentityRequest\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x0e\n\x06serial\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x12\n\nrequest_id\x18\x04 \x01(\t\"\xb6\x01\n\x03\x42\x61n\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x0e\n\x06serial\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x11\n\tbanned_by\x18\x04 \x01(\t\x12/\n\x0b\x63reate_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12:\n\x07removal\x18\n \x01(\x0b\x32).intertie.api.federation.v1.MemberRemoval\"\xc8\x01\n\x0eIssuedIdentity\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x12\n\nkey_sha256\x18\x02 \x01(\t\x12\x0e\n\x06serial\x18\x03 \x01(\t\x12.\n\nissue_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12/\n\x0b\x65xpire_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06\x62\x61nned\x18\x06 \x01(\x08\x12\x10\n\x08location\x18\x07 \x01(\t\">\n\x15ListIdentitiesRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"q\n\x16ListIdentitiesResponse\x12>\n\nidentities\x18\x01 \x03(\x0b\x32*.intertie.api.federation.v1.IssuedIdentity\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"\x0f\n\rWhoAmIRequest\"\xa3\x01\n\x0eWhoAmIResponse\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\x12\x0f\n\x07project\x18\x03 \x01(\t\x12\x0e\n\x06region\x18\x04 \x01(\t\x12\x0e\n\x06serial\x18\x05 \x01(\t\x12/\n\x0b\x65xpire_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08location\x18\x07 \x01(\t\"v\n\rProjectMember\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x34\n\x04role\x18\x03 \x01(\x0e\x32&.intertie.api.federation.v1.MemberRole\x12\x10\n\x08\x62y_group\x18\x04 \x01(\x08\"K\n\x12ListMembersRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\"j\n\x13ListMembersResponse\x12:\n\x07members\x18\x01 \x03(\x0b\x32).intertie.api.federation.v1.ProjectMember\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"F\n\x13UpdateMemberRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06member\x18\x02 \x01(\t\x12\x0f\n\x07manager\x18\x03 \x01(\x08\"n\n\x13RemoveMemberRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06member\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x10\n\x08\x65nd_work\x18\x04 \x01(\x08\x12\x15\n\rvalidate_only\x18\x05 \x01(\x08\"\x9a\x01\n\rMemberRemoval\x12\x0c\n\x04keys\x18\x01 \x03(\t\x12\x18\n\x10service_accounts\x18\x02 \x03(\t\x12\r\n\x05tasks\x18\x03 \x03(\t\x12\x12\n\ntask_count\x18\x04 \x01(\x05\x12\x12\n\nworkspaces\x18\x05 \x03(\t\x12\x10\n\x08services\x18\x06 \x03(\t\x12\x18\n\x10was_last_manager\x18\x07 \x01(\x08*\x8c\x01\n\nMemberRole\x12\x1b\n\x17MEMBER_ROLE_UNSPECIFIED\x10\x00\x12\x16\n\x12MEMBER_ROLE_MEMBER\x10\x01\x12\x17\n\x13MEMBER_ROLE_MANAGER\x10\x02\x12\x17\n\x13MEMBER_ROLE_SERVICE\x10\x03\x12\x17\n\x13MEMBER_ROLE_REMOVED\x10\x04\x32\xb5\x08\n\x11\x45nrollmentService\x12l\n\x0f\x43reateJoinToken\x12\x32.intertie.api.federation.v1.CreateJoinTokenRequest\x1a%.intertie.api.federation.v1.JoinToken\x12_\n\x0bRequestJoin\x12..intertie.api.federation.v1.RequestJoinRequest\x1a .intertie.api.federation.v1.Join\x12W\n\x07GetJoin\x12*.intertie.api.federation.v1.GetJoinRequest\x1a .intertie.api.federation.v1.Join\x12p\n\x10RenewCertificate\x12\x33.intertie.api.federation.v1.RenewCertificateRequest\x1a\'.intertie.api.federation.v1.Credentials\x12\x64\n\x0eRevokeIdentity\x12\x31.intertie.api.federation.v1.RevokeIdentityRequest\x1a\x1f.intertie.api.federation.v1.Ban\x12w\n\x0eListIdentities\x12\x31.intertie.api.federation.v1.ListIdentitiesRequest\x1a\x32.intertie.api.federation.v1.ListIdentitiesResponse\x12_\n\x06WhoAmI\x12).intertie.api.federation.v1.WhoAmIRequest\x1a*.intertie.api.federation.v1.WhoAmIResponse\x12n\n\x0bListMembers\x12..intertie.api.federation.v1.ListMembersRequest\x1a/.intertie.api.federation.v1.ListMembersResponse\x12j\n\x0cUpdateMember\x12/.intertie.api.federation.v1.UpdateMemberRequest\x1a).intertie.api.federation.v1.ProjectMember\x12j\n\x0cRemoveMember\x12/.intertie.api.federation.v1.RemoveMemberRequest\x1a).intertie.api.federation.v1.MemberRemovalb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.enrollment_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_MEMBERROLE']._serialized_start=2330
-  _globals['_MEMBERROLE']._serialized_end=2470
+  _globals['_MEMBERROLE']._serialized_start=2349
+  _globals['_MEMBERROLE']._serialized_end=2489
   _globals['_CREATEJOINTOKENREQUEST']._serialized_start=188
-  _globals['_CREATEJOINTOKENREQUEST']._serialized_end=436
-  _globals['_REQUESTJOINREQUEST']._serialized_start=439
-  _globals['_REQUESTJOINREQUEST']._serialized_end=677
-  _globals['_LOGKEYPROOF']._serialized_start=679
-  _globals['_LOGKEYPROOF']._serialized_end=746
-  _globals['_GETJOINREQUEST']._serialized_start=748
-  _globals['_GETJOINREQUEST']._serialized_end=793
-  _globals['_RENEWCERTIFICATEREQUEST']._serialized_start=795
-  _globals['_RENEWCERTIFICATEREQUEST']._serialized_end=837
-  _globals['_REVOKEIDENTITYREQUEST']._serialized_start=839
-  _globals['_REVOKEIDENTITYREQUEST']._serialized_end=931
-  _globals['_BAN']._serialized_start=934
-  _globals['_BAN']._serialized_end=1116
-  _globals['_ISSUEDIDENTITY']._serialized_start=1119
-  _globals['_ISSUEDIDENTITY']._serialized_end=1319
-  _globals['_LISTIDENTITIESREQUEST']._serialized_start=1321
-  _globals['_LISTIDENTITIESREQUEST']._serialized_end=1383
-  _globals['_LISTIDENTITIESRESPONSE']._serialized_start=1385
-  _globals['_LISTIDENTITIESRESPONSE']._serialized_end=1498
-  _globals['_WHOAMIREQUEST']._serialized_start=1500
-  _globals['_WHOAMIREQUEST']._serialized_end=1515
-  _globals['_WHOAMIRESPONSE']._serialized_start=1518
-  _globals['_WHOAMIRESPONSE']._serialized_end=1681
-  _globals['_PROJECTMEMBER']._serialized_start=1683
-  _globals['_PROJECTMEMBER']._serialized_end=1801
-  _globals['_LISTMEMBERSREQUEST']._serialized_start=1803
-  _globals['_LISTMEMBERSREQUEST']._serialized_end=1878
-  _globals['_LISTMEMBERSRESPONSE']._serialized_start=1880
-  _globals['_LISTMEMBERSRESPONSE']._serialized_end=1986
-  _globals['_UPDATEMEMBERREQUEST']._serialized_start=1988
-  _globals['_UPDATEMEMBERREQUEST']._serialized_end=2058
-  _globals['_REMOVEMEMBERREQUEST']._serialized_start=2060
-  _globals['_REMOVEMEMBERREQUEST']._serialized_end=2170
-  _globals['_MEMBERREMOVAL']._serialized_start=2173
-  _globals['_MEMBERREMOVAL']._serialized_end=2327
-  _globals['_ENROLLMENTSERVICE']._serialized_start=2473
-  _globals['_ENROLLMENTSERVICE']._serialized_end=3550
+  _globals['_CREATEJOINTOKENREQUEST']._serialized_end=455
+  _globals['_REQUESTJOINREQUEST']._serialized_start=458
+  _globals['_REQUESTJOINREQUEST']._serialized_end=696
+  _globals['_LOGKEYPROOF']._serialized_start=698
+  _globals['_LOGKEYPROOF']._serialized_end=765
+  _globals['_GETJOINREQUEST']._serialized_start=767
+  _globals['_GETJOINREQUEST']._serialized_end=812
+  _globals['_RENEWCERTIFICATEREQUEST']._serialized_start=814
+  _globals['_RENEWCERTIFICATEREQUEST']._serialized_end=856
+  _globals['_REVOKEIDENTITYREQUEST']._serialized_start=858
+  _globals['_REVOKEIDENTITYREQUEST']._serialized_end=950
+  _globals['_BAN']._serialized_start=953
+  _globals['_BAN']._serialized_end=1135
+  _globals['_ISSUEDIDENTITY']._serialized_start=1138
+  _globals['_ISSUEDIDENTITY']._serialized_end=1338
+  _globals['_LISTIDENTITIESREQUEST']._serialized_start=1340
+  _globals['_LISTIDENTITIESREQUEST']._serialized_end=1402
+  _globals['_LISTIDENTITIESRESPONSE']._serialized_start=1404
+  _globals['_LISTIDENTITIESRESPONSE']._serialized_end=1517
+  _globals['_WHOAMIREQUEST']._serialized_start=1519
+  _globals['_WHOAMIREQUEST']._serialized_end=1534
+  _globals['_WHOAMIRESPONSE']._serialized_start=1537
+  _globals['_WHOAMIRESPONSE']._serialized_end=1700
+  _globals['_PROJECTMEMBER']._serialized_start=1702
+  _globals['_PROJECTMEMBER']._serialized_end=1820
+  _globals['_LISTMEMBERSREQUEST']._serialized_start=1822
+  _globals['_LISTMEMBERSREQUEST']._serialized_end=1897
+  _globals['_LISTMEMBERSRESPONSE']._serialized_start=1899
+  _globals['_LISTMEMBERSRESPONSE']._serialized_end=2005
+  _globals['_UPDATEMEMBERREQUEST']._serialized_start=2007
+  _globals['_UPDATEMEMBERREQUEST']._serialized_end=2077
+  _globals['_REMOVEMEMBERREQUEST']._serialized_start=2079
+  _globals['_REMOVEMEMBERREQUEST']._serialized_end=2189
+  _globals['_MEMBERREMOVAL']._serialized_start=2192
+  _globals['_MEMBERREMOVAL']._serialized_end=2346
+  _globals['_ENROLLMENTSERVICE']._serialized_start=2492
+  _globals['_ENROLLMENTSERVICE']._serialized_end=3569
 # @@protoc_insertion_point(module_scope)

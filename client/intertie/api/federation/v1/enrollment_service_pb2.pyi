@@ -26,7 +26,7 @@ MEMBER_ROLE_SERVICE: MemberRole
 MEMBER_ROLE_REMOVED: MemberRole
 
 class CreateJoinTokenRequest(_message.Message):
-    __slots__ = ("purpose", "region", "project", "member", "ttl", "pre_approved", "request_id", "location", "manager")
+    __slots__ = ("purpose", "region", "project", "member", "ttl", "pre_approved", "request_id", "location", "manager", "read_only")
     PURPOSE_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
     PROJECT_FIELD_NUMBER: _ClassVar[int]
@@ -36,6 +36,7 @@ class CreateJoinTokenRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
     MANAGER_FIELD_NUMBER: _ClassVar[int]
+    READ_ONLY_FIELD_NUMBER: _ClassVar[int]
     purpose: _join_pb2.JoinPurpose
     region: str
     project: str
@@ -45,7 +46,8 @@ class CreateJoinTokenRequest(_message.Message):
     request_id: str
     location: str
     manager: bool
-    def __init__(self, purpose: _Optional[_Union[_join_pb2.JoinPurpose, str]] = ..., region: _Optional[str] = ..., project: _Optional[str] = ..., member: _Optional[str] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., pre_approved: bool = ..., request_id: _Optional[str] = ..., location: _Optional[str] = ..., manager: bool = ...) -> None: ...
+    read_only: bool
+    def __init__(self, purpose: _Optional[_Union[_join_pb2.JoinPurpose, str]] = ..., region: _Optional[str] = ..., project: _Optional[str] = ..., member: _Optional[str] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., pre_approved: bool = ..., request_id: _Optional[str] = ..., location: _Optional[str] = ..., manager: bool = ..., read_only: bool = ...) -> None: ...
 
 class RequestJoinRequest(_message.Message):
     __slots__ = ("token", "csr_pem", "jurisdiction", "hosts", "software", "protocol_min", "protocol_max", "validate_only", "log_key_proof")
