@@ -27,6 +27,7 @@ from intertie.base.clock import SystemClock
 from intertie.base.garbage_collection import tune_for_service
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
+from intertie.model.features import declared_features
 from intertie.model.federation_session import RegionHello
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.spec import (
@@ -126,6 +127,7 @@ def summary_of(number: int, revision: int, rng: random.Random) -> Summary:
                 free_blocks=blocks,
                 software={"cuda": "12.4", "python": "3.11"},
                 tags={"interconnect": "nvlink" if slot % 2 else "pcie"},
+                features=declared_features(),
             )
         )
     region = region_of(number)
@@ -161,6 +163,7 @@ class Setup:
                 software="0.1.0",
                 protocol_min=1,
                 protocol_max=1,
+                features=declared_features(),
             )
             member = self.fleet.attach(number + 1, hello, self.now)
             self.fleet.update(member, summary=summary, summary_ns=self.now.boot_ns)

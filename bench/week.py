@@ -23,6 +23,7 @@ from bench.datasets import DATA
 from bench.harness import Figure, quantile, report, require
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
+from intertie.model.features import declared_features
 from intertie.model.meters import DEVICE_METER
 from intertie.model.money import NANOS, Money
 from intertie.model.pool import Device, NodeCapability
@@ -52,6 +53,7 @@ NODE = NodeCapability(
         Device(index=n, uuid=f"gpu-{n}", vendor="nvidia", model="A100", memory=80 << 30)
         for n in range(8)
     ),
+    features=declared_features(),
 )
 JOBS = DATA / "traces" / "philly_jobs.csv.gz"
 ROUND_TRIPS = DATA / "regions" / "rtt_ms.csv.gz"

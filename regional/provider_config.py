@@ -6,6 +6,7 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, Field, model_validator
 
+from intertie.model.features import declared_features
 from intertie.model.names import PROJECT
 from intertie.model.pilots import PILOT_ARGUMENTS
 from intertie.model.pool import NodeCapability
@@ -118,6 +119,7 @@ class ProviderSection(Section):
             architecture=self.architecture,
             devices=nominal_devices(self.accelerators),
             software=self.software,
+            features=declared_features(),
             # Until a pilot has reported otherwise.
             sandbox_tags={"gang_directories": "shared", "build_layers": "true"},
         )

@@ -14,6 +14,7 @@ from edge_agent.fingerprint.model import (
     Probe,
     Software,
 )
+from intertie.model.features import declared_features
 from intertie.model.pool import NodeCapability
 from intertie.model.units import MIB
 
@@ -37,6 +38,7 @@ def node_capability(probes: NodeProbes) -> NodeCapability:
         kernel=host.kernel if host else "",
         hostname=host.hostname if host else "",
         probe_details=dict(_findings(probes)),
+        features=declared_features(),
     )
 
 

@@ -193,6 +193,9 @@ def _check_assignment(assignment: Assignment, spec: TaskSpec) -> None:
         raise _invalid(f"assign.deadline_ms: {assignment.deadline_ms} is out of range")
     if ID.fullmatch(assignment.principal) is None:
         raise _invalid("assign.principal: is not an opaque ID")
+    commit = assignment.git_commit
+    if len(commit) > limits.MAX_ANNOTATION_BYTES or "\0" in commit:
+        raise _invalid("assign.git_commit: is not the value of an annotation")
     if assignment.queue.weight < 1:
         raise _invalid("assign.queue.weight: must be at least 1")
     last_seen = assignment.last_seen

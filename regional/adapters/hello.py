@@ -1,5 +1,6 @@
 """Build the first message of a federation session."""
 
+from intertie.model.features import declared_features
 from intertie.model.federation_session import RegionHello
 from intertie.model.gateway import Gateway
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
@@ -36,4 +37,5 @@ def region_hello(
         changes_runs=True,
         takes_last_disks=True,
         max_project_bytes=config.project_space(),
+        features=declared_features(),
     )

@@ -111,6 +111,7 @@ def _groups(node_class: NodeClass) -> Iterator[NodeGroup]:
         architecture=node_class.architecture,
         devices=devices,
         software=node_class.software,
+        features=node_class.features,
     )
     remaining = node_class.nodes
     for at in (*node_class.locations, NodesAt(Location(), remaining)):

@@ -27,6 +27,7 @@ from intertie.model.agent_session import (
     UsageSample,
 )
 from intertie.model.evidence import Evidence
+from intertie.model.features import declared_features
 from intertie.model.federation_session import (
     Assignment,
     FederationHello,
@@ -190,6 +191,7 @@ class SingleRegion:
             software="1",
             protocol_min=1,
             protocol_max=1,
+            features=declared_features(),
         )
         welcome = FederationHello(replica="fed-1", software="1", protocol=1, generation=1)
         self.correlation_ids += 1

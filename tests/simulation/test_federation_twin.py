@@ -11,6 +11,7 @@ from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList, PriceRule
 from intertie.billing.pricing.schedule import Schedule
 from intertie.errors import IntertieError
+from intertie.model.features import declared_features
 from intertie.model.lending import Hours, Lending
 from intertie.model.meters import DEVICE_METER
 from intertie.model.money import NANOS, Money
@@ -41,7 +42,14 @@ MONDAY_MS = 1_780_272_000_000
 GPUS = tuple(
     Device(index=n, uuid=f"g{n}", vendor="nvidia", model="A100", memory=1 << 36) for n in range(4)
 )
-NODE = NodeCapability(cpu=64_000, memory=1 << 38, disk=1 << 40, architecture="x86_64", devices=GPUS)
+NODE = NodeCapability(
+    cpu=64_000,
+    memory=1 << 38,
+    disk=1 << 40,
+    architecture="x86_64",
+    devices=GPUS,
+    features=declared_features(),
+)
 Task = tuple[TaskSpec, Arrival]
 
 

@@ -33,6 +33,7 @@ from intertie.billing.pricing.ceiling import NO_CEILING, PriceCeiling
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.arrays import array_id_of, uncreated_member
 from intertie.model.dependencies import upstreams_of
+from intertie.model.features import declared_features
 from intertie.model.federation_session import (
     AssignAck,
     FederationHello,
@@ -97,7 +98,7 @@ def make_node_class(**changes: Any) -> NodeClass:
         "free_memory": 32 << 30,
         "free_disk": 100 << 40,
     }
-    return NodeClass(**(fields | changes))
+    return NodeClass(**({"features": declared_features()} | fields | changes))
 
 
 def make_gpu_class() -> NodeClass:
@@ -315,6 +316,7 @@ class CoreHarness:
             )
             if self.serves
             else None,
+            features=declared_features(),
         )
         welcome = FederationHello(
             replica="r1", software="0.1.0", protocol=PROTOCOL_MAX, generation=1

@@ -17,6 +17,7 @@ from intertie.model.agent_session import (
     StartRun,
     UsageSample,
 )
+from intertie.model.features import declared_features
 from intertie.model.federation_session import Assignment, FromFederation, LeaseGrant, ResyncDone
 from intertie.model.pilots import PilotStatus
 from intertie.model.pool import Device, NodeCapability, Summary
@@ -48,7 +49,9 @@ from serverlib.runtime.runtime import LoadedRow
 START_NS, START_MS = 10**12, 1_800_000_000_000
 SITE = Site(region="eu", jurisdiction="DE/DE-HE/fra1", incarnation="r1", max_queue=100)
 TIMING = Timing(agent_lease_ms=6_000, kill_ms=2_000, unknown_after_ms=3_000)
-CAPABILITY = NodeCapability(cpu=4_000, memory=8 << 30, disk=64 << 30, architecture="x86_64")
+CAPABILITY = NodeCapability(
+    cpu=4_000, memory=8 << 30, disk=64 << 30, architecture="x86_64", features=declared_features()
+)
 
 
 M = TypeVar("M")

@@ -14,10 +14,9 @@ from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.cli.tasks.sweep_view import print_csv
 from intertie.formats.sweep import MAX_METRICS, SweepMember, SweepTable, parse_metrics
-from intertie.formats.task_record import git_commit
 from intertie.model.agent_session import StartRun, UsageSample
 from intertie.model.devices import DeviceSample
-from intertie.model.run_record import MAX_POINTS, UsagePoint, combined, usage_series
+from intertie.model.run_record import MAX_POINTS, UsagePoint, combined, git_commit, usage_series
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.task import Task
 from intertie.model.token import Epoch, Token

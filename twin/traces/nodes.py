@@ -10,6 +10,7 @@ from pathlib import Path
 from intertie.base.values import Value
 from intertie.errors import invalid
 from intertie.formats.snapshot_file import read_file
+from intertie.model.features import declared_features
 from intertie.model.pool import Device, NodeCapability
 from intertie.rules.capability.simulated import nominal_devices
 from intertie.rules.scheduling.snapshot import NodeGroup
@@ -139,5 +140,10 @@ def _node(model: str, gpus: int, cpu: int, memory: int) -> NodeCapability:
             for i in range(gpus)
         )
     return NodeCapability(
-        cpu=cpu, memory=memory, disk=AMPLE_BYTES, architecture="x86_64", devices=devices
+        cpu=cpu,
+        memory=memory,
+        disk=AMPLE_BYTES,
+        architecture="x86_64",
+        devices=devices,
+        features=declared_features(),
     )

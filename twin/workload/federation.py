@@ -22,6 +22,7 @@ from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import invalid
 from intertie.model import federation_session as protocol
+from intertie.model.features import declared_features
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority
 from intertie.model.states import Outcome, RegionState, TaskState
@@ -154,6 +155,7 @@ class FederationSimulation:
             software="",
             protocol_min=1,
             protocol_max=1,
+            features=declared_features(),
         )
         welcome = protocol.FederationHello(replica=_ACTOR, software="", protocol=1, generation=1)
         region.residency.policy = self.router.policy

@@ -4,7 +4,6 @@ import re
 import shlex
 
 from intertie.formats.text import format_accelerators, format_cores, format_size
-from intertie.model.run_record import GIT_COMMIT_VARIABLE
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from intertie.model.variants import with_variant
@@ -43,11 +42,6 @@ def format_resources(spec: TaskSpec) -> str:
         parts.append(f"accelerators {devices}")
     nodes = spec.gang.nodes if spec.gang else 1
     return ", ".join(parts) + (f", on each of {nodes} nodes" if nodes > 1 else "")
-
-
-def git_commit(spec: TaskSpec) -> str:
-    """Return the commit that was checked out when the task's files were uploaded, or ""."""
-    return spec.run.env.get(GIT_COMMIT_VARIABLE, "")
 
 
 def run_time_ms(task: Task, now_ms: int) -> int:

@@ -2,6 +2,7 @@
 
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.run_record import GIT_COMMIT_VARIABLE, with_commit
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.task import Task
 
@@ -13,9 +14,14 @@ CODE_FIELDS = (
 
 
 def with_code(spec: TaskSpec, run: RunSpec) -> TaskSpec:
-    """Return a spec with the `CODE_FIELDS` of `run`."""
+    """Return a spec with the `CODE_FIELDS` of `run`.
+
+    A retry sends only this section. So `run.env` brings the git commit of new files.
+    """
     code = {name: getattr(run, name) for name in CODE_FIELDS}
-    return changed(spec, run=changed(spec.run, **code))
+    new = changed(spec, run=changed(spec.run, **code))
+    commit = run.env.get(GIT_COMMIT_VARIABLE, "")
+    return new if run.files == spec.run.files else with_commit(new, commit)
 
 
 def is_same_code(spec: TaskSpec, other: TaskSpec) -> bool:

@@ -29,20 +29,3 @@ def _unmarked(gang: Gang | None) -> Gang | None:
     if gang is not None and gang.directories is GangDirectories.MERGED:
         return changed(gang, directories=None)
     return gang
-
-
-def field_unknown_to_0_5(spec: TaskSpec) -> str:
-    """Return the name of a field for which a region of 0.5 would refuse a task, or ""."""
-    if spec.payload is None:  # A payload has the whole spec, as the client wrote it.
-        spec = spec_for_regions(spec)
-    variants = spec.run.variants
-    if spec.run.build is not None or any(each.build is not None for each in variants):
-        return "run.build"
-    for gang in filter(None, (spec.gang, *(each.gang for each in variants))):
-        if gang.end_with_rank0:
-            return "gang.end_with_rank0"
-        if gang.shared is not None or gang.directories is GangDirectories.EXACT:
-            return "gang.shared"
-        if gang.directories is not None:
-            return "gang.directories"
-    return "" if spec.tolerance.reclaimable is None else "tolerance.reclaimable"

@@ -26,6 +26,7 @@ class ServiceStatus(Value, frozen=True, kw_only=True):
     software: str
     started_ms: int
     conditions: tuple[Condition, ...]
+    features: tuple[str, ...] = ()
 
     @property
     def is_healthy(self) -> bool:

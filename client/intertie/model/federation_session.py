@@ -72,7 +72,9 @@ class RegionHello(Value, frozen=True, kw_only=True):
     copy_bytes: int | None = None
     takes_last_disks: bool = False
     changes_runs: bool = False
+    """Both are always set, because a federation of 0.6.1 reads them. Add no flags (ADR 71)."""
     max_project_bytes: int = 0
+    features: tuple[str, ...] = ()
 
 
 class LeaseRenew(Value, frozen=True, kw_only=True):
@@ -390,6 +392,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     follows_reclaim: bool = False
     uncounted_runs: int = 0
     inputs_revision: int = 0
+    git_commit: str = ""
     user: str = ""
     submit_user: str = ""
     cache_scope: str = ""

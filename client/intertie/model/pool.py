@@ -115,6 +115,8 @@ class NodeCapability(Value, frozen=True, kw_only=True):
     performance: tuple[Performance, ...] = ()
     problems: Mapping[str, str] = field(default_factory=dict)
     """The cause and the remedy of each part that does not work, and is therefore not offered."""
+    features: tuple[str, ...] = ()
+    """What its agent declares (`intertie.model.features`)."""
 
 
 class ResourceRequest(Value, frozen=True, kw_only=True, cache_hash=True):
@@ -130,6 +132,7 @@ class ResourceRequest(Value, frozen=True, kw_only=True, cache_hash=True):
         link_bandwidth: The minimum GB/s between the devices of a rank.
         native: Whether the pool's own operator submitted the task. All others are guests.
         topology: The level of the domain that all ranks must share, if any.
+        features: What the region and the agent must declare (`intertie.model.features`).
     """
 
     cpu: int
@@ -151,6 +154,7 @@ class ResourceRequest(Value, frozen=True, kw_only=True, cache_hash=True):
     rdma: bool = False
     native: bool = False
     max_share: int = 0
+    features: tuple[str, ...] = ()
 
     @property
     def device_millis(self) -> int:
@@ -200,6 +204,8 @@ class NodeClass(Value, frozen=True, kw_only=True):
     """The least that a node offers for each whole device, or 0 if it is unknown."""
     memory_per_device: int = 0
     disk_per_device: int = 0
+    features: tuple[str, ...] = ()
+    """What both the region and the agents declare (`intertie.model.features`)."""
 
     @property
     def unified_memory(self) -> int:

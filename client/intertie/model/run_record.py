@@ -10,8 +10,10 @@ from intertie.base.values import Value, changed
 from intertie.model.spec import TaskSpec
 from intertie.model.task import ArrayStatus, Task
 
+GIT_COMMIT_ANNOTATION = "intertie.io/git-commit"
+"""The commit that was checked out. The uploaded files may differ from it."""
 GIT_COMMIT_VARIABLE = "TASK_GIT_COMMIT"
-"""In `run.env`: the commit that was checked out. The uploaded files may differ from it."""
+"""Gives the commit to a run. Clients of 0.6.1 record it in `run.env` under this name."""
 CONSTRAINTS_FILE = ".intertie-constraints.txt"
 """In `run.files` of a rerun: the package versions of the earlier run."""
 MAX_POINTS = 120
@@ -21,10 +23,23 @@ MAX_SOFTWARE_BYTES = 64 << 10
 _PACKAGE_OVERHEAD_BYTES = 45
 
 
+def git_commit(spec: TaskSpec) -> str:
+    """Return the commit that was checked out when the task's files were uploaded, or ""."""
+    return spec.run.env.get(GIT_COMMIT_VARIABLE) or spec.annotations.get(GIT_COMMIT_ANNOTATION, "")
+
+
+def with_commit(spec: TaskSpec, commit: str) -> TaskSpec:
+    """Return a spec whose annotations have this git commit, or none if it is empty."""
+    annotations = {**spec.annotations, GIT_COMMIT_ANNOTATION: commit}
+    if not commit:
+        del annotations[GIT_COMMIT_ANNOTATION]
+    env = {name: value for name, value in spec.run.env.items() if name != GIT_COMMIT_VARIABLE}
+    return changed(spec, annotations=annotations, run=changed(spec.run, env=env))
+
+
 def without_annotations(spec: TaskSpec) -> TaskSpec:
     """Return a spec without its annotations and git commit, which may differ for the same task."""
-    env = {name: value for name, value in spec.run.env.items() if name != GIT_COMMIT_VARIABLE}
-    return changed(spec, annotations={}, run=changed(spec.run, env=env))
+    return changed(with_commit(spec, ""), annotations={})
 
 
 def image_origins(task: Task, array: ArrayStatus | None) -> dict[str, str]:

@@ -487,6 +487,7 @@ class PayloadRef(Value, frozen=True, kw_only=True):
     sha256: str = ""
     regions: tuple[str, ...] = ()
     salt: str = ""
+    features: tuple[str, ...] = ()
 
 
 class TaskSpec(Value, frozen=True, kw_only=True):

@@ -242,7 +242,7 @@ class Connection:
         """
         stub, metadata = await self._open(stub_class)
         if metadata and self._target is None:  # The protocol range depends on the request.
-            metadata = clock_metadata(self.clock, request)
+            metadata = clock_metadata(self.clock)
         call = getattr(stub, method)(request, metadata=metadata)
         if isinstance(request, AsyncIterator):
             preserve_status(call)

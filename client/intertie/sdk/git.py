@@ -13,8 +13,7 @@ import subprocess
 from pathlib import Path
 
 from intertie.base.removal import temporary_directory
-from intertie.base.values import changed
-from intertie.model.run_record import GIT_COMMIT_VARIABLE
+from intertie.model.run_record import with_commit
 from intertie.model.spec import Kind, TaskSpec
 
 _COMMIT = re.compile(r"[0-9a-f]{40,64}")
@@ -25,20 +24,19 @@ _log = logging.getLogger("intertie.files")
 
 
 def with_git_commit(spec: TaskSpec, base: Path) -> TaskSpec:
-    """Return a spec whose `run.env` has the commit that is checked out where its files are."""
+    """Return a spec whose annotations have the commit that is checked out where its files are."""
     run = spec.run
     uploads = run.workdir or any(ref.is_file and not ref.sha256 for ref in run.files)
     # Any change of a service's spec replaces its replicas, and a workspace's files do not stay.
     if not uploads or spec.kind in (Kind.SERVICE, Kind.WORKSPACE):
         return spec
-    env = {name: value for name, value in run.env.items() if name != GIT_COMMIT_VARIABLE}
+    commit = ""
     if top := repository_of((base / run.workdir).resolve()):
         commit = _git(top, "rev-parse", "--verify", "HEAD")
-        if _COMMIT.fullmatch(commit):
-            env[GIT_COMMIT_VARIABLE] = commit
-        else:
+        if not _COMMIT.fullmatch(commit):
+            commit = ""
             _log.warning("the git commit is not recorded, because git finds none in %s", top)
-    return changed(spec, run=changed(run, env=env))
+    return with_commit(spec, commit)
 
 
 def repository_of(directory: Path) -> Path | None:

@@ -25,7 +25,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.storage import StorageReport
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.calls.packing import pack
-from intertie.sdk.calls.status import get_pool_overview, get_status, get_storage
+from intertie.sdk.calls.status import ServerFeatures, get_pool_overview, get_status, get_storage
 from intertie.sdk.calls.upload import OnProgress, Uploader
 from intertie.sdk.changes import Gate
 from intertie.sdk.connection import Endpoint
@@ -157,6 +157,7 @@ class PoolClient(ServiceClient):
             on_progress: Called as the upload proceeds.
         """
         packed = pack(spec, base or Path())
+        await ServerFeatures(self.connection).check(packed.spec)
         await Uploader(self.connection, on_progress).upload(packed.blobs)
         request = pb.CreateNativeTaskRequest(
             spec=spec_to_pb(packed.spec), request_id=request_id or self._ids.uuid7()

@@ -11,7 +11,6 @@ import grpc.aio
 
 from intertie.base.interfaces import Clock
 from intertie.base.timeouts import scaled
-from intertie.transport.compatibility import needs_protocol_4
 from intertie.transport.metadata import CLOCK_KEY
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN
 
@@ -26,19 +25,14 @@ else:
 DEFAULT_DEADLINE_S = scaled(20.0)
 
 
-def clock_metadata(clock: Clock, request: object = None) -> tuple[tuple[str, str], ...]:
+def clock_metadata(clock: Clock) -> tuple[tuple[str, str], ...]:
     """Return the metadata that carries the client's time and protocol, for opening a stream."""
-    return ((CLOCK_KEY, _clock_value_for(clock, request)),)
+    return ((CLOCK_KEY, clock_value(clock, PROTOCOL_MIN, PROTOCOL_MAX)),)
 
 
 def clock_value(clock: Clock, lowest: int, highest: int) -> str:
     """Return the value of `CLOCK_KEY`: the current time, and a range of protocol versions."""
     return f"{clock.now().utc_ms};protocol={lowest}-{highest}"
-
-
-def _clock_value_for(clock: Clock, request: object) -> str:
-    lowest = 4 if needs_protocol_4(request) else PROTOCOL_MIN
-    return clock_value(clock, lowest, PROTOCOL_MAX)
 
 
 class ClientDefaults(_Interceptor):
@@ -59,7 +53,7 @@ class ClientDefaults(_Interceptor):
         """Add the defaults and make the call."""
         details = client_call_details
         metadata = details.metadata or grpc.aio.Metadata()
-        metadata[CLOCK_KEY] = _clock_value_for(self._clock, request)
+        metadata[CLOCK_KEY] = clock_value(self._clock, PROTOCOL_MIN, PROTOCOL_MAX)
         completed = grpc.aio.ClientCallDetails(
             details.method,
             self._deadline_s if details.timeout is None else details.timeout,

@@ -12,7 +12,12 @@ from intertie.api.federation.v1 import task_spec_pb2 as pb
 from intertie.errors import Reason, error, invalid
 from intertie.model.spec import TaskSpec
 from intertie.model.validate.counts import check_counts
-from intertie.rules.residency.payload import PAYLOAD, with_payload, without_payload
+from intertie.rules.residency.payload import (
+    PAYLOAD,
+    payload_features,
+    with_payload,
+    without_payload,
+)
 from intertie.wire.canonical import check_size
 from intertie.wire.strictness import check_known
 from intertie.wire.tasks import spec_from_pb, spec_to_pb
@@ -49,6 +54,7 @@ def metadata_message(data: bytes, spec: TaskSpec, region: str) -> pb.TaskSpec:
         message.array = metadata.array
     message.payload.sha256 = hashlib.sha256(data).hexdigest()
     message.payload.regions.append(region)
+    message.payload.features.extend(payload_features(spec))
     return message
 
 

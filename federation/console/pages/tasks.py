@@ -15,8 +15,9 @@ from federation.console.pages import (
 )
 from federation.console.pages.task_files import client_and_name
 from intertie.errors import IntertieError
-from intertie.formats.task_record import current_spec, format_command, git_commit
+from intertie.formats.task_record import current_spec, format_command
 from intertie.identity.spiffe import Role
+from intertie.model.run_record import git_commit
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task
 from intertie.model.variants import variant_name

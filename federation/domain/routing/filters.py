@@ -10,7 +10,12 @@ from collections.abc import Callable
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.duration import stated_run_ms
 from federation.domain.routing.facts import RoutingInputs
-from federation.domain.routing.fitting import format_classes, format_domains, format_request
+from federation.domain.routing.fitting import (
+    format_classes,
+    format_domains,
+    format_request,
+    missing_on_all,
+)
 from federation.domain.routing.latency import Estimated, round_trip
 from federation.domain.routing.lending import is_home, lending_rejection
 from federation.domain.routing.links import failed_latency, failed_residency
@@ -18,6 +23,7 @@ from federation.domain.routing.quote import Quote, quote, typical_nanos
 from federation.domain.routing.scheduling_class import SchedulingClass, unavailable_inputs
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
+from intertie.model.features import format_features, missing_features
 from intertie.model.money import Money
 from intertie.model.pool import NodeClass
 from intertie.model.report_limits import MAX_DETAIL_BYTES
@@ -166,14 +172,16 @@ def _data(s: FilterInput) -> tuple[str, str, bool] | Check:
 
 
 def _capability(s: FilterInput) -> tuple[str, str, bool]:
-    if s.scheduling_class.is_too_new_for(s.member.hello):
-        return f"version 0.6 for `{s.scheduling_class.newer_feature}`", "version 0.5", False
     (request,) = s.scheduling_class.requests
     summary = s.member.summary
     classes = s.member.classes
     if s.node is not None:
         have = "nodes that fit" if request.nodes > 1 else "a node that fits"
         return format_request(request), have + format_domains(request, classes), True
+    if missing := missing_features(request.features, s.member.hello.features):
+        return format_features(missing), f"version {s.member.hello.software}", False
+    if classes and (missing := missing_on_all(request, classes)):
+        return format_features(missing), "agents of an older version", False
     have = format_classes(classes) if summary is not None else "no node summary yet"
     have += format_domains(request, classes)
     return format_request(request), have or "no nodes", False

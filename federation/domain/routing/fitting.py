@@ -8,6 +8,7 @@ it requires. Only the region can check that enough different nodes are free righ
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
+from intertie.model.features import missing_features
 from intertie.model.pool import WHOLE, Location, NodeClass, ResourceRequest
 from intertie.model.requires import accepts_guests, satisfies_requirements
 from intertie.model.units import format_bytes
@@ -38,7 +39,13 @@ def is_compatible(request: ResourceRequest, c: NodeClass) -> bool:
         and software.satisfies_software(request.software, c.software)
         and satisfies_requirements(request.requires, c.tags)
         and accepts_guests(c.tags)
+        and not (request.features and missing_features(request.features, c.features))
     )
+
+
+def missing_on_all(request: ResourceRequest, classes: Iterable[NodeClass]) -> tuple[str, ...]:
+    """Return the features of a request that none of the node classes has."""
+    return missing_features(request.features, {name for c in classes for name in c.features})
 
 
 def fits(request: ResourceRequest, c: NodeClass) -> bool:
@@ -174,7 +181,7 @@ def format_request(request: ResourceRequest) -> str:
             )
     if request.architectures:
         text += ", " + "/".join(request.architectures)
-    text = ", ".join((text, *request.software, *request.requires))
+    text = ", ".join((text, *request.software, *request.requires, *request.features))
     if level := required_level(request):
         text += f", in one {level} domain" if level == "nvlink" else f", in one {level}"
     if request.rdma:

@@ -5,6 +5,7 @@ from itertools import islice
 
 from federation.domain.routing.fitting import fits, format_count, has_link, largest_domain
 from intertie.base.values import changed
+from intertie.model.features import format_features, missing_features
 from intertie.model.inputs import VOLUME, VOLUME_UNAVAILABLE
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
 from intertie.model.requires import (
@@ -169,7 +170,7 @@ def _node_advice(request: ResourceRequest, node: NodeClass) -> list[str]:
 
 def _comparisons(request: ResourceRequest) -> int:
     lists = (request.software, request.requires, request.device_models, request.device_vendors)
-    return _BASIC_COMPARISONS + sum(map(len, lists))
+    return _BASIC_COMPARISONS + sum(map(len, lists)) + len(request.features)
 
 
 def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
@@ -198,6 +199,11 @@ def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
             yield _TAG_ADVICE[OWN_DIRECTORIES]  # `gang.shared: []` would not help there.
         elif not satisfies_requirements((condition,), c.tags):
             yield _TAG_ADVICE.get(condition) or _requirement_advice(condition, c)
+    if missing := missing_features(request.features, c.features):
+        yield (
+            f"The agent of the closest node lacks {format_features(missing)}: leave that out, or "
+            "ask its operator to upgrade."
+        )
     if not accepts_guests(c.tags):
         yield f"The closest node takes no guests. It is paused, or cannot isolate them: {_DOCTOR}"
 

@@ -18,9 +18,10 @@ from federation.domain.routing.lending import (
 )
 from federation.domain.routing.links import link_remedy
 from federation.domain.routing.loss import risk_wait_ms
-from federation.domain.routing.mismatch import MERGE_ADVICE, capability_remedy
+from federation.domain.routing.mismatch import capability_remedy
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.variants import waits_for_best
+from intertie.model.features import format_features, missing_features
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.position import parse_position
 from intertie.model.spec import Kind, Latency
@@ -253,32 +254,20 @@ def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
     if scheduling_class.kind is Kind.WORKSPACE:
         return (
             f"{refusal}. To accept interruptions, stop the workspace, and start it with "
-            "`--set tolerance.reclaimable=true`. That needs a client of 0.6 or later."
+            "`--set tolerance.reclaimable=true`."
         )
-    return (
-        f"{refusal}. To accept interruptions, set `tolerance.reclaimable: true`. "
-        "That needs a client of 0.6 or later."
-    )
+    return f"{refusal}. To accept interruptions, set `tolerance.reclaimable: true`."
 
 
 def _capability_advice(scheduling_class: SchedulingClass, member: FleetMember) -> str:
     region = member.hello.region
-    if scheduling_class.is_too_new_for(member.hello):
-        return (
-            f"{region} has version 0.5, which lacks `{scheduling_class.newer_feature}`: "
-            f"ask its operator to upgrade, or {_workaround_for_0_5(scheduling_class)}."
-        )
     requests = [scheduling_class.requests[index] for index in scheduling_class.variants]
+    if missing := missing_features(requests[0].features, member.hello.features):
+        return (
+            f"{region} has version {member.hello.software}, which lacks "
+            f"{format_features(missing)}: leave that out, or ask its operator to upgrade."
+        )
     return capability_remedy(requests, _classes(member), region)
-
-
-def _workaround_for_0_5(scheduling_class: SchedulingClass) -> str:
-    """Compatibility with 0.5: return how a task can do without what an old region lacks."""
-    if scheduling_class.newer_feature not in ("gang.shared", "gang.directories"):
-        return "submit the work again without that"
-    if scheduling_class.needs_gateway:
-        return "submit the gang with a client of 0.5"
-    return MERGE_ADVICE
 
 
 def _state_advice(check: Check, region: str) -> str:

@@ -16,9 +16,8 @@ from federation.domain.routing.reclaims import has_lost_too_much, is_reclaimable
 from intertie.base.values import Value, changed
 from intertie.model.caches import BoundedCache, bounded_cache
 from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
-from intertie.model.compatibility import PROTOCOL_OF_0_5, field_unknown_to_0_5
 from intertie.model.dependencies import with_input_locations
-from intertie.model.federation_session import RegionHello
+from intertie.model.features import used_features
 from intertie.model.inputs import FEDERATION, items_of, volume_requirements
 from intertie.model.money import Money
 from intertie.model.pool import WHOLE, ResourceRequest
@@ -152,8 +151,6 @@ class SchedulingClass:
     priority: Priority = Priority.NORMAL
     level: int = 0
     needs_gateway: bool = False
-    newer_feature: str = ""
-    """A field or a command that the task needs, and that a region of 0.5 lacks."""
     stored_bytes: int = 0
     """The space for its snapshots in a region: the two that it keeps, and the next one."""
     price_epoch: int | None = None
@@ -171,10 +168,6 @@ class SchedulingClass:
     def variants(self) -> Sequence[int]:
         """The indexes of the requests that a run may use."""
         return range(len(self.requests)) if self.pinned is None else (self.pinned,)
-
-    def is_too_new_for(self, hello: RegionHello) -> bool:
-        """Compatibility with 0.5: return whether a region lacks what this class needs."""
-        return bool(self.newer_feature) and hello.protocol_max == PROTOCOL_OF_0_5
 
     def of_variant(self, index: int) -> "SchedulingClass":
         """Return the class with only one of its variants. The result is not interned."""
@@ -285,18 +278,7 @@ class SchedulingClasses:
             task_id=task.id,
         )
         shared = self._with_history(self._with_checkpoint(shared, task), task)
-        if any(each.results_revision for each in task.producers):
-            shared = self._with_repeated_inputs(shared)
         return self.of_user(shared, task.principal, self._lookups.limited_user(task))
-
-    def _with_repeated_inputs(self, shared: SchedulingClass) -> SchedulingClass:
-        """Compatibility with 0.5, whose regions would use the cached outputs of an earlier run."""
-        feature = "task rerun --failed"
-        own = self._interned.get((shared, feature))
-        if own is None:
-            own = replace(shared, newer_feature=feature)
-            self._interned.put((shared, feature), own)
-        return own
 
     def _with_checkpoint(self, shared: SchedulingClass, task: Task) -> SchedulingClass:
         """Replace `checkpoint.size` with the real size, in steps of 10%. No filter reads it."""
@@ -485,6 +467,8 @@ def _new_class(
         requests = resource_requests(spec)
     else:
         requests = _requests(spec.resources, requirements(spec), spec.gang)
+        if features := used_features(spec):
+            requests = (changed(requests[0], features=features),)
     if volumes := volume_requirements(spec, project):
         requests = tuple(changed(each, software=each.software + volumes) for each in requests)
     return SchedulingClass(
@@ -518,7 +502,6 @@ def _new_class(
         attempts=attempts,
         stored_bytes=0 if checkpoint.uri else 3 * checkpoint.size,
         needs_gateway=spec.payload is not None,
-        newer_feature=field_unknown_to_0_5(spec),
         priority=spec.priority,
         level=level,
         price_epoch=price_epoch,
@@ -543,6 +526,7 @@ def _spec_key(spec: TaskSpec) -> tuple[object, ...]:
         spec.tolerance.deadline,
         spec.run.timeout,
         spec.gang,
+        used_features(spec),
     )
 
 

@@ -49,7 +49,7 @@ from intertie.model.code import CODE_FIELDS, is_same_code
 from intertie.model.dependencies import upstreams_of
 from intertie.model.federation_session import CancelRun
 from intertie.model.names import shard_of_id
-from intertie.model.run_record import GIT_COMMIT_VARIABLE
+from intertie.model.run_record import git_commit
 from intertie.model.snapshot_choice import resume_notice
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
@@ -406,7 +406,7 @@ class TaskRequests:
 def _describe_code_change(old: TaskSpec, new: TaskSpec) -> str:
     paths = [f"run.{n}" for n in CODE_FIELDS if getattr(old.run, n) != getattr(new.run, n)]
     text = f"later runs get new values of {', '.join(paths)}"
-    commit = old.run.env.get(GIT_COMMIT_VARIABLE, "")[:80]
+    commit = git_commit(old)[:80]
     return f"{text}; earlier ones had the git commit {commit}" if commit else text
 
 

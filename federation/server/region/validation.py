@@ -16,6 +16,7 @@ from intertie.errors import IntertieError, PeerError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.model.checkpoint_rates import MAX_RATE_SOURCES
 from intertie.model.copies import CopyStatus
+from intertie.model.features import are_features_valid
 from intertie.model.federation_session import (
     AssignAck,
     BandwidthReport,
@@ -105,6 +106,8 @@ def check_hello(hello: RegionHello, peer: Identity, trust_domain: str) -> int:
         raise invalid("hello.incarnation", f"must have 1 to {MAX_INCARNATION} characters")
     if len(hello.software) > MAX_SOFTWARE:
         raise invalid("hello.software", f"has more than {MAX_SOFTWARE} characters")
+    if not are_features_valid(hello.features):
+        raise invalid("hello.features", "has too many entries, or an invalid one")
     Jurisdiction.parse(hello.jurisdiction, "hello.jurisdiction")
     if hello.beacon and not _is_address(hello.beacon):
         raise invalid("hello.beacon", f"{hello.beacon[:80]!r} is not host:port")
@@ -274,7 +277,7 @@ def _check_summary_size(summary: Summary) -> None:
                 raise _protocol_error(f"summary.lending: a list has over {MAX_LENDING_NAMES} names")
             texts += names
     for c in summary.classes:
-        texts += (c.architecture, c.vendor, c.model, *c.declared)
+        texts += (c.architecture, c.vendor, c.model, *c.declared, *c.features)
         texts += (*c.software, *c.software.values(), *c.tags, *c.tags.values())
         texts += (name for at in c.locations for name in msgspec.structs.astuple(at.location))
     if max(map(len, texts)) > MAX_CLASS_TEXT:

@@ -32,7 +32,7 @@ from intertie.base.sparse import without_defaults
 from intertie.base.values import changed
 from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
-from intertie.model.code import restricted_code_error, with_code
+from intertie.model.code import CODE_FIELDS, restricted_code_error, with_code
 from intertie.model.dependencies import check_can_succeed, references, satisfies, upstreams_of
 from intertie.model.inputs import volume_requirements
 from intertie.model.names import REQUEST_ID, TASK_ID, TaskName, shard_of, task_id
@@ -416,7 +416,7 @@ class Submissions:
         run = (await requested_spec(task_spec_pb2.TaskSpec(run=message), slices.pause)).run
         new = with_code(spec_of(task), run)
         for name in RunSpec.__struct_fields__:
-            if getattr(run, name) != getattr(new.run, name):
+            if name not in CODE_FIELDS and getattr(run, name) != getattr(new.run, name):
                 remedy = f"Run a new task: intertie task rerun {task.id} --set run.{name}=VALUE"
                 raise invalid(f"run.{name}", "cannot change in a retry", remedy=remedy)
         await slices.run(validation_steps(new))

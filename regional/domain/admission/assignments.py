@@ -253,6 +253,7 @@ class Assignments:
                 has_other_copy=assignment.has_other_copy,
                 follows_reclaim=assignment.follows_reclaim,
                 inputs_revision=assignment.inputs_revision,
+                git_commit=assignment.git_commit,
                 uncounted_runs=assignment.uncounted_runs,
                 queue=assignment.queue,
                 at_home=assignment.at_home,

@@ -107,7 +107,8 @@ def classes_for_summary(classes: Sequence[NodeClass]) -> tuple[NodeClass, ...]:
 
 def _share_of_summary(c: NodeClass) -> float:
     entries = sum(map(len, (c.software, c.tags, c.declared, c.free_blocks, c.free_shares)))
-    values = 32 + 2 * entries + 10 * len(c.locations)  # See `serverlib.wire.counts`.
+    # See `serverlib.wire.counts`.
+    values = 33 + 2 * entries + 10 * len(c.locations) + len(c.features)
     return max(values / _MAX_VALUES, len(msgpack.encode(c)) / _MAX_BYTES)
 
 
@@ -160,4 +161,5 @@ def _node_class(kind: NodeType, totals: _Totals) -> NodeClass:
         locations=tuple(NodesAt(*item) for item in sorted(totals.locations.items())),
         software=dict(kind.software),
         tags=dict(kind.tags),
+        features=kind.features,
     )

@@ -11,6 +11,7 @@ from intertie.model.inputs import items_of, path_of, staged_files, variable_of
 from intertie.model.names import TaskName
 from intertie.model.outputs import ignore_pattern
 from intertie.model.run_identity import USER_VARIABLE
+from intertie.model.run_record import GIT_COMMIT_VARIABLE, git_commit
 from intertie.model.runtimes import ANY_RUNTIME
 from intertie.model.sharing import sharing_of
 from intertie.model.spec import CheckpointSpec, DataItem, IfUnavailable, Kind, RestoreScope, RunSpec
@@ -197,7 +198,9 @@ def environment(run: RegionRank) -> dict[str, str]:
     """
     port = str(run.spec.service.port) if run.spec.service else ""
     variant = variant_name(run.spec, run.request.variant)
+    commit = run.request.git_commit or git_commit(run.spec)
     return {
+        **({GIT_COMMIT_VARIABLE: commit} if commit else {}),
         **({"PORT": port, "INTERTIE_SERVICE_PORT": port} if port else {}),
         **run.variant_spec.run.env,
         **({VARIANT_VARIABLE: variant} if variant else {}),

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from intertie.base.values import Value, changed
+from intertie.model.features import common_features, missing_features
 from intertie.model.pool import WHOLE, Device, Location, NodeCapability, ResourceRequest
 from intertie.model.requires import accepts_guests, satisfies_requirements
 from intertie.rules.capability.derive import DEVICE_TAGS, device_tags
@@ -37,6 +38,7 @@ class NodeType(Value, frozen=True, order=True, cache_hash=True):
     device_memory: int = 0
     partition: int = 0
     link_bandwidth: int = 0
+    features: tuple[str, ...] = ()
 
 
 @lru_cache(maxsize=1 << 16)
@@ -44,6 +46,7 @@ def share_on(request: ResourceRequest, node_type: NodeType) -> int | None:
     """Return the thousandths of each device that a request takes, or None if the type is wrong."""
     if (
         (request.architectures and node_type.architecture not in request.architectures)
+        or missing_features(request.features, node_type.features)
         or not satisfies_software(request.software, dict(node_type.software))
         or not satisfies_requirements(request.requires, dict(node_type.tags))
         or not (request.native or accepts_guests(dict(node_type.tags)))
@@ -141,6 +144,7 @@ class Hardware:
         """Describe a node. `location` overrides the one that the node declares."""
         software, tag_items = sorted(capability.software.items()), sorted(tags.items())
         host = (capability.architecture, tuple(software), tuple(tag_items))
+        features = common_features(capability.features)
         kinds: dict[NodeType, tuple[Device, ...]] = {}
         is_mixed = len(set(map(device_kind, capability.devices))) > 1
         products: dict[tuple[str, str, int, int], list[Device]] = {}
@@ -151,11 +155,11 @@ class Hardware:
             # Readings differ between equal devices, so a kind promises the lowest one.
             memory = min(d.memory for d in alike)
             bandwidth = min((d.link_bandwidth for d in alike if d.link_bandwidth), default=0)
-            kind = NodeType(*host, vendor, model, memory, partition, bandwidth)
+            kind = NodeType(*host, vendor, model, memory, partition, bandwidth, features)
             if is_mixed:
                 kind = _with_own_tags(kind, capability, alike[0])
             kinds[kind] = tuple(alike)
-        devices = kinds or {NodeType(*host): ()}
+        devices = kinds or {NodeType(*host, features=features): ()}
         location = location or capability.location
         unified = tuple(device for device in capability.devices if device.unified_memory)
         return cls(node_id, capability, tags, address, location, devices, reliability, unified)

@@ -20,6 +20,7 @@ from intertie.model.agent_session import (
     Heartbeat,
     UsageSample,
 )
+from intertie.model.features import are_features_valid
 from intertie.model.health import MAX_ERROR_TEXT, DeviceReport
 from intertie.model.images import DIGEST
 from intertie.model.jurisdiction import covers, path_error
@@ -155,6 +156,8 @@ def _check_texts(hello: AgentHello) -> None:
         if len(tags) > MAX_TAGS:
             raise _protocol_error(f"hello.capability.{field}: over {MAX_TAGS} entries")
         texts += (*tags, *tags.values())
+    if not are_features_valid(capability.features):
+        raise _protocol_error("hello.capability.features: too many entries, or an invalid one")
     longest = max(texts, key=len)
     if len(longest) > MAX_TEXT:
         raise _protocol_error(f"hello: {longest[:60]!r}... has over {MAX_TEXT} characters")

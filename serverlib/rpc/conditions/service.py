@@ -8,6 +8,7 @@ from intertie.api.federation.v1 import status_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import Clock, Now, StoreUnavailableError
 from intertie.errors import IntertieError, Reason
 from intertie.model.condition import Condition, ServiceStatus
+from intertie.model.features import declared_features
 from intertie.model.pool_overview import (
     PoolOverview,
 )
@@ -71,6 +72,7 @@ class StatusServicer(pb_grpc.StatusServiceServicer):
             software=software(),
             started_ms=self._started_ms,
             conditions=tuple(conditions),
+            features=declared_features(),
         )
         return STATUS.to_pb(status)
 

@@ -16,6 +16,7 @@ from intertie.billing.metering.grant import SignedGrant
 from intertie.model.agent_session import AgentHello, FromRegionToAgent
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.copies import CopyRequest, ReleaseCopy
+from intertie.model.features import declared_features
 from intertie.model.federation_session import (
     FederationHello,
     FromRegion,
@@ -281,6 +282,7 @@ class RegionService:
             changes_runs=True,
             takes_last_disks=self.has_copies,
             gateway=GATEWAY if self.has_copies else None,
+            features=declared_features(),
         )
         self._network.loop.after(
             self._network.delay_ms, federation.host.call, federation.accept, stream, hello

@@ -9,6 +9,7 @@ from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.timing import Timing as FederationTiming
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.schedule import WEEK_MINUTES, Schedule
+from intertie.model.features import declared_features
 from intertie.model.money import Money
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.token import Token
@@ -241,4 +242,5 @@ def _capability(plan: NodePlan) -> NodeCapability:
         isolation="sandbox",
         devices=devices,
         software={"cuda": cuda} if devices and plan.vendor == "nvidia" else {},
+        features=declared_features(),
     )

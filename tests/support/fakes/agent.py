@@ -34,6 +34,7 @@ from intertie.model.agent_session import (
     UsageSample,
 )
 from intertie.model.evidence import Evidence
+from intertie.model.features import declared_features
 from intertie.model.pool import NodeCapability
 from intertie.model.states import RunState
 from intertie.model.task import OutputTree, StoredFile
@@ -46,7 +47,9 @@ from serverlib.wire.agent import agent_message_to_pb, scheduler_message_from_pb
 from tests.support.fakes.peer import Peer, byte_range, cancel
 
 RETRY_S = 0.05
-SMALL = NodeCapability(cpu=4_000, memory=8 << 30, disk=64 << 30, architecture="x86_64")
+SMALL = NodeCapability(
+    cpu=4_000, memory=8 << 30, disk=64 << 30, architecture="x86_64", features=declared_features()
+)
 
 Run = tuple[str, Token]
 Call = grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse]

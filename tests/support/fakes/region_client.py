@@ -21,6 +21,7 @@ from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.grant import SignedGrant, verify_grant
+from intertie.model.features import declared_features
 from intertie.model.federation_session import (
     Assign,
     AssignAck,
@@ -70,6 +71,7 @@ LARGE_POOL = NodeClass(
     free_cpu=6_400_000,
     free_memory=512 << 40,
     free_disk=512 << 40,
+    features=declared_features(),
 )
 """A hundred large, idle nodes."""
 
@@ -267,6 +269,7 @@ class FakeRegion(Peer[FromFederation]):
             gates_drains=self.gates_drains,
             high_water=self.high_water,
             gateway=self.gateway,
+            features=declared_features(),
         )
 
     async def _heartbeat(

@@ -27,12 +27,11 @@ from intertie.formats.task_record import (
     current_spec,
     format_command,
     format_resources,
-    git_commit,
     has_details,
     run_time_ms,
 )
 from intertie.formats.text import format_cores, format_duration, format_percent, format_size
-from intertie.model.run_record import InstalledPackage, combined
+from intertie.model.run_record import InstalledPackage, combined, git_commit
 from intertie.model.task import Task
 from intertie.sdk.calls.payloads import read_spec
 from intertie.sdk.calls.records import RecordedTask

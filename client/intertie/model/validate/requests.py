@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from intertie.model.features import used_features
 from intertie.model.inputs import MOUNT, cached_bytes, items_of, rounded_mib, volume_requirements
 from intertie.model.pool import LEVELS, ResourceRequest
 from intertie.model.requires import (
@@ -43,6 +44,7 @@ def resource_request(spec: TaskSpec, variant: int = BASE, project: str = "") -> 
 
     With a `project`, the request includes the volumes, to which nodes grant access by project.
     """
+    features = used_features(spec)
     when = When()
     if variant != BASE:
         when = spec.run.variants[variant].when
@@ -70,6 +72,7 @@ def resource_request(spec: TaskSpec, variant: int = BASE, project: str = "") -> 
         topology=gang.topology.required if gang.topology.required in LEVELS else "",
         preferred_topology=gang.topology.preferred if gang.topology.preferred in LEVELS else "",
         rdma=gang.rdma and gang.nodes > 1,
+        features=features,
     )
 
 

@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
+from intertie.model.features import are_features_valid
 from intertie.model.names import DISPLAY_NAME, LABEL_KEY, PROJECT, TASK_ID
 from intertie.model.outputs import normalized_pattern
 from intertie.model.spec import CheckpointSpec, Estimate, RestoreScope, RunSpec, TaskSpec, Tolerance
@@ -37,6 +38,8 @@ def check_task(spec: TaskSpec, violations: Violations) -> None:
         )
     _check_pairs("label", spec.labels, limits.MAX_LABEL_BYTES, violations)
     _check_pairs("annotation", spec.annotations, limits.MAX_ANNOTATION_BYTES, violations)
+    if spec.payload is not None and not are_features_valid(spec.payload.features):
+        violations.add("payload.features", "must be the list that StorePayload returns")
     if spec.tolerance is not _DEFAULT:
         _check_tolerance(spec.tolerance, violations)
         _check_max_memory(spec, violations)

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from intertie.base.partial import complete_class
 from intertie.base.values import changed, fallback, fields
 from intertie.model.dependencies import split_task_uri, task_uri
+from intertie.model.features import missing_features, used_features
 from intertie.model.inputs import BLOB, REMOTE, VOLUME, class_of, items_of
 from intertie.model.spec import (
     BuildSpec,
@@ -87,7 +88,7 @@ METADATA: Mapping[type, Sequence[str]] = {
         *("interval", "settle", "write_time", "size", "portable"),
         *("if_unavailable", "copies", "restore"),
     ),
-    PayloadRef: ("sha256", "regions"),
+    PayloadRef: ("sha256", "regions", "features"),
 }
 """The fields that the federation receives. Values of other classes are metadata as a whole."""
 
@@ -128,6 +129,12 @@ because the digest of a short file lets anyone confirm a guessed content.
 def without_payload(spec: TaskSpec) -> TaskSpec:
     """Reduce a packed spec to its routing metadata. The result is valid and is routed the same."""
     return _strip(with_defaults_of_0_5(spec))
+
+
+def payload_features(spec: TaskSpec) -> tuple[str, ...]:
+    """Return the features that a spec uses, but that its routing metadata does not show."""
+    used = used_features(spec)
+    return used and missing_features(used, used_features(without_payload(spec)))
 
 
 def with_placeholders(spec: TaskSpec) -> TaskSpec:

@@ -18,6 +18,7 @@ from intertie.api.regional.v1.payload_service_pb2 import GetPayloadRequest, Stor
 from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceStub
 from intertie.base.values import changed
 from intertie.errors import REUSED_ID_REMEDY, IntertieError, Reason, error
+from intertie.model.features import used_features
 from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import PAYLOAD_COPIES, Scope
 from intertie.model.listings import check_listing, listing_digest
@@ -27,9 +28,10 @@ from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.task import Run, Task
 from intertie.model.validate import with_defaults
 from intertie.rules.residency import constraints_of
-from intertie.rules.residency.payload import with_payload, without_payload
+from intertie.rules.residency.payload import payload_features, with_payload, without_payload
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.calls.packing import Packed
+from intertie.sdk.calls.status import ServerFeatures
 from intertie.sdk.calls.upload import OnProgress, Uploader
 from intertie.sdk.connection import Connection, is_unavailable
 from intertie.transport.gateways import Read, Target
@@ -57,6 +59,7 @@ class PayloadSender:
         self._connection = connection
         self._parent = parent
         self._destinations: dict[object, CheckResidencyResponse] = {}
+        self._features = ServerFeatures(connection)
 
     async def upload(self, packed: Packed, on_progress: OnProgress | None) -> int:
         """Upload only the files of a spec, and return the number of bytes sent."""
@@ -104,7 +107,9 @@ class PayloadSender:
         `restrict` applies the residency of the project, if it has one.
         """
         restricted = {
-            id(s): s for s in specs if restrict or s.payload or constraints_of(s).is_restricted
+            id(s): s
+            for s in specs
+            if restrict or s.payload or constraints_of(s).is_restricted or used_features(s)
         }
         results: dict[int, TaskSpec | IntertieError] = {}
         pending = iter(restricted.items())
@@ -137,6 +142,7 @@ class PayloadSender:
 
     async def _check(self, spec: TaskSpec) -> CheckResidencyResponse:
         """Ask where a payload may go. The request carries only routing metadata."""
+        await self._features.check(spec)
         constraints = constraints_of(spec)
         if not constraints.is_restricted:
             return CheckResidencyResponse(relay_allowed=True)
@@ -178,7 +184,8 @@ class PayloadSender:
 
 
 def _sealed(spec: TaskSpec, digest: str, regions: Sequence[str]) -> TaskSpec:
-    return changed(without_payload(spec), payload=PayloadRef(sha256=digest, regions=tuple(regions)))
+    ref = PayloadRef(sha256=digest, regions=tuple(regions), features=payload_features(spec))
+    return changed(without_payload(spec), payload=ref)
 
 
 def _unsealed(spec: TaskSpec) -> TaskSpec:

@@ -22,7 +22,13 @@ from intertie.model.dependencies import upstreams_of
 from intertie.model.images import image_of
 from intertie.model.names import PIPELINE_LABEL, TaskName, rerun_name
 from intertie.model.retry import RetryLimits
-from intertie.model.run_record import CONSTRAINTS_FILE, RecordedRun, image_origins
+from intertie.model.run_record import (
+    CONSTRAINTS_FILE,
+    GIT_COMMIT_VARIABLE,
+    RecordedRun,
+    git_commit,
+    image_origins,
+)
 from intertie.model.sharing import MERGE_WARNING, sharing_of
 from intertie.model.snapshot_choice import retry_notice
 from intertie.model.spec import RunSpec, TaskSpec
@@ -36,7 +42,6 @@ from intertie.sdk.calls.packing import pack, python_files
 from intertie.sdk.calls.payloads import PayloadSender, read_spec, with_details
 from intertie.sdk.calls.pins import python_of, with_image_digest, with_packages, without_added_pins
 from intertie.sdk.calls.project_residency import read_trust
-from intertie.sdk.calls.status import refuse_federation_0_6_0
 from intertie.sdk.calls.upload import Uploader
 from intertie.sdk.policy.client import current_policy
 from intertie.sdk.resources import Region
@@ -270,7 +275,6 @@ async def repeat_failed(
 async def _upload_code(client: TaskSource, task: Task, changes: Mapping[str, str]) -> TaskSpec:
     """Return the spec of a task with changes to its `run` section, and upload its new files."""
     assert task.spec is not None, "GetTask returns the spec"
-    await refuse_federation_0_6_0(client.connection, "change the code of a task")
     sender = PayloadSender(client.connection, f"projects/{task.project}")
     if task.spec.payload is not None or not await sender.may_relay(task.spec):
         raise restricted_code_error(task)
@@ -279,7 +283,10 @@ async def _upload_code(client: TaskSource, task: Task, changes: Mapping[str, str
         spec = changed(spec, run=without_added_pins(spec.run))
     packed = pack(_with_changes(spec, changes), Path())
     await Uploader(client.connection, None).upload(packed.blobs)
-    return packed.spec
+    run = packed.spec.run
+    if run.files != task.spec.run.files and (commit := git_commit(packed.spec)):
+        run = changed(run, env={**run.env, GIT_COMMIT_VARIABLE: commit})  # See `with_code`.
+    return changed(packed.spec, run=run)
 
 
 async def _pipeline_steps(client: TaskSource, task: Task) -> list[Task]:

@@ -238,8 +238,6 @@ class Candidates:
             by_name("data", lambda r: not unavailable_inputs(scheduling_class.inputs, r))
         if scheduling_class.needs_gateway:
             by_name("data", lambda r: columns.hellos[r].gateway is not None)
-        if scheduling_class.newer_feature:
-            by_name("capability", lambda r: not scheduling_class.is_too_new_for(columns.hellos[r]))
         if needed := scheduling_class.stored_bytes:
             by_name("data", lambda r: not 0 < columns.hellos[r].max_project_bytes < needed)
         if scheduling_class.latency is not None:

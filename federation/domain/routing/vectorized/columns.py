@@ -224,4 +224,5 @@ class Columns:
 def _key(c: NodeClass) -> object:
     """Return the identity of a node kind: the fields of a node class that are not numbers."""
     software, tags = frozenset(c.software.items()), frozenset(c.tags.items())
-    return c.architecture, c.vendor, c.model, c.partition, c.is_secondary, software, tags
+    hardware = (c.architecture, c.vendor, c.model, c.partition, c.is_secondary)
+    return hardware, software, tags, c.features

@@ -578,14 +578,16 @@ class Estimate(_message.Message):
     def __init__(self, duration: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., on: _Optional[str] = ...) -> None: ...
 
 class PayloadRef(_message.Message):
-    __slots__ = ("sha256", "regions", "salt")
+    __slots__ = ("sha256", "regions", "salt", "features")
     SHA256_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     SALT_FIELD_NUMBER: _ClassVar[int]
+    FEATURES_FIELD_NUMBER: _ClassVar[int]
     sha256: str
     regions: _containers.RepeatedScalarFieldContainer[str]
     salt: str
-    def __init__(self, sha256: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., salt: _Optional[str] = ...) -> None: ...
+    features: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, sha256: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., salt: _Optional[str] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WorkspaceSpec(_message.Message):
     __slots__ = ("idle_timeout", "retention", "jupyter")
