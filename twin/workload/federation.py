@@ -24,21 +24,22 @@ from intertie.errors import invalid
 from intertie.model import federation_session as protocol
 from intertie.model.features import declared_features
 from intertie.model.queueing import QueueInfo
-from intertie.model.spec import Priority
+from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import Outcome, RegionState, TaskState
 from intertie.model.task import Task
 from intertie.model.units import WEEK_MS
 from intertie.model.validate import resource_requests
 from intertie.rules.residency.parser import decode_policy
 from intertie.rules.scheduling.rehearsal import Change
-from intertie.rules.scheduling.snapshot import TwinSnapshot
+from intertie.rules.scheduling.snapshot import Arrival, TwinSnapshot
 from serverlib.runtime.effects import Fail, Tick
 from twin.workload.cluster import Timeline
+from twin.workload.conditions import AS_DECLARED, TrueConditions
 from twin.workload.idle import IdleRounds
 from twin.workload.region import INCARNATION, RegionContext, SimulatedRegion
 from twin.workload.results import TaskResult
 from twin.workload.stranded import why_stranded
-from twin.workload.tasks import SimulatedTask, tasks_of
+from twin.workload.tasks import SimulatedTask, new_task, tasks_of
 
 _MIN_EPOCH_MS = 1_000 * WEEK_MS
 """Production code treats a UTC time of 0 as unset. Earlier snapshots move by whole weeks."""
@@ -55,7 +56,14 @@ class FederationSimulation:
     raises an `IntertieError`.
     """
 
-    def __init__(self, snapshot: TwinSnapshot, change: Change = _NO_CHANGE, *, seed: int) -> None:
+    def __init__(
+        self,
+        snapshot: TwinSnapshot,
+        change: Change = _NO_CHANGE,
+        *,
+        seed: int,
+        conditions: TrueConditions = AS_DECLARED,
+    ) -> None:
         _check_regions(snapshot, change)
         self._epoch_ms = _epoch_of(snapshot)
         self._timeline = Timeline(self._epoch_ms)
@@ -69,6 +77,7 @@ class FederationSimulation:
             timeline=self._timeline,
             epoch_ms=self._epoch_ms,
             seed=seed,
+            conditions=conditions,
             places=core.router.places,
             send=self._receive,
             on_change=lambda region: self._changed.setdefault(region.name),
@@ -81,7 +90,8 @@ class FederationSimulation:
         self._idle = IdleRounds(core, self.regions, seed)
         self._unfinished = set(self._tasks)
         self._progress_ms = max([0, *(task.arrival.submit_ms for task in self._tasks.values())])
-        self._timeout_ms = WEEK_MS + max([0, *(task.work_ms for task in self._tasks.values())])
+        self._conditions = conditions
+        self._timeout_ms = max([WEEK_MS, *map(self._timeout_for, self._tasks.values())])
         core.tasks.watch(self._on_task_change)
         for region in self.regions.values():
             self._connect(region)
@@ -98,6 +108,21 @@ class FederationSimulation:
     def is_done(self) -> bool:
         """Whether all tasks have ended, or none has made progress for over a week."""
         return not self._unfinished or self.now_ms >= self._progress_ms + self._timeout_ms
+
+    def add_task(self, arrival: Arrival, spec: TaskSpec) -> None:
+        """Add a task that the snapshot lacks. It must be the last to arrive, and not be past."""
+        task = new_task(len(self._tasks), arrival, spec)
+        self._tasks[task.id] = task
+        self._unfinished.add(task.id)
+        self._progress_ms = max(self._progress_ms, arrival.submit_ms)
+        self._timeout_ms = max(self._timeout_ms, self._timeout_for(task))
+        self._timeline.at(self._epoch_ms + arrival.submit_ms, partial(self._submit, task))
+
+    def _timeout_for(self, task: SimulatedTask) -> int:
+        """Return how long a task may show no progress. On a slow device, its run is longer."""
+        speeds = self._conditions.speeds.get(task.arrival.name, {}).values()
+        slowdown = max([1.0, *self._conditions.saturated.values()])
+        return WEEK_MS + round(task.work_ms * slowdown / min([1.0, *speeds]))
 
     def run_until(self, until_ms: int = sys.maxsize) -> None:
         """Advance to a time, or until `is_done`."""
@@ -336,11 +361,7 @@ class FederationSimulation:
             elif isinstance(effect, Send) and effect.session:
                 region, message = self.regions[effect.region], effect.message
                 if isinstance(message, protocol.OfferRequest):
-                    region.effects.now = now
-                    region.schedule()
-                    self._receive(
-                        region.name, region.offers.make_offer(message, is_resyncing=False)
-                    )
+                    self._receive(region.name, region.make_offer(message, now))
                 elif isinstance(message, protocol.OfferRelease):
                     region.offers.release(message.id)
                 elif isinstance(message, protocol.CancelRun):

@@ -3,6 +3,9 @@
 A real federation repeats the round of a waiting scheduling class about once a second. That would
 take nearly all the time of a simulation. Here, such a class sleeps until a region changes in a way
 that could help it, or until its wait has grown by a quarter.
+
+The first round of a class always takes place, and the router chooses whom it asks, because a full
+region can make the best offer. Only in a large federation do the later rounds skip full regions.
 """
 
 import random
@@ -20,6 +23,8 @@ from twin.workload.region import SimulatedRegion
 
 _SHORT_WAIT_MS = 60_000
 """If a region expects waits this short, any change can make its next offer acceptable."""
+_MAX_POLLED_REGIONS = 8
+"""Among more regions, it takes the router too many rounds to find the one that has changed."""
 _SUMMARY_NS = SimulatedPool.timing.summary_every_ms * NS_PER_MS * 7 // 8
 
 
@@ -60,6 +65,7 @@ class IdleRounds:
     def before_round(self, queue: ClassQueue) -> bool:
         """Return whether the round of a class that is due can assign anything. If not, delay it."""
         now_ns = self._core.effects.now.boot_ns
+        is_first = queue not in self._sleepers
         sleeper = self._sleepers.setdefault(queue, _Sleeper(queue, now_ns))
         if sleeper.timer_ns <= now_ns:
             sleeper.refused.clear()
@@ -68,11 +74,14 @@ class IdleRounds:
         to_ask = list(self._worth_asking(sleeper))
         has_preference = router.has_preference(key) and not queue.has_spilled(now_ns)
         feasible = len(self._feasible[key])
+        if is_first and queue.tasks:
+            to_ask = self._feasible[key]
         if has_preference and not queue.preferred_empty_since_ns:
             to_ask = self._feasible[key]  # Only an empty round starts `spill_after`.
         is_polling = feasible > 1 and any(self._wait_ms[name] < _SHORT_WAIT_MS for name in to_ask)
         if to_ask:
-            if has_preference or (is_polling and not key.home):
+            is_small = feasible <= _MAX_POLLED_REGIONS
+            if is_small or has_preference or (is_polling and not key.home):
                 self.send_summaries()
                 queue.sample = None
             elif self._is_static and len(to_ask) <= key.sample_size and not key.home:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import cache, reduce
 
 from federation.domain.routing.scheduling_class import SchedulingClass
@@ -24,7 +25,7 @@ from regional.domain.nodes.classes import NodeClasses
 from regional.domain.scheduler.backfill import BackfillScheduler
 from regional.domain.scheduler.cursor import is_first_of_project
 from regional.domain.scheduler.fair_share import ProjectShares
-from regional.domain.scheduler.interface import ClusterState, SchedulingPlan
+from regional.domain.scheduler.interface import ClusterState, PlaceRun, SchedulingPlan
 from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job
 from regional.domain.scheduler.lent_shares import with_lent_share
 from regional.domain.scheduler.placement import Placer
@@ -40,6 +41,8 @@ class SimulatedPool(SimulatedCluster):
     """A cluster with a lending `policy`. It implements the protocols of `scheduler.offers`."""
 
     timing = Timing()
+    saturated: tuple[str, ...] = ()
+    """The readings that saturate the nodes that are added from now on."""
 
     def __init__(self, settings: SchedulerSettings, policy: Lending, timeline: Timeline) -> None:
         super().__init__(settings)
@@ -59,13 +62,20 @@ class SimulatedPool(SimulatedCluster):
         tags = group.tags or derive_tags(node, NodeHistory(connected_hours=LONG_RUN_HOURS))
         size = Quantity(cpu=node.cpu, memory=node.memory, devices=len(node.devices))
         for _ in range(count):
-            self.add_node(Hardware.of(f"node-{len(self.nodes.nodes):05}", node, tags))
+            hardware = Hardware.of(f"node-{len(self.nodes.nodes):05}", node, tags)
+            self.add_node(replace(hardware, saturated=self.saturated))
             self.size = self.size.plus(size)
         self.lend(self.policy)
 
     def _put_node(self, node: NodeResources) -> None:
         super()._put_node(node)
         self._changed[node.id] = node
+
+    def model_of(self, placement: PlaceRun) -> str:
+        """Return the device model of a run's first rank, or "" if it has no devices."""
+        rank = placement.ranks[0]
+        devices = self.nodes.nodes[rank.node].hardware.capability.devices
+        return next((device.model for device in devices if device.index in rank.devices), "")
 
     def classes(self) -> tuple[NodeClass, ...]:
         """Return the node classes for the region's summary."""

@@ -5,7 +5,7 @@ the nodes and the life cycle of runs. Times are UTC milliseconds, except in `Sim
 """
 
 import random
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -16,12 +16,18 @@ from federation.domain.routing.savings_moves import seeks_savings
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
-from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH
-from intertie.model.federation_session import AssignAck, CancelRun, FromRegion, RunUpdate
+from intertie.model.federation_session import (
+    AssignAck,
+    CancelRun,
+    FromRegion,
+    Offer,
+    OfferRequest,
+    RunUpdate,
+)
 from intertie.model.grid import GridData, GridPoint
-from intertie.model.inputs import items_of
 from intertie.model.lending import Lending
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest, Summary
+from intertie.model.preparations import MAX_PREPARATION_MS
 from intertie.model.queueing import QueueInfo
 from intertie.model.states import Outcome, Party, RunState, WaitReason
 from intertie.model.task import CheckpointRef, Run, Wait
@@ -43,9 +49,11 @@ from regional.domain.scheduler.offers import Offers
 from regional.domain.scheduler.start_estimates import StartEstimator
 from regional.domain.settings import Site
 from twin.workload.cluster import Timeline
+from twin.workload.conditions import TrueConditions
 from twin.workload.pool import SimulatedPool
 from twin.workload.results import SimulatedRunResult
 from twin.workload.tasks import SimulatedTask
+from twin.workload.transfers import SimulatedDownload, SimulatedTransfers
 
 INCARNATION = "twin"
 _NO_PILOTS = Outlook()
@@ -71,6 +79,7 @@ class SimulatedRun:
     is_stopping: bool = False
     stopped_by: Party = Party.FEDERATION
     speed: float = 1.0
+    downloads: Sequence[SimulatedDownload] = ()
 
 
 @dataclass(frozen=True)
@@ -95,6 +104,7 @@ class RegionContext:
     timeline: Timeline
     epoch_ms: int
     seed: int
+    conditions: TrueConditions
     places: Mapping[str, str]
     send: Callable[[str, FromRegion], None]
     on_change: Callable[["SimulatedRegion"], None]
@@ -112,8 +122,11 @@ class SimulatedRegion:
         """The runs that wait for their checkpoints, by task name."""
         self._grid_g_per_kwh = snapshot.grid_g_per_kwh
         self.pool = pool = SimulatedPool(snapshot.scheduler, snapshot.lending, context.timeline)
+        if self.name in context.conditions.saturated:
+            pool.saturated = ("memory bandwidth",)
         for group in snapshot.nodes:
             pool.add_nodes(group, group.count)
+        self._transfers = SimulatedTransfers(snapshot, context.conditions)
         self._prices = prices
         self._context = context
         self._timeline = context.timeline
@@ -155,7 +168,17 @@ class SimulatedRegion:
             running=len(self.pool.running.by_key),
             lending=quota.terms(self.pool.size, self._timeline.now_ms) if quota else None,
             grid=None if factor is None else GridData((GridPoint(0, 1 << 62, factor),)),
+            cached=self._transfers.cached(),
+            checkpoint_rates=self._transfers.checkpoint_rates(),
         )
+
+    def make_offer(self, request: OfferRequest, now: Now) -> Offer:
+        """Answer a request for capacity."""
+        self.effects.now = now
+        self.schedule()
+        if request.at_home:
+            self._record_snapshots()
+        return self.offers.make_offer(request, is_resyncing=False)
 
     def assign(self, task: SimulatedTask, assignment: SendAssignment) -> None:
         """Queue or reject a guest's run."""
@@ -191,21 +214,25 @@ class SimulatedRegion:
         def on_fetched() -> None:
             if self._fetching.get(name) is fetching:
                 del self._fetching[name]
+                self._transfers.record_checkpoint(origin.region, _checkpoint_bytes(task))
                 enqueue()
                 self._report(self.runs[task.id], RunState.QUEUED)
 
-        fetch_ms = self._transfer_ms(_checkpoint_bytes(task))
+        fetch_ms = self._transfers.duration_ms(origin.region, _checkpoint_bytes(task))
         self._timeline.at(self._timeline.now_ms + fetch_ms, on_fetched)
 
-    def _transfer_ms(self, size: int) -> int:
-        return round(1000 * size / (self.snapshot.bandwidth or ASSUMED_BANDWIDTH))
+    def _staging_ms(self, run: SimulatedRun) -> int:
+        """Return the time to start a placed run, restore its checkpoint and fetch its inputs.
 
-    def _staging_ms(self, task: SimulatedTask) -> int:
-        """Return the time to start a run, restore its checkpoint and fetch other regions' data."""
-        items = (item for _, item in items_of(task.spec))
-        remote_bytes = sum(item.size for item in items if item.at and self.name not in item.at)
+        A run holds its devices during this time. As in a real region, only a preparation downloads
+        without them, while the run is queued.
+        """
+        task = run.task
+        duration_ms = self._transfers.duration_ms
+        fetch_ms = sum(duration_ms(each.source, each.item.size) for each in run.downloads)
+        prepared_ms = min(run.placed_ms - run.job.queued_ms, MAX_PREPARATION_MS, fetch_ms)
         restore_ms = _checkpoint_bytes(task) // _RESTORED_BYTES_PER_MS if task.saved_ms else 0
-        return self.snapshot.start_delay_ms + restore_ms + self._transfer_ms(remote_bytes)
+        return self.snapshot.start_delay_ms + restore_ms + fetch_ms - prepared_ms
 
     def cancel(self, cancel: CancelRun) -> None:
         """Evict a run at the federation's request."""
@@ -379,7 +406,8 @@ class SimulatedRegion:
                     self._stop(run, Outcome.PREEMPTED, pool.policy.notice if has_notice else None)
                     continue
                 self._place(decision)
-                started_ms = run.placed_ms + self._staging_ms(run.task)
+                run.downloads = self._transfers.downloads(run.task)
+                started_ms = run.placed_ms + self._staging_ms(run)
                 self._timeline.at(started_ms, partial(self._start, run))
 
     def _request_pass(self, at_ms: int | None) -> None:
@@ -402,6 +430,8 @@ class SimulatedRegion:
         run = self.runs[placement.run_key]
         run.placed_ms = self._timeline.now_ms
         self.pool.place(placement, run.placed_ms)
+        model = self.pool.model_of(placement)
+        run.speed *= self._context.conditions.speed(run.task.arrival.name, model, self.name)
         self.pool.charge(run.job, 1)
         self._report(run, RunState.RUNNING)  # The router treats a staging run no differently.
 
@@ -411,12 +441,16 @@ class SimulatedRegion:
         if self.runs.get(task.id) is not run or run.is_stopping:
             return
         run.started_ms = now_ms - ran_ms
+        for download in run.downloads:
+            self._transfers.record_download(download)
+            self._context.on_change(self)
         self._request_pass(self.pool.start(task.id, now_ms, ran_ms))
         left_ms = round((task.work_ms - run.base_ms) / run.speed)
         end_ms, outcome = run.started_ms + left_ms, Outcome.SUCCEEDED
         if 0 < run.job.timeout_ms < end_ms - run.started_ms:
             end_ms, outcome = max(now_ms, run.started_ms + run.job.timeout_ms), Outcome.TIMED_OUT
-        if (rate := self.snapshot.failures_per_hour) and not run.job.is_native:
+        may_fail = task.arrival.name not in self._context.conditions.never_fail
+        if (rate := self.snapshot.failures_per_hour) and may_fail and not run.job.is_native:
             rng = random.Random(
                 f"failure/{self._context.seed}/{task.arrival.name}/{len(task.runs)}"
             )

@@ -49,14 +49,15 @@ def tasks_of(snapshot: TwinSnapshot, surge: float, seed: int) -> list[SimulatedT
     }
     arrivals = snapshot.arrivals if surge == 1 else _surge(snapshot, surge, seed)
     return [
-        SimulatedTask(
-            each,
-            f"00-00000000-0000-7000-8000-{n:012x}",
-            _project_id(each),
-            named.get((each.spec, each.display_name), specs[each.spec]),
-        )
+        new_task(n, each, named.get((each.spec, each.display_name), specs[each.spec]))
         for n, each in enumerate(sorted(arrivals, key=lambda each: each.submit_ms))
     ]
+
+
+def new_task(number: int, arrival: Arrival, spec: TaskSpec) -> SimulatedTask:
+    """Return the task with this number in the order of submission."""
+    task_id = f"00-00000000-0000-7000-8000-{number:012x}"
+    return SimulatedTask(arrival, task_id, _project_id(arrival), spec)
 
 
 def _project_id(arrival: Arrival) -> str:
