@@ -49,6 +49,7 @@ _INSTALL_HEAVY = "run `python3 tools/environment.py heavy`, which needs micromam
 _PROGRAM_REMEDIES = {
     **dict.fromkeys(environment.GUEST_PROGRAMS, "run `python3 tools/environment.py hosts`"),
     **dict.fromkeys(environment.TEST_PROGRAMS, _INSTALL_TEST),
+    "slurmctld": "run `apt-get install slurmctld slurmd slurm-client munge`",
     "micromamba": "see https://mamba.readthedocs.io",
 }
 _IN_TOOLS = {

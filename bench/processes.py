@@ -3,13 +3,20 @@
 import os
 import shutil
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from devcluster import configs
 from devcluster.cluster import Cluster, StoreChoice, supervisor_pids
+from devcluster.layout import REGION, TRUST_DOMAIN
 from edge_agent.supervisor.machine import procfs
+from intertie.base.clock import SystemClock
+from intertie.identity.authority import create_regional
+from intertie.identity.ca_files import load_authority
+from regional.config import NODES_PER_STEP
+from tests.support.pki import FederationPki
 
 TICKS = os.sysconf("SC_CLK_TCK")
 
@@ -20,6 +27,18 @@ class Usage:
 
     cpu_s: float
     resident_mib: float
+
+
+class DefaultTiming(Cluster):
+    """A development federation with the timeouts of production."""
+
+    max_nodes = NODES_PER_STEP
+
+    def _config(self, name: str) -> dict[str, configs.Table]:
+        tables = super()._config(name)
+        if name == "region":
+            tables[""] = {**tables[""], "max_nodes": self.max_nodes}
+        return {table: values for table, values in tables.items() if table not in ("timing", "log")}
 
 
 @contextmanager
@@ -36,6 +55,17 @@ def federation(
     finally:
         cluster.down()
         shutil.rmtree(directory)
+
+
+def peer_pki(cluster: Cluster, new_regions: Sequence[str] = ()) -> FederationPki:
+    """Return CAs for peers: those of `new_regions`, or else that of the cluster's own region."""
+    layout = cluster.layout
+    clock = SystemClock()
+    root = load_authority(layout.ca, TRUST_DOMAIN)
+    regions = {name: create_regional(root, name, clock.now()) for name in new_regions}
+    if not regions:
+        regions[REGION] = load_authority(layout.regional_ca(REGION), TRUST_DOMAIN, REGION)
+    return FederationPki(layout.root / "peers", root, regions, clock)
 
 
 def pids(cluster: Cluster) -> dict[str, int]:

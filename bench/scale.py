@@ -19,7 +19,6 @@ import os
 import resource
 import sys
 import time
-from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -27,46 +26,33 @@ from pathlib import Path
 import uvloop
 
 from bench.harness import CLUSTER, Figure, Report, quantile, report, require
-from bench.light_peers import LONG, LightAgent, LightRegion, Observed
-from bench.processes import descriptors, federation, usage
+from bench.light_peers import (
+    LONG,
+    TIMEOUT_S,
+    LightAgent,
+    LightRegion,
+    Observed,
+    connected,
+    light_agents,
+    light_regions,
+)
+from bench.processes import DefaultTiming, descriptors, federation, usage
 from bench.soak import soak
-from devcluster import configs
 from devcluster.cluster import Cluster, StoreChoice
-from devcluster.layout import REGION, TRUST_DOMAIN
 from intertie.base import logs
 from intertie.base.clock import SystemClock, SystemIds
-from intertie.base.garbage_collection import tune_for_service
-from intertie.billing.metering.log.note import NoteKey
 from intertie.errors import IntertieError, Reason
-from intertie.identity.authority import create_regional
-from intertie.identity.ca_files import load_authority
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.sdk.client import Client
 from serverlib.config import millis
-from tests.support.fakes.peer import cancel
-from tests.support.pki import FederationPki
 from tests.support.waiting import eventually
 
-JOINS_PER_S = 200
 TASKS_PER_S = 5
-TIMEOUT_S = 180.0
 AFTER_RESTART_S = 30.0
 """Longer than it takes either server to close an idle session."""
 
 Peer = LightAgent | LightRegion
-
-
-class DefaultTiming(Cluster):
-    """A development federation with the timeouts of production."""
-
-    max_nodes = 1
-
-    def _config(self, name: str) -> dict[str, configs.Table]:
-        tables = super()._config(name)
-        if name == "region":
-            tables[""] = {**tables[""], "max_nodes": self.max_nodes}
-        return {table: values for table, values in tables.items() if table not in ("timing", "log")}
 
 
 @dataclass
@@ -99,20 +85,9 @@ class Trial:
     async def run(self, peers: Sequence[Peer]) -> bool:
         """Report all figures. Return whether nothing was lost."""
         self.add("memory_alone", usage(self.pid).resident_mib, "MiB")
-        tune_for_service()  # A full collection in this process would pause all peers at once.
-        try:
-            for peer in peers:
-                await peer.open()
-                await asyncio.sleep(1 / JOINS_PER_S)
-            await self._until(lambda: len(self.seen.leased) == len(peers), "a lease for each peer")
-            async with Client.from_context("dev", config=self.cluster.layout.context_file) as user:
-                return await self._work(user, len(peers))
-        finally:
-            errors = (each.last_error for each in self.seen.sessions)
-            for message, count in Counter(exc.message for exc in errors if exc).most_common(5):
-                print(f"{count} times: {message}", file=sys.stderr)
-            await cancel(*self.seen.background)
-            await asyncio.gather(*(peer.close() for peer in peers))
+        config = self.cluster.layout.context_file
+        async with connected(peers, self.seen), Client.from_context("dev", config=config) as user:
+            return await self._work(user, len(peers))
 
     async def _work(self, user: Client, peers: int) -> bool:
         seen, long_tasks = self.seen, peers // 2
@@ -209,20 +184,11 @@ def _database_cpu_s(cluster: Cluster) -> float:
 def many_regions(out: Report, runner: asyncio.Runner, count: int, watch_s: float) -> bool:
     """Measure a replica with `count` regions. Return whether nothing was lost."""
     with federation(1, DefaultTiming, StoreChoice(kind="postgres")) as cluster:
-        layout, clock = cluster.layout, SystemClock()
         cluster.stop_region("region")
-        root = load_authority(layout.ca, TRUST_DOMAIN)
-        names = [f"region-{number:04d}" for number in range(count)]
-        authorities = {name: create_regional(root, name, clock.now()) for name in names}
-        pki = FederationPki(layout.root / "peers", root, authorities, clock)
-        witness = NoteKey.parse(
-            (layout.process("federation") / "keys/witness.vkey").read_text().strip()
-        )
         trial = Trial(out, "regions", cluster, "federation", Resources(), watch_s)
 
         async def run() -> bool:
-            address = cluster.description.endpoints[0]
-            peers = [LightRegion(pki, address, name, witness, trial.seen) for name in names]
+            peers = light_regions(cluster, count, trial.seen, has_beacon=True)
             is_intact = await trial.run(peers)
             trial.add("logs_cosigned", sum(peer.is_cosigned for peer in peers), "logs")
             return is_intact
@@ -234,18 +200,12 @@ def many_agents(out: Report, runner: asyncio.Runner, count: int, watch_s: float)
     """Measure a region with `count` agents. Return whether nothing was lost."""
     DefaultTiming.max_nodes = count
     with federation(1, DefaultTiming) as cluster:
-        layout = cluster.layout
         cluster.kill("agent-1")
-        authority = load_authority(layout.regional_ca(REGION), TRUST_DOMAIN, REGION)
-        root = load_authority(layout.ca, TRUST_DOMAIN)
-        pki = FederationPki(layout.root / "peers", root, {REGION: authority}, SystemClock())
         whole_node = Resources(accelerators=Accelerators(count=8))
         trial = Trial(out, "agents", cluster, "region", whole_node, watch_s)
 
         async def run() -> bool:
-            address = f"127.0.0.1:{cluster.description.region.grpc}"
-            nodes = (f"node-{number:05d}" for number in range(count))
-            return await trial.run([LightAgent(pki, address, node, trial.seen) for node in nodes])
+            return await trial.run(light_agents(cluster, count, trial.seen))
 
         return runner.run(run())
 

@@ -64,6 +64,7 @@ PreemptType=preempt/partition_prio
 PreemptMode=REQUEUE
 KillWait={kill_wait}
 ReturnToService=2
+MaxJobCount=200000
 GresTypes=gpu
 {nodes}
 PartitionName=owner Nodes=ALL PriorityTier=10 PreemptMode=OFF Default=YES
