@@ -290,7 +290,7 @@ class LightRegion:
     ) -> None:
         self._config = config
         self._seen = seen
-        self._beacon = f"{config.region}.example:7172" if has_beacon else ""
+        self._beacon = "127.0.0.1:7173" if has_beacon else ""
         self._beacons = Beacons(beacons=())
         self._incarnation = _ids.uuid7()
         self._channels = Channels(pki.identity(f"{config.region}:scheduler"), _clock)

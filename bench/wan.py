@@ -187,7 +187,7 @@ def main() -> None:
     out = Report("wan", options.output == "json")
     for name in options.figures or MEASUREMENTS:
         with open_bed() as bed:
-            MEASUREMENTS[name](out, deploy(bed), options)
+            MEASUREMENTS[name](out, deploy(bed, region_options="--no-gateway"), options)
 
 
 if __name__ == "__main__":

@@ -214,7 +214,8 @@ def _beacon(region_info: DevRegion, scale: int) -> dict[str, Table]:
     if not region_info.beacon:
         return {}
     via = {region: f"127.0.0.1:{port}" for region, port in region_info.beacon_routes.items()}
-    durations = timing.scale_durations(timing.BEACON, scale)
+    # Frequent probes only help to follow `dev rtt`, which needs several regions.
+    durations = timing.scale_durations(timing.BEACON, scale) if via else {}
     listen = f"127.0.0.1:{region_info.beacon}"
     return {"beacon": {"listen": listen, "window": 20, **durations, "via": via}}
 

@@ -15,6 +15,7 @@ from intertie.identity.files import read_private, write_private
 from intertie.identity.join_string import Purpose
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.admin import AdminClient
+from intertie.sdk.membership.features import MemberFeatures
 from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.node_setup import join_node
 from intertie.sdk.membership.operator import OperatorClient
@@ -110,4 +111,5 @@ def _plan(directory: Path, region: DevRegion) -> RegionSettings:
         join_listen=f"127.0.0.1:{region.join}",
         wait=False,
         contexts=directory / "context.toml",
+        features=MemberFeatures(gateway=False, beacon=False),  # The cluster chooses these ports.
     )

@@ -63,7 +63,7 @@ class DevRegion:
 
     Attributes:
         uplinks: Delay proxy port for each federation replica. Multi-region clusters only.
-        beacon: Port that echoes latency probes. Multi-region clusters only.
+        beacon: Port that echoes latency probes. 0 disables it.
         beacon_routes: Delay proxy port for each other region's beacon. Multi-region only.
         join: Enrollment port for nodes.
         gateway: Port of the gateway. 0 disables it.
@@ -362,6 +362,7 @@ def describe(agents: int, *, replicas: int = 1, postgres: bool = False) -> Descr
                 JURISDICTION,
                 _server_ports(),
                 members,
+                beacon=free_port(udp=True),
                 join=free_port(),
                 gateway=free_port(),
                 services=free_port(),

@@ -108,8 +108,8 @@ class TimingSection(Section):
         default=millis("30s"),
         ge=0,
         description=(
-            "Interval at which the gateway and the service port of each region are probed. `0s` "
-            "turns this off, for gateways that the federation is not meant to reach."
+            "Interval at which the gateway, service port and beacon of each region are probed. "
+            "`0s` turns this off, for regions that the federation is not meant to reach."
         ),
     )
 

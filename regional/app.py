@@ -163,7 +163,9 @@ class Application(BaseApplication):
         self._renewal: Renewal | None = None
         self._backups = BackupSchedule(config, self._clock, self.metrics)
         self._federation_bans = FederationBans(config.state_dir, self.bans)
-        self._network = NetworkMonitor(config.beacon, self._clock, self._ids, self._rng)
+        self._network = NetworkMonitor(
+            config.region, config.beacon, self._clock, self._ids, self._rng
+        )
         self._grid = GridFeed(config.grid, self._clock, self._on_grid_change)
         self._sequencer: Sequencer | None = None
         self.publisher: Publisher | None = None

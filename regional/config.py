@@ -609,8 +609,8 @@ class Config(ServiceSettings):
         default="",
         description=(
             "Latitude and longitude of the site, for example 50.11,8.68. Used to estimate "
-            "round-trip "
-            "times that are not measured."
+            "round-trip times that are not measured. `intertie status` reports coordinates that "
+            "contradict a measured one."
         ),
     )
     trust_domain: TrustDomain = Field(description="Trust domain of the federation.")

@@ -154,8 +154,14 @@ class Secrets(pb_grpc.SecretServiceServicer):
         if not build_constraints(spec.residency).is_restricted:
             return pb.LocateSecretResponse()
         regions = self._gateways(project, spec.residency, placement)
-        if not regions:
-            await self._check_federation(project, spec, placement)
+        if all(map(self._ingress.is_gateway_down, regions)):
+            try:
+                await self._check_federation(project, spec, placement)
+                return pb.LocateSecretResponse()
+            except IntertieError as exc:
+                # A client may reach a gateway that the federation cannot.
+                if exc.reason is not Reason.RESIDENCY_VIOLATION or not regions:
+                    raise
         regions.sort(key=lambda id_: not self._tasks.core.fleet.session_of(id_))
         return pb.LocateSecretResponse(regions=regions)
 

@@ -64,7 +64,13 @@ def add_status(
         sources.circuit_breaker(id_, lambda: deps.tasks.core.circuit_breaker.status()),
         sources.alarms(id_, metrics),
         RegionConditions(
-            deps.commit_loop, deps.tasks, deps.sessions, deps.logs, deps.probes, deps.trust_domain
+            deps.commit_loop,
+            deps.tasks,
+            deps.sessions,
+            deps.logs,
+            deps.probes,
+            deps.latencies,
+            deps.trust_domain,
         ),
         _billing(deps.billing),
     )

@@ -6,6 +6,7 @@ packets are ignored, and replies are rate-limited both in total and per host.
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Callable
 from typing import cast
 
 from intertie.base.interfaces import NS_PER_S, Clock
@@ -40,8 +41,9 @@ class TokenBucket:
 class Echo(asyncio.DatagramProtocol):
     """Echoes valid probes, at most `per_s` per second over all hosts."""
 
-    def __init__(self, clock: Clock, per_s: int) -> None:
+    def __init__(self, clock: Clock, per_s: int, ignores: Callable[[bytes], bool]) -> None:
         self._clock = clock
+        self._ignores = ignores
         self._per_host = max(1, per_s // SHARE)
         self._all = TokenBucket(per_s, clock.now().boot_ns)
         self._hosts: OrderedDict[str, TokenBucket] = OrderedDict()
@@ -54,9 +56,9 @@ class Echo(asyncio.DatagramProtocol):
         self._transport = cast(asyncio.DatagramTransport, transport)
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        """Echo a probe, unless it is invalid or over the rate limit."""
+        """Echo a probe, unless it is invalid, ignored or over the rate limit."""
         reply = echo(data)
-        if reply is None or not self._is_within_rate(addr[0]):
+        if reply is None or self._ignores(data) or not self._is_within_rate(addr[0]):
             return
         assert self._transport is not None, "received a datagram before connection_made"
         self._transport.sendto(reply, addr)
@@ -79,11 +81,18 @@ class BeaconServer:
         clock: The time source.
         listen: `host:port`. Port 0 picks a free port.
         per_s: Maximum replies per second.
+        ignores: Returns whether a valid probe must get no reply.
     """
 
-    def __init__(self, clock: Clock, listen: str, per_s: int) -> None:
+    def __init__(
+        self,
+        clock: Clock,
+        listen: str,
+        per_s: int,
+        ignores: Callable[[bytes], bool] = lambda _: False,
+    ) -> None:
         self._listen = listen
-        self._echo = Echo(clock, per_s)
+        self._echo = Echo(clock, per_s, ignores)
         self._transport: asyncio.DatagramTransport | None = None
         self.port = 0
 

@@ -74,7 +74,8 @@ def test_the_workspace_tutorial(shell: Shell, tmp_path: Path) -> None:
 
 @pytest.mark.heavy
 def test_the_operator_tutorial(shell: Shell) -> None:
-    ports = dict(zip((":7171", ":7172"), (f":{port}" for port in free_ports(2)), strict=True))
+    # The beacon and the gateway take the next two ports.
+    ports = dict(zip((":7171", ":7172"), (f":{port}" for port in free_ports(4)), strict=False))
     output = shell.follow("operate/operator-tutorial.md", ports)
     [earnings] = re.findall(r"^lab +EUR +\S+ +\S+ +(\S+)", output, re.MULTILINE)
     assert float(earnings) >= 0.95  # Two GPUs for five seconds at 0.10 EUR, less the fee of 5%.

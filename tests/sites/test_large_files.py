@@ -42,10 +42,10 @@ def interrupt(host: Host) -> None:
 
 
 def test_inputs_outputs_and_downloads_continue_where_they_were_interrupted(bed: Bed) -> None:
-    deployment = deploy(bed)
+    deployment = deploy(bed, region_options="--no-gateway")  # The test counts relayed bytes.
     laptop, far = deployment.laptop, bed.add_site("far")
     head = far.add_host("us")
-    join_region(deployment.federation, head, "us")
+    join_region(deployment.federation, head, "us", "--no-gateway")
     join_node(head, far.add_host("n2"))
     first = TASK.format(name="first", region="eu", uri="file:file")
     second = TASK.format(name="second", region="us", uri="task:first/file")

@@ -105,6 +105,8 @@ class JoinHarness:
             "enrollment.listen=127.0.0.1:0",
             "enrollment.endpoints=[]",
             "enrollment.join_endpoints=[]",
+            *("gateway.listen=127.0.0.1:0", "gateway.advertise="),
+            *("beacon.listen=127.0.0.1:0", "beacon.advertise="),
             "log.heartbeat=1s",
             "audit.every=1s",
             "timing.agent_lease=90s",

@@ -274,6 +274,7 @@ class RoundTrip(Value, frozen=True, kw_only=True):
     samples: int
     lost: int = 0
     age_ms: int = 0
+    min_us: int = 0
 
 
 class RttReport(Value, frozen=True, kw_only=True):

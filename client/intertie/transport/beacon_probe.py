@@ -5,7 +5,9 @@ reply. The result includes scheduling delays in both processes.
 """
 
 import asyncio
+import socket
 from collections.abc import Callable
+from functools import partial
 
 from intertie.rules.latency import is_echo, probe
 
@@ -44,9 +46,14 @@ async def measure_rtt_us(
     reply = _EchoReceiver(nonce, now_ns)
     try:
         async with asyncio.timeout(timeout_s):
-            transport, _ = await loop.create_datagram_endpoint(
-                lambda: reply, remote_addr=(host.strip("[]"), int(port))
-            )
+            remote = (host.strip("[]"), int(port))
+            open_socket = partial(loop.create_datagram_endpoint, lambda: reply, remote_addr=remote)
+            # A beacon listens on IPv4 by default, also if its name has an IPv6 address. Unlike
+            # TCP, UDP would not notice that and try the next address.
+            try:
+                transport, _ = await open_socket(family=socket.AF_INET)
+            except OSError:
+                transport, _ = await open_socket(family=socket.AF_INET6)
             sent_ns = now_ns()
             transport.sendto(probe(nonce))
             at_ns = await reply.at_ns

@@ -72,6 +72,9 @@ region:
   lending: {}
   # The tariff (docs/billing/tariffs.md), or `free`.
   tariff: ""
+  # With `host`, the Service has the UDP port 7173, and a new region starts a beacon there.
+  # Set false if your load balancer cannot mix TCP and UDP.
+  beacon: true
   storage:
     size: 100Gi
     className: ""

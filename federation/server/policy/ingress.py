@@ -53,7 +53,7 @@ class Ingress:
         """Return the regions to upload a payload to, and whether the federation may store it.
 
         There are no regions if the federation should store it: the task is not restricted, or an
-        eligible region has no gateway and can only be reached through the relay.
+        eligible region has no reachable gateway, and may depend on the relay.
 
         Raises:
             IntertieError: RESIDENCY_VIOLATION if the payload may be stored nowhere.
@@ -69,7 +69,9 @@ class Ingress:
             if exc.reason is not Reason.RESIDENCY_VIOLATION or not gateways:
                 raise
             return gateways[:MAX_GATEWAYS], False
-        return gateways[:MAX_GATEWAYS] if len(gateways) == len(eligible) else [], True
+        if len(gateways) < len(eligible) or any(map(self.is_gateway_down, gateways)):
+            return [], True
+        return gateways[:MAX_GATEWAYS], True
 
     async def check(
         self,

@@ -1,18 +1,21 @@
-"""Status conditions of regions: reachability, refusals, clock, certificate and metering log."""
+"""Status conditions of regions: reachability, refusals, clock, certificate, location and log."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 
 from federation.domain.regions.fleet import FleetMember
+from federation.domain.regions.locations import LocationConflict
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.routing.refusals import RefusalSeries
 from federation.domain.rows import REGION
 from federation.server.billing.metering.logs import MeteringLogs
-from federation.server.region.probes import AddressProbes
+from federation.server.region.latency import LatencyTracker
+from federation.server.region.probes import BEACON, GATEWAY, AddressProbes
 from federation.server.region.sessions import RegionSessions
 from federation.server.region.validation import origin_of
 from federation.server.task.reader import TaskReader
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.model.condition import Condition
+from intertie.model.federation_session import RegionHello
 from intertie.model.states import Reachability, RegionState
 from serverlib.rpc.call import caller
 from serverlib.rpc.conditions.sources import format_age, grid_conditions, version
@@ -20,6 +23,8 @@ from serverlib.runtime.commit_loop import CommitLoop
 
 MAX_SKEW_MS = 5_000
 """Clock skew above this fails the status check. At 10 minutes, calls are rejected."""
+MAX_NAMED_PEERS = 3
+"""How many of the regions that conflict with a location are named."""
 GONE = frozenset({RegionState.LEFT, RegionState.REMOVED, RegionState.REQUESTED})
 
 
@@ -33,6 +38,7 @@ class RegionConditions:
         sessions: RegionSessions,
         logs: MeteringLogs,
         probes: AddressProbes,
+        latencies: LatencyTracker,
         trust_domain: str,
     ) -> None:
         self._commit_loop = commit_loop
@@ -40,6 +46,7 @@ class RegionConditions:
         self._sessions = sessions
         self._logs = logs
         self._probes = probes
+        self._latencies = latencies
         self._trust_domain = trust_domain
 
     async def __call__(self, now: Now) -> Iterable[Condition]:
@@ -47,11 +54,14 @@ class RegionConditions:
         records = [
             r for r in self._commit_loop.runtime.view.values(REGION) if isinstance(r, RegionRecord)
         ]
+        conflicts = self._latencies.location_conflicts(r.id for r in records if r.state not in GONE)
         conditions: list[Condition] = []
         for record in sorted(records, key=lambda record: record.id):
             if record.state not in GONE:
                 conditions += self._session_conditions(record, now)
                 conditions += self._probes.conditions(record.id, caller().role)
+                if record.id in conflicts:
+                    conditions.append(_location_condition(record.id, conflicts[record.id]))
                 conditions.append(await self._log_condition(record))
         return conditions
 
@@ -68,6 +78,7 @@ class RegionConditions:
         yield version(subject, record.software)
         session = self._sessions.get(record.id)
         if session is not None:
+            yield from _absent_listeners(subject, session.hello)
             if session.certificate is not None:
                 yield session.certificate
             if session.ahead_ms is not None:
@@ -115,6 +126,45 @@ def _summary_conditions(
             passed=False,
             runbook="A region starts no runs",
         )
+
+
+def _absent_listeners(subject: str, hello: RegionHello) -> Iterator[Condition]:
+    """Say what a region does not get. These conditions pass, because its operator may choose so."""
+    if hello.gateway is None:
+        have = "none, so it gets no task whose data must bypass the federation"
+        need = "optional: intertie join --dir DIR --gateway"
+        yield Condition(subject=subject, name=GATEWAY, need=need, have=have, passed=True)
+    if not hello.beacon:
+        have = "none, so nobody can measure it for tasks that set `latency`"
+        need = "optional: intertie join --dir DIR --beacon"
+        yield Condition(subject=subject, name=BEACON, need=need, have=have, passed=True)
+
+
+def _location_condition(region: str, conflicts: Sequence[LocationConflict]) -> Condition:
+    """Name the regions that are too close to `region`, the most distant by coordinates first."""
+    by_peer: dict[str, list[LocationConflict]] = {}
+    for conflict in sorted(conflicts, key=lambda each: -each.distance_km):
+        peer = conflict.region if conflict.origin == region else conflict.origin
+        by_peer.setdefault(peer, []).append(conflict)
+    parts = []
+    for peer, directions in list(by_peer.items())[:MAX_NAMED_PEERS]:
+        # One region can invent a short round trip, so the longer one is what both agree on.
+        shown = max(directions, key=lambda each: each.rtt_ms)
+        source = "both" if len(directions) > 1 else f"only {shown.origin}"
+        parts.append(
+            f"{region} and {peer} declare {shown.distance_km:,.0f} km ({shown.light_ms:.1f} ms), "
+            f"but {source} measured {shown.rtt_ms:.1f} ms"
+        )
+    if len(by_peer) > MAX_NAMED_PEERS:
+        parts.append(f"and {len(by_peer) - MAX_NAMED_PEERS} more: see `intertie region rtt`")
+    return Condition(
+        subject=f"regions/{region}",
+        name="location",
+        need="no round trip faster than light in fiber",
+        have="; ".join(parts),
+        passed=False,
+        runbook="A location is impossible",
+    )
 
 
 def _refusal_condition(subject: str, series: RefusalSeries) -> Condition:

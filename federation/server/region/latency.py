@@ -16,6 +16,7 @@ import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from federation.domain.regions.locations import LocationConflict, find_conflicts
 from federation.domain.routing.coordinates import MIN_NEIGHBOURS, NO_COORDINATES, fit
 from federation.domain.routing.latency import Estimated, Latencies, Measured
 from intertie.base.interfaces import NS_PER_MS, Clock
@@ -66,11 +67,11 @@ class LatencyTracker:
         self._changes = 0
 
     def set_position(self, region: str, coordinates: str) -> None:
-        """Record the geographic coordinates that a region reports."""
+        """Record the geographic coordinates that a region reports. Empty text withdraws them."""
         parsed = parse_position(coordinates)
-        if parsed is not None and self._positions.get(region) != parsed:
+        self._changes += self._positions.pop(region, None) != parsed
+        if parsed is not None:
             self._positions[region] = parsed
-            self._changes += 1
 
     def on_report(self, origin: str, report: RttReport | BandwidthReport) -> None:
         """Replace a region's measurements with those in a new report."""
@@ -84,6 +85,7 @@ class LatencyTracker:
                 samples=trip.samples,
                 lost=trip.lost,
                 age_ms=trip.age_ms,
+                min_us=trip.min_us,
             )
             for trip in report.round_trips
             if trip.age_ms <= self._max_age_ms
@@ -173,3 +175,9 @@ class LatencyTracker:
         """Return every ordered pair of the regions, with its measurement if it has one."""
         assert self.revision >= 0, "reading the revision drops expired measurements"
         return self._matrix.pairs(regions)
+
+    def location_conflicts(self, regions: Iterable[str]) -> dict[str, list[LocationConflict]]:
+        """Return the impossible round trips among the regions. See `find_conflicts`."""
+        assert self.revision >= 0, "reading the revision drops expired measurements"
+        positions = {id_: self._positions[id_] for id_ in regions if id_ in self._positions}
+        return find_conflicts(self._matrix, positions)

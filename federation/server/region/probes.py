@@ -11,22 +11,27 @@ from collections.abc import Awaitable, Callable, Iterator
 
 from federation.server.region.sessions import RegionSessions
 from intertie.base.background import cancel_and_wait
+from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import Role, region_trust_domain
 from intertie.model.condition import Condition
-from intertie.model.gateway import Gateway
+from intertie.transport.beacon_probe import measure_rtt_us
 from intertie.transport.connection_errors import CLOSED_IN_HANDSHAKE, ConnectionCause
 from intertie.transport.credentials import channel_credentials
 from intertie.transport.probe import probe
 
 GATEWAY, SERVICE_PORT = "gateway", "service port"
+BEACON = "beacon"
 POLL_S = scaled(1.0)
 RETRY_S = 10.0
 """The interval while an address fails, so that `status` soon shows a repair."""
 CONFIRM_S = 1.0
 """A failure counts only if a second probe after this pause also fails."""
+BEACON_TIMEOUT_S = 2.0
+BEACON_ATTEMPTS = 3
+"""UDP does not resend a lost probe."""
 
 Probe = Callable[[str, str, str], Awaitable[ConnectionCause | None]]
 """Takes a region, an address and the region's CA. Returns why it cannot connect, or None."""
@@ -45,6 +50,16 @@ def tls_probe(identity: IdentityDirectory) -> Probe:
     return run
 
 
+async def _beacon_answers(address: str) -> bool:
+    clock = SystemClock()
+    for _ in range(BEACON_ATTEMPTS):
+        nonce = bytes.fromhex(SystemIds().token_hex(16))
+        rtt_us = await measure_rtt_us(address, nonce, lambda: clock.now().boot_ns, BEACON_TIMEOUT_S)
+        if rtt_us is not None:
+            return True
+    return False
+
+
 class AddressProbes:
     """Probes the addresses of each connected region every `interval_s` seconds (0: never)."""
 
@@ -53,7 +68,7 @@ class AddressProbes:
         self._run_probe = run_probe
         self._interval_s = interval_s
         self._task: asyncio.Task[None] | None = None
-        self._watchers: dict[tuple[str, str, Gateway], asyncio.Task[None]] = {}
+        self._watchers: dict[tuple[str, str, str, str], asyncio.Task[None]] = {}
         self._results: dict[tuple[str, str], tuple[str, str]] = {}
         """The address and its problem, which may be empty, by region and kind of address."""
 
@@ -72,7 +87,7 @@ class AddressProbes:
 
     def conditions(self, region: str, reader: Role) -> Iterator[Condition]:
         """Yield a condition for each address of a region that has been probed."""
-        for kind in (GATEWAY, SERVICE_PORT):
+        for kind in (GATEWAY, SERVICE_PORT, BEACON):
             if result := self._results.get((region, kind)):
                 address, problem = result
                 if problem and reader is not Role.ADMIN:
@@ -83,7 +98,7 @@ class AddressProbes:
                     need="reachable from this replica",
                     have=f"{address}: {problem or 'reachable'}",
                     passed=not problem,
-                    runbook="A gateway cannot be reached",
+                    runbook="A gateway or beacon cannot be reached",
                 )
 
     async def _run(self, is_allowed: Callable[[], bool]) -> None:
@@ -96,21 +111,23 @@ class AddressProbes:
                 self._watchers[key] = asyncio.create_task(self._watch(*key), name="address probe")
             await asyncio.sleep(POLL_S)
 
-    def _advertised(self) -> Iterator[tuple[str, str, Gateway]]:
-        for session in self._sessions:
-            if session.is_welcomed and (gateway := session.hello.gateway):
-                yield session.hello.region, GATEWAY, gateway
+    def _advertised(self) -> Iterator[tuple[str, str, str, str]]:
+        """Yield the arguments of `_watch` for each address."""
+        for hello in (session.hello for session in self._sessions if session.is_welcomed):
+            if hello.beacon:
+                yield hello.region, BEACON, hello.beacon, ""
+            if gateway := hello.gateway:
+                yield hello.region, GATEWAY, gateway.address, gateway.trust_pem
                 if gateway.service_address:
-                    yield session.hello.region, SERVICE_PORT, gateway
+                    yield hello.region, SERVICE_PORT, gateway.service_address, gateway.trust_pem
 
-    async def _watch(self, region: str, kind: str, gateway: Gateway) -> None:
-        address = gateway.address if kind == GATEWAY else gateway.service_address
+    async def _watch(self, region: str, kind: str, address: str, trust_pem: str) -> None:
         before = ""
         while True:
-            problem = await self._problem(region, kind, address, gateway.trust_pem)
+            problem = await self._problem(region, kind, address, trust_pem)
             if problem and not before:
                 await asyncio.sleep(CONFIRM_S)
-                problem = await self._problem(region, kind, address, gateway.trust_pem)
+                problem = await self._problem(region, kind, address, trust_pem)
             if problem and problem != before:
                 _log.warning("address probe failed", region=region, address=address, why=problem)
             self._results[region, kind] = address, problem
@@ -118,6 +135,8 @@ class AddressProbes:
             await asyncio.sleep(min(RETRY_S, self._interval_s) if problem else self._interval_s)
 
     async def _problem(self, region: str, kind: str, address: str, trust_pem: str) -> str:
+        if kind == BEACON:
+            return "" if await _beacon_answers(address) else "no answer"
         cause = await self._run_probe(region, address, trust_pem)
         # A region that has no services yet closes each connection to its service port.
         if cause is None or (kind == SERVICE_PORT and cause is CLOSED_IN_HANDSHAKE):

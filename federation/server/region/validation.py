@@ -337,6 +337,8 @@ def _check_report(report: RttReport) -> None:
             raise _protocol_error(
                 f"rtt_report: p50 {trip.p50_us} us and p95 {trip.p95_us} us are not plausible"
             )
+        if not 0 <= trip.min_us <= trip.p50_us:
+            raise _protocol_error(f"rtt_report: the minimum {trip.min_us} us is not plausible")
         if not (0 < trip.samples <= MAX_COUNT and 0 <= trip.lost <= MAX_COUNT and trip.age_ms >= 0):
             raise _protocol_error("rtt_report: a count or an age is out of range")
 

@@ -4,7 +4,7 @@ import random
 from collections.abc import Callable, Sequence
 
 from intertie.base.interfaces import Clock, IdSource
-from intertie.model.federation_session import BandwidthReport, Beacons, RttReport
+from intertie.model.federation_session import BandwidthReport, Beacon, Beacons, RttReport
 from intertie.rules.latency import TransferRates
 from regional.adapters.beacon.prober import Prober, ProbeSettings
 from regional.adapters.federation_client import FederationClient
@@ -13,17 +13,21 @@ from serverlib.rpc.beacon_echo import BeaconServer
 
 MAX_ECHOES_PER_S = 400
 _MIN_PROBE_AGE_MS = 60_000
+_LOOPBACK_OF_WILDCARD = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - compared, not bound
 
 
 class NetworkMonitor:
     """Measures round-trip times with probes, and bandwidth from regular blob transfers."""
 
-    def __init__(self, settings: Settings, clock: Clock, ids: IdSource, rng: random.Random) -> None:
+    def __init__(
+        self, region: str, settings: Settings, clock: Clock, ids: IdSource, rng: random.Random
+    ) -> None:
+        self._region = region
         self._settings = settings
         self._clock = clock
         self._transfers = TransferRates()
         self._clients: Callable[[], Sequence[FederationClient]] = tuple
-        self._beacon = BeaconServer(clock, settings.listen, MAX_ECHOES_PER_S)
+        self._beacon = BeaconServer(clock, settings.listen, MAX_ECHOES_PER_S, self._is_misdirected)
         probing = ProbeSettings(
             interval_ms=settings.interval,
             timeout_ms=settings.timeout,
@@ -53,7 +57,13 @@ class NetworkMonitor:
 
     def set_beacons(self, message: Beacons) -> None:
         """Handle a new list of beacons from the federation."""
-        self._prober.set_beacons(message)
+        beacons = [each for each in message.beacons if each.region != self._region]
+        if self._settings.listen:
+            # Behind NAT, the advertised address often does not lead back to this machine.
+            host = self._settings.listen.rpartition(":")[0]
+            address = f"{_LOOPBACK_OF_WILDCARD.get(host, host)}:{self._beacon.port}"
+            beacons.append(Beacon(region=self._region, address=address))
+        self._prober.set_beacons(Beacons(beacons=tuple(beacons)))
         # Every new session starts with this list, and a new leader has no bandwidth yet.
         self._report_bandwidth()
 
@@ -61,6 +71,14 @@ class NetworkMonitor:
         """Record a transfer of `size` bytes from the federation."""
         if self._transfers.add(size, took_ns, self._clock.now().boot_ns):
             self._report_bandwidth()
+
+    def _is_misdirected(self, datagram: bytes) -> bool:
+        """Return whether our probe of another region has reached our own beacon.
+
+        That happens if the region advertises an address such as localhost, and a reply would make
+        it look close.
+        """
+        return self._prober.target_of(datagram) not in (None, self._region)
 
     def _report_bandwidth(self) -> None:
         report = self._transfers.report(self._clock.now().boot_ns)

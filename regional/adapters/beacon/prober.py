@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import Clock, IdSource
 from intertie.model.federation_session import Beacons, RoundTrip, RttReport
-from intertie.rules.latency import Window
+from intertie.rules.latency import Window, probe
 from intertie.transport.beacon_probe import measure_rtt_us
 
 MAX_BEACONS = 256
@@ -57,6 +57,8 @@ class Prober:
         self._addresses: dict[str, str] = {}
         self._windows: dict[str, tuple[str, Window]] = {}
         self._in_flight: set[str] = set()
+        self._targets: dict[bytes, str] = {}
+        """The region of each probe that awaits its echo."""
         self._task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -76,6 +78,10 @@ class Prober:
         named = {b.region: self._settings.via.get(b.region, b.address) for b in message.beacons}
         self._addresses = dict(sorted(named.items())[:MAX_BEACONS])
 
+    def target_of(self, datagram: bytes) -> str | None:
+        """Return the region to which this prober has just sent a datagram, or None."""
+        return self._targets.get(datagram)
+
     async def _run(self) -> None:
         interval_s = self._settings.interval_ms / 1000
         async with asyncio.TaskGroup() as group:
@@ -90,7 +96,9 @@ class Prober:
         await asyncio.sleep(max_jitter_s * self._rng.random())
         nonce = bytes.fromhex(self._ids.token_hex(16))
         timeout_s = self._settings.timeout_ms / 1000
+        self._targets[probe(nonce)] = region
         rtt_us = await measure_rtt_us(address, nonce, lambda: self._clock.now().boot_ns, timeout_s)
+        del self._targets[probe(nonce)]
         self._in_flight.discard(region)
         if self._addresses.get(region) != address:
             return  # The address changed during the probe.
@@ -112,6 +120,7 @@ class Prober:
                 samples=stats.samples,
                 lost=stats.lost,
                 age_ms=stats.age_ms,
+                min_us=stats.min_us,
             )
             for region, stats in sorted(measured.items())
         )

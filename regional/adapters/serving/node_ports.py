@@ -54,5 +54,5 @@ class NodePorts:
                     need="reachable from the region",
                     have=f"{failure.address}: {failure.problem}",
                     passed=False,
-                    runbook="A gateway cannot be reached",
+                    runbook="A gateway or beacon cannot be reached",
                 )

@@ -118,7 +118,7 @@ def _check_machine(lab: LabSettings) -> None:
         is_ours = Path(context.identity).resolve().is_relative_to(lab.directory)
         if context.name in (lab.name, lab.admin_context) and not is_ours:
             raise invalid("--name", f"a context {context.name} exists.", remedy="Choose another.")
-    check_ports(lab.host, (int(port.ports) for port in lab.ports()))
+    check_ports(lab.host, (int(port.ports) for port in lab.ports() if port.protocol == "tcp"))
 
 
 def _ask(option: str, question: str, default: str | None) -> str:

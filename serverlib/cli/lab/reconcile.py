@@ -20,6 +20,7 @@ from intertie.identity.sudo import call_as_owner
 from intertie.sdk.contexts import VARIABLE, config_path
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import edit_config, read_config
+from intertie.sdk.membership.ports import describe_access
 from intertie.sdk.projects import ProjectClient
 from intertie.transport.proxy import bypassed_in_environment
 from serverlib.cli.lab import address, backups, identities, installers, steps
@@ -165,9 +166,14 @@ async def _read_project(lab: LabSettings) -> None:
 
 def _print_summary(lab: LabSettings, fingerprint: str) -> None:
     certificate = f"the certificate of {lab.host} has the SHA-256 {fingerprint}"
+    tcp = sorted(port.ports for port in lab.ports() if port.protocol == "tcp")
+    udp = [port.ports for port in lab.ports() if port.protocol == "udp"]
+    region = lab.config("region")
     lines = [
         f"region {lab.name} and project {lab.project} are ready in {lab.directory}",
-        f"open these TCP ports: {', '.join(sorted(port.ports for port in lab.ports()))}",
+        f"open these TCP ports: {', '.join(tcp)}",
+        *(f"open this UDP port: {port}" for port in udp),
+        *describe_access(read_config(region), region.parent),
         f"`intertie ui` opens the console; {certificate}",
         *backups.describe(lab),
     ]

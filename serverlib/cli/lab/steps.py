@@ -155,9 +155,10 @@ class LabSettings:
         """Return the ports that the lab's servers open."""
         federation = federation_ports(self.listeners("federation")) if self.is_first else []
         region = {**self.listeners("region"), "data_port": self.data_port}
-        if self.config("region").exists():  # Its owner may have opened a gateway.
+        if self.config("region").exists():
             configured = read_config(self.config("region"))
-            region |= {key: configured[key] for key in configured if key.startswith("gateway.")}
+            optional = ("gateway.", "beacon.")
+            region |= {key: configured[key] for key in configured if key.startswith(optional)}
         return [*federation, *region_ports(region)]
 
 

@@ -146,7 +146,8 @@ def join_region(deployment: Deployment, region: str, price: int) -> str:
     rates = [{"meter": "cpu", "price": price}]
     tariff = deployment.directory / f"{region}.yaml"
     tariff.write_text(json.dumps(TARIFF | {"version": f"{region}-1", "rates": rates}))
-    listen, join = (f"127.0.0.1:{port}" for port in free_ports(2))
+    # The beacon and the gateway take the next two ports.
+    listen, join, _, _ = (f"127.0.0.1:{port}" for port in free_ports(4))
     deployment.cli(
         *("join", deployment.token("region", "--region", region, "--pre-approved")),
         *("--endpoint", deployment.join_endpoint, "--dir", region, "--host=127.0.0.1"),

@@ -8,6 +8,8 @@ from federation.app import Application
 from intertie.api.federation.v1 import region_service_pb2 as regions_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
+from intertie.api.federation.v1.status_service_pb2 import GetStatusRequest
+from intertie.api.federation.v1.status_service_pb2_grpc import StatusServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.model.federation_session import Beacons, RoundTrip, RttReport
 from intertie.model.spec import Latency
@@ -94,3 +96,41 @@ async def test_measurement_is_discarded_after_its_maximum_age(harness: Federatio
     await eventually(is_measured)
     clock.shift_ms = 121_000
     assert not await is_measured()
+
+
+async def test_status_names_both_regions_of_an_impossible_round_trip(
+    harness: FederationHarness, replica: Application
+) -> None:
+    eu, us = harness.region(replica.address), harness.region(replica.address, "us")
+    eu.coordinates, us.coordinates = "50.11,8.68", "39.04,-77.49"
+    await eu.attach()
+    await us.attach()
+    stub = StatusServiceStub(harness.channel(replica.address))
+
+    async def found(name: str) -> list[tuple[bool, str]]:
+        status = await stub.GetStatus(GetStatusRequest())
+        return [(each.passed, each.have) for each in status.conditions if each.name == name]
+
+    async def expect(*texts: str) -> None:
+        async def is_shown() -> bool:
+            return await found("location") == [(False, text) for text in texts]
+
+        await eventually(is_shown, what=f"the conditions {texts}")
+
+    def shortest(region: str, min_us: int) -> RttReport:
+        trip = RoundTrip(region=region, min_us=min_us, p50_us=90_000, p95_us=95_000, samples=9)
+        return RttReport(round_trips=(trip,))
+
+    await us.send(shortest("eu", 1_000))
+    await expect("us and eu declare 6,549 km (65.5 ms), but only us measured 1.0 ms")
+    await eu.send(shortest("us", 2_000))
+    await expect("eu and us declare 6,549 km (65.5 ms), but both measured 2.0 ms")
+
+    us.coordinates = ""
+    await us.detach()
+    await us.attach()
+    await expect()
+    for name in ("gateway", "beacon"):
+        assert [(passed, have[:8]) for passed, have in await found(name)] == [
+            (True, "none, so")
+        ] * 2

@@ -22,7 +22,7 @@ from devcluster.ports import free_ports
 from intertie.sdk.membership.selftest import host_problems
 
 PAGE = Path(__file__).parents[3] / "docs" / "operate" / "joining.md"
-PORTS = ("7443", "7444", "7171", "7172", "7174")
+PORTS = ("7443", "7444", "7171", "7172", "7173", "7174")
 COMMAND_S = 60
 FIRST_UID = 190_000
 """Not the default, because two agents on a machine must not share user IDs."""
@@ -74,7 +74,6 @@ class Hosts:
         elif "--jurisdiction" in text:
             agents, joiners = self.ports["7171"], self.ports["7172"]
             text += f" --listen 0.0.0.0:{agents} --join-listen 0.0.0.0:{joiners}"
-            text += f" --gateway-listen 0.0.0.0:{self.ports['7174']}"
         text = re.sub(r"(fed|eu|n1)\.example\.net", "localhost", text)
         return text.replace("0.0.0.0:", "127.0.0.1:").replace("TOKEN", self.token)
 
@@ -162,8 +161,13 @@ def test_documented_commands_work_in_order(hosts: Hosts) -> None:
     assert len(done) > 15
     for step in done:
         hosts.do(step)
-    # The federation is outside this area, so the task runs only if `--gateway-listen` took effect.
+    # The federation is outside this area, so the task runs only if the region has a gateway.
     hello = next(step for step in done if step.file == "hello.yaml")
     text = hello.text.replace("name: hello", "name: local") + "residency: {within: [DE/DE-HE/fra1]}"
     hosts.do(Step(hello.host, file="local.yaml", text=text))
     hosts.do(Step(hello.host, command="intertie submit local.yaml --wait"))
+    for origin in ("here", "eu"):
+        text = hello.text.replace("name: hello", f"name: near-{origin}")
+        text += f"latency: {{origin: {origin}, max_rtt: 2s}}"
+        hosts.do(Step(hello.host, file="near.yaml", text=text))
+        hosts.do(Step(hello.host, command="intertie submit near.yaml --wait"))

@@ -1,10 +1,12 @@
 """`intertie join` turns features on and off, and lists the ports to open."""
 
 import os
+import socket
 from pathlib import Path
 
 import pytest
 
+from devcluster.ports import free_ports
 from edge_agent.config import Config as AgentConfig
 from intertie.sdk.membership import features
 from regional.config import Config as RegionalConfig
@@ -39,6 +41,8 @@ def test_region_changes_features_and_keeps_edits(harness: JoinHarness, tmp_path:
         (("--services-listen", config.gateway.listen), "is also used by gateway.listen"),
         (("--gateway-listen", "7174"), "is not HOST:PORT"),
         (("--services", "--no-gateway"), "needs the gateway"),
+        (("--beacon-advertise", "0.0.0.0:7173"), "that others can connect to"),
+        (("--coordinates", "91,0"), "is not latitude,longitude"),
         (("--gangs",), "has no effect for a region"),
         (("--lend", "5%"), "has no effect without a token"),
     ):
@@ -47,6 +51,52 @@ def test_region_changes_features_and_keeps_edits(harness: JoinHarness, tmp_path:
 
     assert listed_ports(harness, eu, "--no-gateway", "--no-beacon") == [*listed[:2], "7177/tcp"]
     assert not load(RegionalConfig, file=file, environment={}).gateway.services_listen
+
+
+def test_new_region_gets_a_gateway_and_a_beacon_or_is_told_why_not(
+    harness: JoinHarness, tmp_path: Path
+) -> None:
+    token, eu = harness.token("region", "--region", "eu", "--pre-approved"), tmp_path / "eu"
+    port = free_ports(4)[0]
+    options = ("--listen", f"127.0.0.1:{port}", "--coordinates", "50.11,8.68")
+    with socket.create_server(("127.0.0.1", port + 3)):
+        joined = harness.join_region(token, eu, *options)
+        assert "the gateway stays off" in joined.stderr
+        assert "--gateway-listen" in joined.stderr
+        assert "without a gateway, the region gets no tasks whose data" in joined.stdout
+    config = load(RegionalConfig, file=eu / "config.toml", environment={})
+    assert (config.beacon.advertise, config.coordinates) == (f"localhost:{port + 2}", "50.11,8.68")
+
+    harness.join_region(token, eu, *options)
+    assert f"{port + 3}/tcp" not in listed_ports(harness, eu), "only an option opens a port now"
+    with socket.create_server(("127.0.0.1", port + 3)):
+        assert "may not start" in harness.cli("join", "--dir", str(eu), "--gateway").stderr
+    assert f"{port + 3}/tcp" in listed_ports(harness, eu)
+
+
+@pytest.mark.parametrize(
+    ("host", "federation", "is_on"),
+    [
+        ("eu.example.net", "fed.example.net", True),
+        ("localhost", "127.0.0.1", True),
+        ("localhost", "fed.example.net", False),
+        ("0.0.0.0", "localhost", False),
+    ],
+)
+def test_defaults_need_a_host_that_others_can_use(host: str, federation: str, is_on: bool) -> None:
+    port = free_ports(4)[0]
+    current = {
+        "listen": f"127.0.0.1:{port}",
+        "enrollment.endpoints": [f"{host}:{port}"],
+        "federation.endpoints": [f"{federation}:7443"],
+    }
+    warnings: list[str] = []
+    chosen = features.MemberFeatures().for_new_region(current, warnings.append)
+    assert (chosen.gateway, chosen.beacon, not warnings) == (is_on, is_on, is_on)
+
+    behind_nat = features.MemberFeatures(gateway_advertise="nat.example.net:443")
+    settings = behind_nat.for_new_region(current, warnings.append).region_settings(current)
+    assert settings["beacon.advertise"] == f"nat.example.net:{port + 2}"
 
 
 def test_node_never_gets_the_host_network_unasked(

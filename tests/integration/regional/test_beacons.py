@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from devcluster.ports import free_port
 from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.errors import IntertieError, Reason
@@ -148,7 +149,7 @@ async def test_prober_reports_only_beacons_that_respond(
 
         await eventually(is_full, what="a full window of the one that answers")
     (trip,) = reports[-1].round_trips
-    assert 0 < trip.p50_us <= trip.p95_us
+    assert 0 < trip.min_us <= trip.p50_us <= trip.p95_us
 
 
 async def test_via_overrides_the_advertised_address(
@@ -182,7 +183,9 @@ async def test_region_advertises_the_configured_addresses(harness: RegionHarness
 async def test_probes_older_than_the_maximum_age_are_not_reported(beacon: BeaconServer) -> None:
     settings = ("beacon.interval=100ms", "beacon.timeout=60s")
     clock, client = ShiftedClock(), Mock()
-    monitor = NetworkMonitor(region_config(*settings).beacon, clock, SystemIds(), random.Random(1))
+    monitor = NetworkMonitor(
+        "eu", region_config(*settings).beacon, clock, SystemIds(), random.Random(1)
+    )
     await monitor.start(lambda: [client])
     try:
         address = f"127.0.0.1:{beacon.port}"
@@ -197,3 +200,38 @@ async def test_probes_older_than_the_maximum_age_are_not_reported(beacon: Beacon
         await eventually(lambda: not reported(), what="a report without old probes")
     finally:
         await monitor.stop()
+
+
+async def test_own_beacon_is_measured_behind_nat_and_answers_for_no_other_region() -> None:
+    port = free_port(udp=True)
+    settings = region_config("beacon.interval=100ms", f"beacon.listen=0.0.0.0:{port}").beacon
+    client = Mock()
+    monitor = NetworkMonitor("eu", settings, SystemClock(), SystemIds(), random.Random(1))
+    await monitor.start(lambda: [client])
+    try:
+        own = Named(region="eu", address="127.0.0.1:9")
+        other = Named(region="us", address=f"localhost:{port}")
+        monitor.set_beacons(Beacons(beacons=(own, other)))
+
+        def samples() -> dict[str, int]:
+            reports = [call.args[1] for call in client.method_calls[-1:]]
+            return {trip.region: trip.samples for each in reports for trip in each.round_trips}
+
+        await eventually(lambda: samples().get("eu", 0) >= 3, what="round trips to itself")
+        assert "us" not in samples()
+        assert await measure_rtt_us(other.address, NONCE, now_ns, 5.0) is not None
+    finally:
+        await monitor.stop()
+
+
+async def test_probe_reaches_an_ipv6_beacon() -> None:
+    created = BeaconServer(SystemClock(), "[::1]:0", 400)
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this machine has no IPv6")
+    await created.start()
+    try:
+        assert await measure_rtt_us(f"[::1]:{created.port}", NONCE, now_ns, 5.0) is not None
+    finally:
+        await created.stop()

@@ -131,6 +131,7 @@ class FakeRegion(Peer[FromFederation]):
     welcome: FederationHello | None = None
     high_water: HighWater | None = None
     gateway: Gateway | None = None
+    coordinates: str = ""
     _revision: int = 0
     _writing: asyncio.Lock = field(default_factory=asyncio.Lock)
     _call: "grpc.aio.StreamStreamCall[pb.AttachRequest, pb.AttachResponse] | None" = None
@@ -270,6 +271,7 @@ class FakeRegion(Peer[FromFederation]):
             high_water=self.high_water,
             gateway=self.gateway,
             features=declared_features(),
+            coordinates=self.coordinates,
         )
 
     async def _heartbeat(

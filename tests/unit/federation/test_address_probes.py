@@ -19,6 +19,7 @@ from intertie.transport.connection_errors import (
     connection_cause,
 )
 from intertie.transport.versions import PROTOCOL_MAX
+from serverlib.rpc.beacon_echo import BeaconServer
 from tests.support.pki import federation_pki
 from tests.support.waiting import eventually
 
@@ -34,6 +35,9 @@ async def test_conditions_follow_the_ports_and_the_session(monkeypatch: pytest.M
     def results(reader: Role = Role.ADMIN) -> list[tuple[str, bool]]:
         return [(each.have, each.passed) for each in probes.conditions("eu", reader)]
 
+    beacon = BeaconServer(SystemClock(), "127.0.0.1:0", 400)
+    await beacon.start()
+    address = f"127.0.0.1:{beacon.port}"
     sessions = RegionSessions()
     gateway = Gateway(address="eu:1", trust_pem="-", service_address="eu:2")
     hello = RegionHello(
@@ -44,6 +48,7 @@ async def test_conditions_follow_the_ports_and_the_session(monkeypatch: pytest.M
         protocol_min=PROTOCOL_MAX,
         protocol_max=PROTOCOL_MAX,
         gateway=gateway,
+        beacon=address,
     )
     session = sessions.open(hello)
     session.is_welcomed = True
@@ -51,7 +56,9 @@ async def test_conditions_follow_the_ports_and_the_session(monkeypatch: pytest.M
     probes.start()
     try:
         expected = [("eu:1: connection refused", False), ("eu:2: reachable", True)]
-        await eventually(lambda: results() == expected)
+        await eventually(lambda: results() == [*expected, (f"{address}: reachable", True)])
+        await beacon.stop()
+        await eventually(lambda: results() == [*expected, (f"{address}: no answer", False)])
         assert probes.is_gateway_down("eu")
         for reader in (Role.OPERATOR, Role.PROJECT):
             assert results(reader)[0] == ("eu:1: not reachable", False), "the cause maps a network"
@@ -63,6 +70,7 @@ async def test_conditions_follow_the_ports_and_the_session(monkeypatch: pytest.M
         await eventually(lambda: not results())
     finally:
         await probes.stop()
+        await beacon.stop()
 
 
 async def test_probe_presents_the_renewed_certificate(tmp_path: Path) -> None:

@@ -33,6 +33,7 @@ def reference_stats(
         samples=len(rtts),
         lost=len(late) - len(rtts),
         age_ms=now - answers[-1][0],
+        min_us=min(rtts),
     )
 
 
@@ -64,4 +65,6 @@ def test_only_lost_probes_give_no_stats() -> None:
     window.add(0, None)
     assert window.stats(0) is None
     window.add(1 * MS, 250)
-    assert window.stats(2 * MS) == Stats(p50_us=250, p95_us=250, samples=1, lost=1, age_ms=1)
+    assert window.stats(2 * MS) == Stats(
+        p50_us=250, p95_us=250, samples=1, lost=1, age_ms=1, min_us=250
+    )

@@ -10,10 +10,24 @@ import typer
 from intertie.cli.printing import print_lines, print_notice
 from intertie.errors import IntertieError
 from intertie.sdk.membership.config_file import describe_changes, edit_config, read_config
-from intertie.sdk.membership.features import REPLICAS_PORT, MemberFeatures
-from intertie.sdk.membership.ports import InboundPort, describe_ports, node_ports, region_ports
+from intertie.sdk.membership.features import REPLICAS_PORT, MemberFeatures, port_problem
+from intertie.sdk.membership.ports import (
+    InboundPort,
+    describe_access,
+    describe_ports,
+    node_ports,
+    region_ports,
+)
 
-REGION_OPTIONS = ("--gateway", "--gateway-listen", "--gateway-advertise", "--beacon")
+REGION_OPTIONS = (
+    "--gateway",
+    "--gateway-listen",
+    "--gateway-advertise",
+    "--beacon",
+    "--beacon-listen",
+    "--beacon-advertise",
+    "--coordinates",
+)
 NODE_OPTIONS = ("--gangs", "--gang-host-network", "--address", "--try-services")
 SERVER_OPTIONS = ("--services", "--services-listen", "--systemd")
 
@@ -27,7 +41,8 @@ def _address(name: str, help_text: str) -> object:
 
 
 Gateway = Annotated[
-    bool | None, _switch("gateway", "Let users and other regions exchange data with the region.")
+    bool | None,
+    _switch("gateway", "Let others exchange data with the region. On for a new region."),
 ]
 GatewayListen = Annotated[
     str, _address("gateway-listen", "Open the gateway at this address. Default: port 7174.")
@@ -36,7 +51,16 @@ GatewayAdvertise = Annotated[
     str, _address("gateway-advertise", "The gateway's public address. Default: the first --host.")
 ]
 Beacon = Annotated[
-    bool | None, _switch("beacon", "Let other regions measure latency, on UDP port 7173.")
+    bool | None, _switch("beacon", "Let others measure latency to the region. On for a new region.")
+]
+BeaconListen = Annotated[
+    str, _address("beacon-listen", "Open the beacon at this address. Default: UDP port 7173.")
+]
+BeaconAdvertise = Annotated[
+    str, _address("beacon-advertise", "The beacon's public address. Default: the gateway's host.")
+]
+Coordinates = Annotated[
+    str, typer.Option(metavar="LAT,LON", help="The region's position, such as 50.11,8.68.")
 ]
 Services = Annotated[
     bool | None, _switch("services", "Run services in the region or on the node. Needs HAProxy.")
@@ -71,8 +95,15 @@ def apply_features(features: MemberFeatures, config: Path) -> tuple[bool, list[I
     if features.try_services and features.services is None:
         settings |= optional_services(current | settings)
     changes = edit_config(config, settings)
+    for name in ("gateway", "beacon"):
+        listen = changes.get(f"{name}.listen")
+        # It is only a warning, because the running region itself may still have the port.
+        if listen and (problem := port_problem(name, str(listen), current)):
+            print_notice(f"warning: the region may not start. {problem}")
     ports = node_ports(current | settings) if is_node else region_ports(current | settings)
     print_lines([*describe_changes(config, changes), *describe_ports(ports)])
+    if not is_node:
+        print_lines(describe_access(current | settings, config.parent))
     return bool(changes), ports
 
 

@@ -2,7 +2,7 @@
 
 import platform
 import sys
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Annotated
 
@@ -108,6 +108,9 @@ def join(
     gateway_listen: options.GatewayListen = "",
     gateway_advertise: options.GatewayAdvertise = "",
     beacon: options.Beacon = None,
+    beacon_listen: options.BeaconListen = "",
+    beacon_advertise: options.BeaconAdvertise = "",
+    coordinates: options.Coordinates = "",
     services: options.Services = None,
     services_listen: options.ServicesListen = "",
     try_services: options.TryServices = False,
@@ -138,21 +141,16 @@ def join(
         node=node or default_node(),
         upgrade_pin=follow_upgrades,
         context=context,
-        region=RegionSettings(
-            directory=directory or Path(),
-            jurisdiction=jurisdiction,
-            hosts=tuple(hosts or (platform.node().lower(),)),
-            listen=listen,
-            join_listen=join_listen,
-            wait=not no_wait,
-            has_lending_file=True,
-        ),
+        region=_region(directory, jurisdiction, hosts, listen, join_listen, wait=not no_wait),
         terms=LendingOptions(directory=directory or Path(), lend=lend, tariff=tariff, free=free),
         features=MemberFeatures(
             gateway=gateway,
             gateway_listen=gateway_listen,
             gateway_advertise=gateway_advertise,
             beacon=beacon,
+            beacon_listen=beacon_listen,
+            beacon_advertise=beacon_advertise,
+            coordinates=coordinates,
             services=services,
             services_listen=services_listen,
             try_services=try_services,
@@ -164,6 +162,26 @@ def join(
         systemd=systemd,
     )
     _execute(ctx, request, output, is_joining=bool(token or endpoint))
+
+
+def _region(
+    directory: Path | None,
+    jurisdiction: str,
+    hosts: list[str] | None,
+    listen: str,
+    join_listen: str,
+    *,
+    wait: bool,
+) -> RegionSettings:
+    return RegionSettings(
+        directory=directory or Path(),
+        jurisdiction=jurisdiction,
+        hosts=tuple(hosts or (platform.node().lower(),)),
+        listen=listen,
+        join_listen=join_listen,
+        wait=wait,
+        has_lending_file=True,
+    )
 
 
 def _execute(ctx: typer.Context, request: "_Request", output: Format, *, is_joining: bool) -> None:
@@ -191,7 +209,8 @@ class _Request:
 
 def _join(ctx: typer.Context, request: _Request) -> dict[str, object]:
     purpose = parse_join_string(request.token, "TOKEN").purpose
-    directory, region = request.directory, request.region
+    directory = request.directory
+    region = replace(request.region, features=request.features)
     join_options = JoinOptions(
         jurisdiction=region.jurisdiction, hosts=region.hosts, node=request.node, directory=directory
     )

@@ -6,7 +6,8 @@ the 90th percentile is 37%. It underestimates more often than it overestimates, 
 detours.
 """
 
-from math import asin, cos, radians, sin, sqrt
+from functools import lru_cache
+from math import asin, cos, dist, radians, sin
 
 from intertie.model.position import Position
 
@@ -18,9 +19,14 @@ _EARTH_KM = 6_371.0
 
 def distance_km(one: Position, other: Position) -> float:
     """Return the great-circle distance."""
-    (lat, lon), (lat2, lon2) = (tuple(map(radians, place)) for place in (one, other))
-    half = sin((lat2 - lat) / 2) ** 2 + cos(lat) * cos(lat2) * sin((lon2 - lon) / 2) ** 2
-    return 2 * _EARTH_KM * asin(min(1.0, sqrt(half)))
+    chord = dist(_unit_vector(one), _unit_vector(other))
+    return 2 * _EARTH_KM * asin(min(1.0, chord / 2))
+
+
+@lru_cache(maxsize=4_096)
+def _unit_vector(position: Position) -> tuple[float, float, float]:
+    latitude, longitude = map(radians, position)
+    return cos(latitude) * cos(longitude), cos(latitude) * sin(longitude), sin(latitude)
 
 
 def estimated_ms(one: Position, other: Position) -> float:

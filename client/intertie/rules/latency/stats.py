@@ -17,6 +17,7 @@ class Stats:
         samples: Number of answered probes.
         lost: Number of unanswered probes.
         age_ms: Time since the last answered probe.
+        min_us: Shortest round-trip time, or 0 if it is not known.
     """
 
     p50_us: int
@@ -24,6 +25,7 @@ class Stats:
     samples: int
     lost: int = 0
     age_ms: int = 0
+    min_us: int = 0
 
 
 def percentile(ordered: Sequence[int], percent: int) -> int:

@@ -44,4 +44,5 @@ class Window:
             samples=len(ordered),
             lost=len(self._probes) - len(ordered),
             age_ms=(now_ns - answered[-1][0]) // NS_PER_MS,
+            min_us=ordered[0],
         )

@@ -30,7 +30,7 @@ def read_config(path: Path) -> dict[str, Any]:
     Raises:
         IntertieError: If the file cannot be read, or is not TOML.
     """
-    return _flatten(_parse(path).unwrap(), "")
+    return flatten_settings(_parse(path).unwrap())
 
 
 def edit_config(path: Path, settings: Mapping[str, object]) -> dict[str, object]:
@@ -39,7 +39,7 @@ def edit_config(path: Path, settings: Mapping[str, object]) -> dict[str, object]
     The file keeps its other settings, its comments, its owner and its mode.
     """
     document = _parse(path)
-    before = _flatten(document.unwrap(), "")
+    before = flatten_settings(document.unwrap())
     changes = {name: value for name, value in settings.items() if before.get(name) != value}
     if not changes:
         return changes
@@ -80,11 +80,12 @@ def _parse(path: Path) -> tomlkit.TOMLDocument:
         raise file_error(path, f"is not valid TOML: {exc}", "Fix that line.") from None
 
 
-def _flatten(table: Mapping[str, Any], prefix: str) -> dict[str, Any]:
+def flatten_settings(table: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
+    """Return the settings of nested tables by their dotted names."""
     flat: dict[str, Any] = {}
     for key, value in table.items():
         if isinstance(value, dict):
-            flat |= _flatten(value, f"{prefix}{key}.")
+            flat |= flatten_settings(value, f"{prefix}{key}.")
         else:
             flat[prefix + key] = value
     return flat

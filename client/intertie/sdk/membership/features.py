@@ -1,19 +1,24 @@
 """Translate the optional features of a region or a node into settings.
 
 Settings have dotted names, as `config_file.read_config` returns them. A feature that is None or
-empty stays as it is.
+empty stays as it is. Only a new region has defaults: see `MemberFeatures.for_new_region`.
 """
 
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass
+import socket
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from ipaddress import ip_address
 from typing import Any
 
 from intertie.base.programs import find_program
 from intertie.errors import invalid
+from intertie.identity.authority import is_address
 from intertie.identity.hosts import check_host_syntax
+from intertie.model.position import parse_position
 from intertie.sdk.membership.selftest import host_problems, veth_problem
 
+REGION_PORT = 7171
 BEACON_PORT = 7173
 GATEWAY_PORT = 7174
 SERVICES_PORT = 7175
@@ -29,6 +34,9 @@ class MemberFeatures:
     gateway_listen: str = ""
     gateway_advertise: str = ""
     beacon: bool | None = None
+    beacon_listen: str = ""
+    beacon_advertise: str = ""
+    coordinates: str = ""
     services: bool | None = None
     services_listen: str = ""
     try_services: bool = False
@@ -41,12 +49,21 @@ class MemberFeatures:
         for option, address, switch in (
             ("--gateway-listen", self.gateway_listen, self.gateway),
             ("--gateway-advertise", self.gateway_advertise, self.gateway),
+            ("--beacon-listen", self.beacon_listen, self.beacon),
+            ("--beacon-advertise", self.beacon_advertise, self.beacon),
             ("--services-listen", self.services_listen, self.services),
         ):
             if address and switch is False:
                 raise invalid(option, f"cannot be combined with --no-{option.split('-')[2]}.")
             if address:
                 check_endpoint(address, option)
+        if self.gateway_advertise and _is_wildcard(self.gateway_advertise):
+            raise invalid("--gateway-advertise", "must be an address that others can connect to.")
+        if self.beacon_advertise and _is_wildcard(self.beacon_advertise):
+            raise invalid("--beacon-advertise", "must be an address that others can connect to.")
+        if self.coordinates and parse_position(self.coordinates) is None:
+            problem = f"{self.coordinates[:60]!r} is not latitude,longitude in degrees."
+            raise invalid("--coordinates", problem, remedy="For Frankfurt, pass 50.11,8.68.")
         if self.address:
             check_host_syntax(self.address, "--address")
         if self._serves and self.gateway is False:
@@ -54,6 +71,30 @@ class MemberFeatures:
         if self._serves and not find_program("haproxy"):
             remedy = "Run `apt-get install haproxy`. Its system service is not needed."
             raise invalid("--services", "needs HAProxy, which is not installed.", remedy=remedy)
+
+    def for_new_region(
+        self, current: Mapping[str, Any], warn: Callable[[str], None]
+    ) -> "MemberFeatures":
+        """Return these features with the gateway and the beacon on, unless options decide that.
+
+        One that cannot work with the region's first settings stays off, and `warn` gets the reason.
+        """
+
+        def can_open(name: str, port: int) -> bool:
+            listen = _listen(current, f"{name}.listen", port)
+            advertise = self.gateway_advertise or _advertise(current, name, listen)
+            problem = _address_problem(name, advertise, current)
+            problem = problem or port_problem(name, listen, current)
+            if problem:
+                warn(f"warning: the {name} stays off. {problem}")
+            return not problem
+
+        gateway, beacon = self.gateway, self.beacon
+        if gateway is None and not self._opens_gateway:
+            gateway = can_open("gateway", GATEWAY_PORT)
+        if beacon is None and not self._opens_beacon:
+            beacon = can_open("beacon", BEACON_PORT)
+        return replace(self, gateway=gateway, beacon=beacon)
 
     def region_settings(self, current: Mapping[str, Any]) -> dict[str, object]:
         """Return the settings to write, given a region's current ones.
@@ -64,7 +105,7 @@ class MemberFeatures:
         settings: dict[str, object] = {}
         if self.gateway is False:
             settings |= _cleared(current, "gateway.listen", "gateway.advertise")
-        elif self.gateway or self.gateway_listen or self.gateway_advertise or self._serves:
+        elif self._opens_gateway:
             listen = self.gateway_listen or _listen(current, "gateway.listen", GATEWAY_PORT)
             advertise = self.gateway_advertise or _advertise(current, "gateway", listen)
             settings |= {"gateway.listen": listen, "gateway.advertise": advertise}
@@ -75,10 +116,12 @@ class MemberFeatures:
             settings["gateway.services_listen"] = self.services_listen or default
         if self.beacon is False:
             settings |= _cleared(current, "beacon.listen", "beacon.advertise")
-        elif self.beacon:
-            listen = _listen(current, "beacon.listen", BEACON_PORT)
-            advertise = _advertise(current, "beacon", listen)
-            settings |= {"beacon.listen": listen, "beacon.advertise": advertise}
+        elif self._opens_beacon or (self.gateway_advertise and current.get("beacon.listen")):
+            listen = self.beacon_listen or _listen(current, "beacon.listen", BEACON_PORT)
+            settings["beacon.listen"] = listen
+            settings["beacon.advertise"] = self._beacon_address(current, listen)
+        if self.coordinates:
+            settings["coordinates"] = self.coordinates
         _check_distinct_ports({**current, **settings})
         return settings
 
@@ -111,6 +154,24 @@ class MemberFeatures:
             )
         return settings
 
+    def _beacon_address(self, current: Mapping[str, Any], listen: str) -> str:
+        """Return the address to advertise. It follows the gateway's host, unless it has its own."""
+        if self.beacon_advertise:
+            return self.beacon_advertise
+        address = _advertise(current, "beacon", listen)
+        has_own_host = host_of(address) != host_of(_advertise(current, "gateway", listen))
+        if self.gateway_advertise and not has_own_host:
+            return f"{host_of(self.gateway_advertise)}:{port_of(address)}"
+        return address
+
+    @property
+    def _opens_gateway(self) -> bool:
+        return bool(self.gateway or self.gateway_listen or self.gateway_advertise or self._serves)
+
+    @property
+    def _opens_beacon(self) -> bool:
+        return bool(self.beacon or self.beacon_listen or self.beacon_advertise)
+
     @property
     def _serves(self) -> bool:
         return bool(self.services or self.services_listen)
@@ -138,7 +199,12 @@ def _cleared(current: Mapping[str, Any], *names: str) -> dict[str, object]:
 
 
 def _listen(current: Mapping[str, Any], name: str, port: int) -> str:
-    """Return the configured address, or else `port` on the interface of the main listener."""
+    """Return the configured address, or else `port` on the interface of the main listener.
+
+    The port moves with that of the main listener, so that regions can share a machine.
+    """
+    if main_port := int(port_of(current.get("listen", "")) or 0):
+        port += main_port - REGION_PORT
     interface = host_of(current.get("listen", "")) or "0.0.0.0"  # noqa: S104 - peers are remote
     return str(current.get(name) or f"{interface}:{port}")
 
@@ -150,6 +216,40 @@ def _advertise(current: Mapping[str, Any], section: str, listen: str) -> str:
         return old
     known = [old, current.get("gateway.advertise"), *current.get("enrollment.endpoints", ())]
     return f"{host_of(next(filter(None, known), listen))}:{port_of(listen)}"
+
+
+def _address_problem(name: str, advertise: str, current: Mapping[str, Any]) -> str:
+    """Return why others could not use an advertised address, or an empty string."""
+    is_remote = not all(map(_is_loopback, current["federation.endpoints"]))
+    if _is_wildcard(advertise) or (is_remote and _is_loopback(advertise)):
+        return f"Others cannot reach {host_of(advertise)}. Set --{name}-advertise HOST:PORT."
+    return ""
+
+
+def port_problem(name: str, listen: str, current: Mapping[str, Any]) -> str:
+    """Return why the `gateway` or `beacon` could not listen at an address, or an empty string."""
+    kind = socket.SOCK_DGRAM if name == "beacon" else socket.SOCK_STREAM
+    remedy = f"Choose another with --{name}-listen HOST:PORT."
+    if kind == socket.SOCK_STREAM and listen == current.get("enrollment.listen"):
+        return f"{listen} is the port of --join-listen. {remedy}"
+    family = socket.AF_INET6 if listen.startswith("[") else socket.AF_INET
+    try:
+        with socket.socket(family, kind) as listener:
+            # As the servers do, ignore TCP connections that are closing.
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
+            listener.bind((host_of(listen).strip("[]"), int(port_of(listen))))
+    except (OSError, OverflowError) as exc:
+        return f"{listen} cannot be used: {getattr(exc, 'strerror', None) or exc}. {remedy}"
+    return ""
+
+
+def _is_wildcard(address: str) -> bool:
+    return host_of(address) in ("0.0.0.0", "[::]")  # noqa: S104 - compared, not bound
+
+
+def _is_loopback(address: str) -> bool:
+    host = host_of(address).strip("[]")
+    return ip_address(host).is_loopback if is_address(host) else host == "localhost"
 
 
 def _check_distinct_ports(settings: Mapping[str, Any]) -> None:

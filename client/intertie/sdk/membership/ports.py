@@ -1,8 +1,10 @@
 """The ports that a firewall must open for a federation replica, a region or a node."""
 
 import os
+import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from intertie.model.egress import GANG_PORTS, RENDEZVOUS_PORTS
@@ -30,11 +32,15 @@ _FEDERATION: _Listeners = (
 _REGION: _Listeners = (
     ("listen", "tcp", "your nodes and operators", "API"),
     ("enrollment.listen", "tcp", "your nodes and operators", "joining"),
-    ("beacon.listen", "udp", "other regions", "beacon"),
+    ("beacon.listen", "udp", "users and other regions", "beacon"),
     ("gateway.listen", "tcp", "users and other regions", "gateway"),
     ("gateway.services_listen", "tcp", "callers and other regions", "services (HAProxy)"),
     ("console.listen", "tcp", "browsers", "console"),
 )
+_NEEDED_BY = {
+    "gateway": "tasks whose data must bypass the federation",
+    "beacon": "tasks that limit measured latency",
+}
 _NODE: _Listeners = (("services.listen", "tcp", "the region's scheduler", "services (HAProxy)"),)
 
 
@@ -77,6 +83,19 @@ def describe_ports(ports: Sequence[InboundPort]) -> list[str]:
         "open these inbound ports:",
         *(f"  {f'{p.ports}/{p.protocol}':<15}  {p.purpose}, from {p.peers}" for p in ports),
     ]
+
+
+def describe_access(settings: Mapping[str, Any], directory: Path) -> list[str]:
+    """Return lines that say where others reach a region, and what it does not get."""
+    command = shlex.join(("intertie", "join", "--dir", str(directory)))
+    lines = []
+    for name, tasks in _NEEDED_BY.items():
+        if listen := settings.get(f"{name}.listen"):
+            address = settings.get(f"{name}.advertise") or listen
+            lines.append(f"{tasks} need the {name} at {address}; `intertie status` checks it")
+        else:
+            lines.append(f"without a {name}, the region gets no {tasks}: {command} --{name}")
+    return lines
 
 
 def _listening(settings: Mapping[str, Any], listeners: _Listeners) -> list[InboundPort]:

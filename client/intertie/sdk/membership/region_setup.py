@@ -13,11 +13,12 @@ response is idempotent.
 import asyncio
 import tomllib
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from intertie.base.clock import SystemClock
 from intertie.errors import IntertieError, Reason, error
+from intertie.formats.toml_edit import nest_settings
 from intertie.identity.authority import Authority, new_key
 from intertie.identity.files import read_public, write_private
 from intertie.identity.issue import create_csr, issue
@@ -26,7 +27,8 @@ from intertie.identity.requests import JoinState
 from intertie.identity.spiffe import SERVING_ROLES, parse
 from intertie.identity.sudo import call_as_owner
 from intertie.sdk.contexts import RegionAccess
-from intertie.sdk.membership.config_file import write_config
+from intertie.sdk.membership.config_file import flatten_settings, write_config
+from intertie.sdk.membership.features import MemberFeatures
 from intertie.sdk.membership.identity_files import load_or_create_ca_key, write_ca, write_context
 from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.site_network import network_settings
@@ -45,6 +47,7 @@ class RegionSettings:
     `wait` blocks until an administrator decides. `contexts` is the client configuration file that
     receives the operator's context; None selects the default file. With
     `has_lending_file`, the caller writes `LENDING_FILE`, and the region does not start without it.
+    `features` apply only if the directory has no configuration yet.
     """
 
     directory: Path
@@ -55,6 +58,7 @@ class RegionSettings:
     wait: bool
     contexts: Path | None = None
     has_lending_file: bool = False
+    features: MemberFeatures = field(default_factory=MemberFeatures)
 
     def advertised(self, listen: str) -> str:
         """Return the address at which other hosts reach the given listen address."""
@@ -73,7 +77,7 @@ async def join_region(
         joiner: Client connected to the federation.
         plan: Settings for the region.
         report: Called with lines of output for the user.
-        notice: Called with a status message before waiting for approval.
+        notice: Called with warnings, and with a status message before waiting for approval.
 
     Returns:
         The approved request, or None if it is pending and `plan.wait` is false.
@@ -100,9 +104,13 @@ async def join_region(
     join_endpoint = plan.advertised(plan.join_listen)
     write_private(plan.directory / "operator" / JOIN_ENDPOINTS, join_endpoint.encode())
     config = plan.directory / "config.toml"
-    messages = [] if config.exists() else notes
-    tables = {"network": network} if network else {}
-    write_config(config, _config(plan, region, join.federation) | tables)
+    messages = []
+    if not config.exists():  # Joining again must not open ports that the operator has not chosen.
+        messages = notes
+        settings = flatten_settings(_config(plan, region, join.federation))
+        settings |= plan.features.for_new_region(settings, notice).region_settings(settings)
+        tables = {"network": network} if network else {}
+        write_config(config, nest_settings(settings) | tables)
     messages += _write_context(plan, region, join.federation)
     report(
         [

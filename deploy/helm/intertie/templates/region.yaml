@@ -37,6 +37,9 @@ spec:
   ports:
     - {name: api, port: 7171}
     - {name: join, port: 7172}
+    {{- if and .host .beacon }}
+    - {name: beacon, port: 7173, protocol: UDP}
+    {{- end }}
     - {name: gateway, port: 7174}
     - {name: data, port: 7177}
 ---
@@ -93,6 +96,8 @@ spec:
             {{- with .host }}
             - --host={{ . }}
             {{- end }}
+            - {{ empty .host | ternary "--no-gateway" (printf "--gateway-advertise=%s:7174" .host) }}
+            - {{ or (empty .host) (not .beacon) | ternary "--no-beacon" "--beacon" }}
           env:
             - {name: INTERTIE_CONFIG, value: /data/region/context.toml}
           volumeMounts:

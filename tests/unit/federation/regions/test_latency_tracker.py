@@ -94,6 +94,8 @@ def test_unchanged_p95_keeps_revision() -> None:
         (trip("cn", p50_us=-1),),
         (trip("cn", p50_us=2, p95_us=1),),
         (trip("cn", p95_us=60_000_001),),
+        (trip("cn", min_us=-1),),
+        (trip("cn", min_us=100_001),),
         (trip("cn", lost=-1),),
         (trip("cn", age_ms=-1),),
         (trip("C N"),),

@@ -649,20 +649,22 @@ class RttReport(_message.Message):
     def __init__(self, round_trips: _Optional[_Iterable[_Union[RoundTrip, _Mapping]]] = ...) -> None: ...
 
 class RoundTrip(_message.Message):
-    __slots__ = ("region", "p50_us", "p95_us", "samples", "lost", "age_ms")
+    __slots__ = ("region", "p50_us", "p95_us", "samples", "lost", "age_ms", "min_us")
     REGION_FIELD_NUMBER: _ClassVar[int]
     P50_US_FIELD_NUMBER: _ClassVar[int]
     P95_US_FIELD_NUMBER: _ClassVar[int]
     SAMPLES_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
     AGE_MS_FIELD_NUMBER: _ClassVar[int]
+    MIN_US_FIELD_NUMBER: _ClassVar[int]
     region: str
     p50_us: int
     p95_us: int
     samples: int
     lost: int
     age_ms: int
-    def __init__(self, region: _Optional[str] = ..., p50_us: _Optional[int] = ..., p95_us: _Optional[int] = ..., samples: _Optional[int] = ..., lost: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
+    min_us: int
+    def __init__(self, region: _Optional[str] = ..., p50_us: _Optional[int] = ..., p95_us: _Optional[int] = ..., samples: _Optional[int] = ..., lost: _Optional[int] = ..., age_ms: _Optional[int] = ..., min_us: _Optional[int] = ...) -> None: ...
 
 class BandwidthReport(_message.Message):
     __slots__ = ("bytes_per_s", "transfers", "age_ms")
