@@ -5,18 +5,27 @@ packets are ignored, and replies are rate-limited both in total and per host.
 """
 
 import asyncio
+import socket
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import cast
+from contextlib import suppress
 
 from intertie.base.interfaces import NS_PER_S, Clock
 from intertie.errors import Reason, error
-from intertie.rules.latency import echo
+from intertie.rules.latency import SIZE, echo
 
 MAX_HOSTS = 1_024
 """Maximum hosts with their own rate limit. The least recently seen host is evicted first."""
 SHARE = 4
 """One host may use at most 1/SHARE of the total rate."""
+_IP_PKTINFO = 8
+"""Linux's value. Python names it only since 3.12."""
+_PACKET_INFO = {
+    socket.AF_INET: (socket.IPPROTO_IP, _IP_PKTINFO),
+    socket.AF_INET6: (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO),
+}
+"""The socket option that reports the address to which a datagram was sent."""
+_ANCILLARY_BYTES = 64
 
 
 class TokenBucket:
@@ -38,7 +47,7 @@ class TokenBucket:
         return True
 
 
-class Echo(asyncio.DatagramProtocol):
+class Echo:
     """Echoes valid probes, at most `per_s` per second over all hosts."""
 
     def __init__(self, clock: Clock, per_s: int, ignores: Callable[[bytes], bool]) -> None:
@@ -47,22 +56,19 @@ class Echo(asyncio.DatagramProtocol):
         self._per_host = max(1, per_s // SHARE)
         self._all = TokenBucket(per_s, clock.now().boot_ns)
         self._hosts: OrderedDict[str, TokenBucket] = OrderedDict()
-        self._transport: asyncio.DatagramTransport | None = None
         self.answered = 0
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Store the transport."""
-        # asyncio's UDP transport does not inherit from DatagramTransport.
-        self._transport = cast(asyncio.DatagramTransport, transport)
-
-    def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        """Echo a probe, unless it is invalid, ignored or over the rate limit."""
-        reply = echo(data)
-        if reply is None or self._ignores(data) or not self._is_within_rate(addr[0]):
-            return
-        assert self._transport is not None, "received a datagram before connection_made"
-        self._transport.sendto(reply, addr)
-        self.answered += 1
+    def answer(self, listener: socket.socket) -> None:
+        """Echo the next probe, unless it is invalid, ignored or over the rate limit."""
+        with suppress(OSError):  # A probe that cannot be read or answered counts as lost.
+            data, ancillary, _, sender = listener.recvmsg(SIZE + 1, _ANCILLARY_BYTES)
+            reply = echo(data)
+            if reply is None or self._ignores(data) or not self._is_within_rate(sender[0]):
+                return
+            # The sender and its firewall accept a reply only from the address that was probed.
+            # On a machine with several addresses, the kernel could choose another one.
+            listener.sendmsg([reply], map(_on_any_interface, ancillary), 0, sender)
+            self.answered += 1
 
     def _is_within_rate(self, host: str) -> bool:
         now_ns = self._clock.now().boot_ns
@@ -93,7 +99,7 @@ class BeaconServer:
     ) -> None:
         self._listen = listen
         self._echo = Echo(clock, per_s, ignores)
-        self._transport: asyncio.DatagramTransport | None = None
+        self._listener: socket.socket | None = None
         self.port = 0
 
     @property
@@ -104,21 +110,33 @@ class BeaconServer:
     async def start(self) -> None:
         """Start listening. Raises CONFIG_INVALID if the address cannot be bound."""
         host, _, port = self._listen.rpartition(":")
-        loop = asyncio.get_running_loop()
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
         try:
-            self._transport, _ = await loop.create_datagram_endpoint(
-                lambda: self._echo, local_addr=(host.strip("[]"), int(port))
-            )
+            with socket.socket(family, socket.SOCK_DGRAM) as listener:
+                listener.setsockopt(*_PACKET_INFO[family], 1)
+                listener.bind((host.strip("[]"), int(port)))
+                self._listener = listener.dup()
         except OSError as exc:
             raise error(
                 Reason.CONFIG_INVALID,
                 f"beacon.listen: {self._listen} cannot be used: {exc.strerror or exc}.",
                 remedy="Set a free UDP port of this machine as host:port.",
             ) from None
-        self.port = self._transport.get_extra_info("sockname")[1]
+        self._listener.setblocking(False)
+        self.port = self._listener.getsockname()[1]
+        asyncio.get_running_loop().add_reader(self._listener, self._echo.answer, self._listener)
 
     async def stop(self) -> None:
         """Close the port. Idempotent."""
-        if self._transport is not None:
-            self._transport.close()
-            self._transport = None
+        if self._listener is not None:
+            asyncio.get_running_loop().remove_reader(self._listener)
+            self._listener.close()
+            self._listener = None
+
+
+def _on_any_interface(message: tuple[int, int, bytes]) -> tuple[int, int, bytes]:
+    """Clear the interface in `in_pktinfo` or `in6_pktinfo`, so that routing chooses it (ip(7))."""
+    level, kind, info = message
+    if level == socket.IPPROTO_IP:
+        return level, kind, bytes(4) + info[4:]
+    return level, kind, info[:-4] + bytes(4)

@@ -121,7 +121,6 @@ def test_rate_limiter_allows_a_burst_of_one_second() -> None:
     assert sum(rate.take(3_600_000_000_000) for _ in range(9)) == 4
 
 
-@pytest.mark.filterwarnings("ignore:unclosed resource")  # uvloop leaks it if the bind fails.
 async def test_port_in_use_is_reported(beacon: BeaconServer) -> None:
     with pytest.raises(IntertieError, match=r"beacon\.listen") as caught:
         await BeaconServer(SystemClock(), f"127.0.0.1:{beacon.port}", 4).start()
@@ -224,14 +223,18 @@ async def test_own_beacon_is_measured_behind_nat_and_answers_for_no_other_region
         await monitor.stop()
 
 
-async def test_probe_reaches_an_ipv6_beacon() -> None:
-    created = BeaconServer(SystemClock(), "[::1]:0", 400)
+@pytest.mark.parametrize(
+    ("listen", "host"), [("0.0.0.0", "127.0.1.1"), ("[::]", "127.0.1.1"), ("[::]", "[::1]")]
+)
+async def test_beacon_answers_at_each_address_of_its_machine(listen: str, host: str) -> None:
+    created = BeaconServer(SystemClock(), f"{listen}:0", 400)
     try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+        if listen == "[::]":
+            socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
         pytest.skip("this machine has no IPv6")
     await created.start()
     try:
-        assert await measure_rtt_us(f"[::1]:{created.port}", NONCE, now_ns, 5.0) is not None
+        assert await measure_rtt_us(f"{host}:{created.port}", NONCE, now_ns, 5.0) is not None
     finally:
         await created.stop()
