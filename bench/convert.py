@@ -7,6 +7,7 @@ in the checkout. docs/internals/benchmark-data.md says where to download the ori
 """
 
 import argparse
+import ast
 import csv
 import gzip
 import io
@@ -48,6 +49,18 @@ GPU_INSTANCES = {
     "Standard_ND96isr_MI300X_v5": ("MI300X", 8),
 }
 """The model and number of GPUs of each type that is the cheapest for its model in some region."""
+
+
+def gavel_speeds(text: str) -> Iterator[Row]:
+    """Yield each training's speed alone, which has the key `null`. The others are for pairs."""
+    by_model = json.loads(text)
+    for key in sorted(by_model["v100"], key=ast.literal_eval):
+        job_type, gpus = ast.literal_eval(key)
+        speeds = {
+            f"{model}_steps_per_s": round(by_model[model][key]["null"], 5)
+            for model in ("k80", "p100", "v100")
+        }
+        yield {"job_type": job_type, "num_gpus": gpus, **speeds}
 
 
 def philly_jobs(text: str) -> Iterator[Row]:
@@ -167,6 +180,7 @@ CONVERSIONS = {
     "latency.csv": Conversion("regions/rtt_ms.csv.gz", round_trip_times),
     "azure_regions.json": Conversion("residency/region_jurisdiction.csv", countries),
     "zz_generated.pricing.go": Conversion("prices/gpu_prices_by_region.csv", gpu_prices),
+    "simulation_throughputs.json": Conversion("accelerators/gavel_throughputs.csv", gavel_speeds),
 }
 """The conversion of each original, by its file name."""
 

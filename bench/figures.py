@@ -13,8 +13,10 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.layout_engine import ConstrainedLayoutEngine
 
-from bench import placement, queueing, sharing
+from bench import decisions, placement, queueing, sharing
+from bench.gavel import THROUGHPUTS
 from bench.harness import require
+from bench.previous_release import require_release
 from bench.studies import stale
 from bench.week import FILES, JOBS, UNITS, load, table
 
@@ -77,6 +79,41 @@ def week() -> None:
         axes.invert_yaxis()
     parts[1].set(xlim=(min(rows[name]["success"] for name in routers) - 0.1, 100))
     _save("week", figure)
+
+
+def regret() -> None:
+    """Plot how much later than in the best region a job ends, under each rule."""
+    require_release("the names of the other figures")
+    ours = list(decisions.figures(decisions.score_all(1, decisions.SITUATIONS)))
+    old = decisions.release_figures(1, decisions.SITUATIONS, ours)
+    values = {each.metric: each.value for each in (*ours, *old)}
+    patterns = {
+        "Intertie": "{}",
+        "Intertie without history": "{}_cold",
+        "Intertie 0.6": "v0_6_{}",
+        "idle first": "idle_first_{}",
+        "least loaded": "least_loaded_{}",
+    }
+    labels = {
+        "regret_mean": "mean regret",
+        "regret_p95": "p95 of regret",
+        "guests_lost": "GPU-hours that guests lose",
+    }
+    rows = {
+        rule: {name: values[pattern.format(name)] for name in labels}
+        for rule, pattern in patterns.items()
+    }
+    _table("decisions", rows)
+    figure, parts = _plot(3)
+    for axes, (name, label) in zip(parts, labels.items(), strict=True):
+        colors = ["C1", "C1", "C0", "C0", "C0"]
+        bars = axes.barh(list(rows), [row[name] for row in rows.values()], color=colors)
+        axes.bar_label(bars, fmt="%.2f", padding=2)
+        axes.margins(x=0.2)
+        axes.set(xlabel=label)
+        axes.tick_params(labelleft=axes is parts[0])
+        axes.invert_yaxis()
+    _save("decisions", figure)
 
 
 def packing() -> None:
@@ -182,6 +219,7 @@ def _table(name: str, rows: Rows) -> None:
 
 FIGURES: dict[str, tuple[Callable[[], None], Sequence[Path]]] = {
     "sharing": (labs, [JOBS]),
+    "decisions": (regret, [THROUGHPUTS]),
     "stale": (old_summaries, [stale.ROUND_TRIPS]),
     "week": (week, FILES),
     "queueing": (queues, [queueing.PHILLY]),

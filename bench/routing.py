@@ -4,11 +4,13 @@
   Resource requests come from the Alibaba openb 2023 trace if it is available. Filter results are
   shared per scheduling class, but regions are sampled for each task.
 - cold: p99 latency of the first decision for a new scheduling class, in wall-clock and CPU time.
+- against 0.6: the rate of `routed` with 200 regions, relative to that of release 0.6.1.
 - memory: size of the router's tables per region.
 
 Regions are synthetic. Each has 8 node classes and sends one summary per second.
 """
 
+import argparse
 import csv
 import gzip
 import random
@@ -17,8 +19,9 @@ import time
 import tracemalloc
 from collections.abc import Iterator
 
-from bench.datasets import DATA, describe_missing
-from bench.harness import Figure, Report, quantile, report
+from bench.datasets import DATA, ROOT, describe_missing
+from bench.harness import Figure, Report, quantile
+from bench.previous_release import figures_of, release_tree, require_release
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.sampling import sample_cumulative
 from federation.domain.routing.scheduling_class import SchedulingClass
@@ -54,6 +57,12 @@ BOUNDS = (Residency(),) * 6 + (
 )
 TICK_MS = BATCH / 50_000 * 1_000
 """Virtual time that passes per batch, during which summaries arrive."""
+_ROUTE_AMONG_200 = """
+from bench import routing
+routing.tune_for_service()
+routing.routed(routing.Report("routing", as_json=True), regions=200, tasks=100_000)
+"""
+"""Each version runs its own `routed`, because that calls the router's methods."""
 
 
 def resource_requests() -> list[tuple[Resources, str]]:
@@ -230,6 +239,18 @@ def routed(out: Report, regions: int = REGIONS, tasks: int = TASKS) -> None:
     out.add(Figure("routable", 100 * routable / tasks, "% of the tasks", "others fit nowhere"))
 
 
+def against_release(out: Report) -> None:
+    """Compare the best of three alternating runs, because other load only ever slows one."""
+    ours: list[float] = []
+    old: list[float] = []
+    with release_tree() as release:
+        for _ in range(3):
+            for tree, rates in ((ROOT, ours), (release, old)):
+                rates.append(figures_of(tree, ["-c", _ROUTE_AMONG_200])["routed_per_cpu_s"])
+    out.add(Figure("routed_200_per_cpu_s", max(ours), "tasks/s of CPU", f"0.6: {max(old):,.0f}"))
+    out.add(Figure("routed_200_vs_0_6", max(ours) / max(old), "ratio", "target >= 0.7"))
+
+
 def cold(out: Report, regions: int, metric: str, target: str, count: int = COLD) -> None:
     """Measure first decisions for new scheduling classes while summaries change."""
     setup = Setup(regions)
@@ -268,12 +289,24 @@ def memory(out: Report) -> None:
 
 def main() -> None:
     """Report all figures."""
-    out = report("routing", __doc__ or "")
+    parts = ("routed", "cold", "memory", "release")
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
+    parser.add_argument("--only", nargs="+", choices=parts, default=parts)
+    options = parser.parse_args()
+    if "release" in options.only:
+        require_release("--only routed cold memory")
+    out = Report("routing", options.output == "json")
     tune_for_service()  # Tune the garbage collector as the services do.
-    routed(out)
-    cold(out, REGIONS, "cold_p99_ms", "target 2 at 1,000 regions")
-    cold(out, 10_000, "cold_10k_p99_ms", "target 20 at 10,000 regions", count=300)
-    memory(out)
+    if "routed" in options.only:
+        routed(out)
+    if "cold" in options.only:
+        cold(out, REGIONS, "cold_p99_ms", "target 2 at 1,000 regions")
+        cold(out, 10_000, "cold_10k_p99_ms", "target 20 at 10,000 regions", count=300)
+    if "memory" in options.only:
+        memory(out)
+    if "release" in options.only:
+        against_release(out)
 
 
 if __name__ == "__main__":

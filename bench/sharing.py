@@ -9,22 +9,32 @@ Default jobs save nothing. Figures that end in `_checkpoints` are for interrupti
 of 20 GB: 30 s to write it, 1 Gbit/s between labs, and 1 GB/s to restore it. No job states its
 duration. A lab alone has the same scheduler, and a wait includes the queues after interruptions.
 The part `backfill` is a model of a batch system that knows each job's exact duration.
+
+A job's delay is its time from submission to completion, minus its own work. The part `loads` has
+loads of 50% and 90%, and `release` runs the code of 0.6.1. In `mixed`, two labs own K80s and three
+own V100s. There, each job has the speeds of a training from Gavel, and lasts as long as in the
+trace on its own lab's model.
+
+For a quick look: `--only sharing --jobs default --weeks 3`.
 """
 
 import argparse
 import csv
 import gzip
+import random
 import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import reduce
+from functools import cache, reduce
 from itertools import product
 from statistics import fmean
 from typing import NamedTuple
 
+from bench.gavel import K80, THROUGHPUTS, V100, node_with, read_gavel_jobs
 from bench.harness import Figure, Report, require
 from bench.one_region import JobSpec
+from bench.previous_release import figures_of, release_tree, require_release
 from bench.queueing_baselines import BASELINES
 from bench.week import JOBS, NODE, pin_runs
 from intertie.base.values import changed
@@ -46,6 +56,7 @@ from intertie.model.units import HOUR_MS, MINUTE_MS, WEEK_MS
 from intertie.model.validate.defaults import with_defaults
 from intertie.rules.scheduling.snapshot import Arrival, NodeGroup, RegionSnapshot, TwinSnapshot
 from serverlib.cli.lab import policies
+from twin.workload.conditions import AS_DECLARED, TrueConditions
 from twin.workload.federation import FederationSimulation
 from twin.workload.results import TaskResult
 
@@ -58,6 +69,16 @@ WORSE_MS = 6 * MINUTE_MS
 FAILURES_PER_HOUR = 0.02
 """How often an unreliable lab loses a run."""
 GB = 10**9
+MIXED_MODELS = dict(zip(LABS, (K80, K80, V100, V100, V100), strict=True))
+TARGETS = {
+    "delay_vs_alone": "target <= 0.35",
+    "wasted_share": "target <= 0.06",
+    "ends_later_than_alone": "target <= 0.045",
+    "worse_labs_mixed": "target 0",
+    "delay_vs_alone_checkpoints": "target <= v0_6_delay_vs_alone_checkpoints",
+}
+SUFFIXES = {"default": "", "checkpoints": "_checkpoints"}
+"""The two kinds of jobs, and how the names of their metrics end."""
 
 
 class LabJob(NamedTuple):
@@ -81,6 +102,7 @@ class Scenario:
     Attributes:
         lenders: The labs that lend to all others.
         has_homes: If False, all labs lend without terms, and no project has a home.
+        is_mixed: Whether the labs have the `MIXED_MODELS`.
         rule: Replaces the router with a baseline of `bench.week`.
     """
 
@@ -92,6 +114,7 @@ class Scenario:
     unreliable: tuple[str, ...] = ()
     has_homes: bool = True
     is_merged: bool = False
+    is_mixed: bool = False
     rule: str = ""
 
 
@@ -136,10 +159,11 @@ def _region(scenario: Scenario, lab: str, jobs: Sequence[LabJob]) -> RegionSnaps
     lending = policies.initial_lending(_project_of(lab))
     if lab in scenario.lenders:
         lending = reduce(policies.lending_with, map(_project_of, LABS), lending)
+    node = node_with(MIXED_MODELS[lab]) if scenario.is_mixed else NODE
     return RegionSnapshot(
         name=lab,
         jurisdiction="DE",
-        nodes=(NodeGroup(count=_node_count(scenario, lab, jobs), capability=NODE),),
+        nodes=(NodeGroup(count=_node_count(scenario, lab, jobs), capability=node),),
         lending=changed(lending, revision=1) if scenario.has_homes else Lending(),
         bandwidth=ASSUMED_BANDWIDTH,
         failures_per_hour=FAILURES_PER_HOUR if lab in scenario.unreliable else 0.0,
@@ -178,13 +202,27 @@ def _snapshot(scenario: Scenario, jobs: Sequence[LabJob]) -> TwinSnapshot:
     )
 
 
+def _with_gavel_speeds(jobs: Sequence[LabJob]) -> TrueConditions:
+    """Give each job the speeds of a random training of its size, relative to its lab's model."""
+    trainings = read_gavel_jobs()
+    speeds = {}
+    for index, job in enumerate(jobs):
+        gpus = 1 << (job.gpus - 1).bit_length()  # Gavel has measured only powers of two.
+        rng = random.Random(f"{job.lab}/{job.number}")
+        measured = rng.choice([each for each in trainings if each.gpus == gpus]).speeds
+        own = measured[MIXED_MODELS[job.lab]]
+        speeds[str(index)] = {model: speed / own for model, speed in measured.items()}
+    return TrueConditions(speeds=speeds)
+
+
 def simulate(scenario: Scenario) -> Results:
     """Simulate each fortnight until its last job has ended."""
     results: dict[LabJob, TaskResult] = {}
     for week in sorted({job.week for job in scenario.jobs}):
         jobs = [job for job in scenario.jobs if job.week == week]
         snapshot = _snapshot(scenario, jobs)
-        simulation = FederationSimulation(snapshot, seed=1)
+        conditions = _with_gavel_speeds(jobs) if scenario.is_mixed else AS_DECLARED
+        simulation = FederationSimulation(snapshot, seed=1, conditions=conditions)
         if scenario.rule:
             pin_runs(simulation, snapshot, scenario.rule)
         simulation.run_until()
@@ -226,6 +264,17 @@ def _completion_h(results: Results) -> float:
     return fmean(map(_completion_ms, results.values())) / HOUR_MS
 
 
+def _delay_h(results: Results) -> float:
+    return _completion_h(results) - fmean(job.work_ms for job in results) / HOUR_MS
+
+
+def _ends_later(shared: Results, alone: Results) -> float:
+    """Return the share of the jobs that end over an hour later than alone."""
+    return fmean(
+        _completion_ms(shared[job]) > _completion_ms(alone[job]) + HOUR_MS for job in shared
+    )
+
+
 def _held_gpu_h(results: Results) -> float:
     runs = (run for result in results.values() for run in result.runs)
     return sum((run.end_ms - run.start_ms) * run.devices for run in runs) / HOUR_MS
@@ -258,10 +307,47 @@ def compare(shared: Results, alone: Results, prefix: str = "") -> Iterator[Figur
     yield Figure(f"{prefix}wait", _wait_h(shared), "h")
     yield Figure(f"{prefix}completion", _completion_h(shared), "h")
     yield Figure(f"{prefix}wait_vs_alone", _wait_h(shared) / _wait_h(alone), "ratio")
+    yield Figure(f"{prefix}delay_vs_alone", _delay_h(shared) / _delay_h(alone), "ratio")
+    yield Figure(f"{prefix}ends_later_than_alone", _ends_later(shared, alone), "of jobs")
     yield Figure(f"{prefix}later_than_alone", fmean(later), "of jobs")
     yield Figure(f"{prefix}worse_lab_fortnights", worse, f"of {fortnights}")
     yield Figure(f"{prefix}worse_labs", _count_worse(shared, alone, lambda job: job.lab), "labs")
     yield Figure(f"{prefix}wasted_share", _lost_gpu_h(shared) / _held_gpu_h(shared), "of GPU time")
+
+
+def _mixed(scenario: Scenario) -> Iterator[Figure]:
+    """Compare labs with different models. A job on a faster one has a negative delay."""
+    scenario = replace(scenario, is_mixed=True)
+    alone = simulate(replace(scenario, lenders=()))
+    shared = simulate(scenario)
+    yield Figure("worse_labs_mixed", _count_worse(shared, alone, lambda job: job.lab), "labs")
+    yield Figure("ends_later_than_alone_mixed", _ends_later(shared, alone), "of jobs")
+    for lab, model in MIXED_MODELS.items():
+        hours = _completion_h(_of_lab(shared, lab))
+        compared = f"{model}; alone: {_completion_h(_of_lab(alone, lab)):.2f}"
+        yield Figure(f"{lab}_completion_mixed", hours, "h", compared)
+
+
+def _other_loads(scenario: Scenario) -> Iterator[Figure]:
+    for percent in (50, 90):
+        setup = replace(scenario, load=percent / 100)
+        yield from compare(simulate(setup), simulate(replace(setup, lenders=())), f"load{percent}_")
+
+
+def _release(options: argparse.Namespace) -> Iterator[Figure]:
+    """Yield the main figures of 0.6 for the same jobs."""
+    command = ["-m", "bench.sharing", "-o", "json", "--only", "sharing", f"--load={options.load}"]
+    command += ["--jobs", *options.jobs, "--weeks", *map(str, options.weeks)]
+    with release_tree("sharing", "gavel") as tree:
+        old = figures_of(tree, command)
+    units = {
+        "delay_vs_alone": "ratio",
+        "ends_later_than_alone": "of jobs",
+        "wasted_share": "of GPU time",
+    }
+    for kind, (name, unit) in product(options.jobs, units.items()):
+        metric = name + SUFFIXES[kind]
+        yield Figure(f"v0_6_{metric}", old[metric], unit)
 
 
 def _free_rider(scenario: Scenario, shared: Results) -> Iterator[Figure]:
@@ -298,23 +384,28 @@ def _unreliable(scenario: Scenario) -> Iterator[Figure]:
 
 
 def figures(scenario: Scenario, parts: Sequence[str]) -> Iterator[Figure]:
-    """Yield the figures of sharing, and those of the other named parts."""
-    alone = simulate(replace(scenario, lenders=()))
-    shared = simulate(scenario)
-    yield Figure("alone_wait", _wait_h(alone), "h")
-    yield Figure("alone_completion", _completion_h(alone), "h")
-    yield from compare(shared, alone)
+    """Yield the figures of the named parts."""
+    alone = cache(lambda: simulate(replace(scenario, lenders=())))
+    shared = cache(lambda: simulate(scenario))
+    if "sharing" in parts:
+        yield Figure("alone_wait", _wait_h(alone()), "h")
+        yield Figure("alone_completion", _completion_h(alone()), "h")
+        yield from compare(shared(), alone())
+    if "mixed" in parts:
+        yield from _mixed(scenario)
+    if "loads" in parts:
+        yield from _other_loads(scenario)
     if "merged" in parts:
         merged = simulate(replace(scenario, has_homes=False, is_merged=True))
-        yield from compare(merged, alone, "merged_")
+        yield from compare(merged, alone(), "merged_")
     if "backfill" in parts and not scenario.has_checkpoints:  # It never interrupts a job.
         merged_h = backfill_wait_h(replace(scenario, is_merged=True))
         yield Figure("backfill_alone_wait", backfill_wait_h(scenario), "h")
         yield Figure("backfill_merged_wait", merged_h, "h")
     if "inputs" in parts:
-        yield from compare(simulate(replace(scenario, input_bytes=50 * GB)), alone, "inputs_")
+        yield from compare(simulate(replace(scenario, input_bytes=50 * GB)), alone(), "inputs_")
     if "free_rider" in parts:
-        yield from _free_rider(scenario, shared)
+        yield from _free_rider(scenario, shared())
     if "unreliable" in parts:
         yield from _unreliable(scenario)
 
@@ -326,7 +417,6 @@ def overview(jobs: Sequence[LabJob], load: float) -> dict[str, dict[str, float]]
     repeated work, saves and restores. `lost_percent` is their part of the held GPU time.
     """
     scenario = Scenario(jobs=jobs, load=load, has_checkpoints=False)
-    work_h = fmean(job.work_ms for job in jobs) / HOUR_MS
 
     def with_backfill(setup: Scenario) -> dict[str, float]:
         wait_h = backfill_wait_h(setup)
@@ -336,7 +426,7 @@ def overview(jobs: Sequence[LabJob], load: float) -> dict[str, dict[str, float]]
         results = simulate(setup)
         return {
             "wait_h": _wait_h(results),
-            "delay_h": _completion_h(results) - work_h,
+            "delay_h": _delay_h(results),
             "lost_percent": 100 * _lost_gpu_h(results) / _held_gpu_h(results),
         }
 
@@ -351,21 +441,39 @@ def overview(jobs: Sequence[LabJob], load: float) -> dict[str, dict[str, float]]
 
 def main() -> int:
     """Run the study."""
-    parts = ("sharing", "merged", "backfill", "inputs", "free_rider", "unreliable")
+    parts = (
+        "sharing",
+        "mixed",
+        "loads",
+        "merged",
+        "backfill",
+        "inputs",
+        "free_rider",
+        "unreliable",
+        "release",
+    )
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     parser.add_argument("--only", nargs="+", choices=parts, default=parts)
     parser.add_argument("--weeks", nargs="+", type=int, default=(3, 5, 7, 9, 11))
+    parser.add_argument("--jobs", nargs="+", choices=SUFFIXES, default=tuple(SUFFIXES))
     parser.add_argument("--load", type=float, default=0.7)
     options = parser.parse_args()
-    require(JOBS)
+    require(JOBS, *([THROUGHPUTS] if "mixed" in options.only else []))
+    if "release" in options.only:
+        require_release("--only without `release`")
     jobs = read_jobs(options.weeks)
     out = Report("sharing", options.output == "json", digits=4)
     out.add(Figure("jobs", len(jobs), "jobs"))
-    for suffix in ("", "_checkpoints"):
+    for suffix in (SUFFIXES[kind] for kind in options.jobs):
         scenario = Scenario(jobs=jobs, load=options.load, has_checkpoints=bool(suffix))
         for figure in figures(scenario, options.only):
-            out.add(replace(figure, metric=figure.metric + suffix))
+            metric = figure.metric + suffix
+            target = TARGETS.get(metric, figure.compared_with)
+            out.add(replace(figure, metric=metric, compared_with=target))
+    if "release" in options.only:
+        for figure in _release(options):
+            out.add(figure)
     return 0
 
 

@@ -1,6 +1,7 @@
 """The converters of the public data sets, on made-up samples in the formats of the originals."""
 
 import gzip
+import json
 import os
 import subprocess
 import sys
@@ -33,7 +34,15 @@ func init() {
     }
 }
 """
+GAVEL = {
+    model: {"('A3C', 1)": {"null": alone, "('A3C', 1)": [1.0, 1.0]}}
+    for model, alone in (("k80", 3.4), ("p100", 5.7), ("v100", 7.2))
+}
 SAMPLES = {
+    "simulation_throughputs.json": (
+        json.dumps(GAVEL),
+        "job_type,num_gpus,k80_steps_per_s,p100_steps_per_s,v100_steps_per_s\nA3C,1,3.4,5.7,7.2\n",
+    ),
     "philly.csv": (
         "timestamp,duration,num_gpus,gpu_time,cluster\n"
         "2017-10-02 00:00:30,60.0,2,120.0,aaaaaa\n"

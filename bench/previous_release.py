@@ -1,0 +1,59 @@
+"""Run a benchmark on the code of release 0.6.1, as a baseline. It needs the git history."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from bench.datasets import DATA, ROOT
+
+RELEASE_COMMIT = "eca36288f203bd1a370880ef49c7a85b7251cc65"
+TWIN_COMMIT = "c4a13334414b06eddaad6c5be9c49a1c904eb6c4"
+"""This commit added true link rates and device speeds to the twin. The release gets its changes."""
+_PACKAGES = ("client", "serverlib", "federation", "regional", "edge_agent", "twin", "devcluster")
+
+
+def require_release(option: str) -> None:
+    """Exit if git lacks the release. `option` is how to run the benchmark without it."""
+    for commit in (RELEASE_COMMIT, TWIN_COMMIT):
+        query = ["git", "cat-file", "-e", f"{commit}^{{commit}}"]
+        found = shutil.which("git") and subprocess.run(
+            query, cwd=ROOT, capture_output=True, check=False
+        )
+        if not found or found.returncode:
+            sys.exit(
+                f"The comparison with 0.6 needs commit {commit[:9]}, which a shallow clone or an "
+                f"export lacks. Run `git fetch --unshallow`, or use {option}."
+            )
+
+
+@contextmanager
+def release_tree(*modules: str) -> Iterator[Path]:
+    """Unpack the release, and copy the named modules of today's `bench` into it."""
+    with tempfile.TemporaryDirectory(prefix="intertie-bench-") as directory:
+        archive = _git("archive", RELEASE_COMMIT, *_PACKAGES, "bench", "tests", "tools")
+        subprocess.run(["tar", "-x"], cwd=directory, input=archive, check=True)
+        patch = _git("diff-tree", "--patch", "--unified=1", TWIN_COMMIT, "--", "twin")
+        subprocess.run(["git", "apply"], cwd=directory, input=patch, check=True)
+        for module in (*modules, "previous_release"):
+            shutil.copy(ROOT / "bench" / f"{module}.py", Path(directory, "bench"))
+        yield Path(directory)
+
+
+def _git(*arguments: str) -> bytes:
+    return subprocess.run(["git", *arguments], cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
+
+
+def figures_of(tree: Path, arguments: Sequence[str]) -> dict[str, float]:
+    """Run Python on the code in a directory. Return the figures that it prints as JSON lines."""
+    # PYTHONPATH comes before the editable installation of the working tree.
+    paths = os.pathsep.join(map(str, (tree, tree / "client")))
+    environment = os.environ | {"PYTHONPATH": paths, "INTERTIE_DATA": str(DATA)}
+    command = [sys.executable, *arguments]
+    done = subprocess.run(command, cwd=tree, env=environment, stdout=subprocess.PIPE, check=True)
+    return {line["metric"]: line["value"] for line in map(json.loads, done.stdout.splitlines())}
