@@ -35,7 +35,7 @@ from regional.adapters.secrets import CiphertextFiles
 from regional.adapters.stubs import FederationStubs
 from regional.config import Config
 from regional.domain.core import RegionCore
-from regional.domain.events import StorageChanged
+from regional.domain.events import ImportMeasured, StorageChanged
 from regional.domain.rows import LEADER, RESTORED, RUN, SHARD, SINGLETON_KEY
 from regional.domain.runs.store import staged_ranks
 from regional.domain.session import Leader
@@ -114,7 +114,7 @@ class DataPlane:
         self._older = OlderSnapshots(commit_loop, self.tasks, self._review.review)
         self.direct = direct
         self.references.on_dropped.append(lambda lease: direct.discard_uploads(lease.key))
-        self._puller = Puller(self.space, direct)
+        self._puller = Puller(self.space, direct, self._report_rate)
         self.uploads = ClientUploads(self.space, partial(check_upload, config))
         self.payloads = PayloadStore(config, self.uploads, clock, self.peers.claimed_payloads)
         self.loader = PayloadLoader(config.region, self.payloads, self.peers)
@@ -136,6 +136,10 @@ class DataPlane:
         self.ciphertexts = CiphertextFiles(config.state_dir / "secrets")
         self.copies = self._make_copies()
         self._make_sweepers(clock)
+
+    def _report_rate(self, project: str, source: str, bytes_per_s: int) -> None:
+        event = ImportMeasured(project=project, source=source, bytes_per_s=bytes_per_s)
+        self._commit_loop.post(event)
 
     def _make_readers(self, nodes: AgentSessions) -> None:
         commit_loop, keep_ms = self._commit_loop, self._config.retention.runs

@@ -30,6 +30,7 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, invalid
 from intertie.model import inputs
+from intertie.model.checkpoint_rates import measured_rate
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.site_network import HUBS, MIRROR_KINDS
 from intertie.model.uris import parse_https, parse_hub
@@ -38,6 +39,7 @@ from intertie.tree.s3 import endpoint_of, region_of
 ACCESS_CHECK_S = 15.0
 """How long a pinned input waits for its origin to check credentials before it tries the caches."""
 _MAX_OTHER_VERSIONS = 8
+_MAX_UNREPORTED_RATES = 256
 _COMMIT = re.compile(r"[0-9a-f]{40}")
 
 
@@ -115,6 +117,8 @@ class RemoteInputs:
         self._site_input = site_input
         self._scratch = scratch
         self._publishing: set[asyncio.Task[None]] = set()
+        self._rates: dict[tuple[str, str], int] = {}
+        """By task and field. A preparation reports nothing, so its rates wait for the run."""
 
     async def stop(self) -> None:
         """End the uploads to the site cache."""
@@ -134,6 +138,10 @@ class RemoteInputs:
                 return await self._get(request, source.credentials)
             return await self._get_current(request)
         finally:
+            if not run.command.is_preparation and (
+                rate := self._rates.pop((run.command.task, field), 0)
+            ):
+                run.fetch_rates[field] = rate
             await asyncio.to_thread(remove_tree, str(scratch))
 
     async def _check_access(self, request: _Request) -> None:
@@ -217,7 +225,15 @@ class RemoteInputs:
         try:
             if is_shared and (missing or not version.size):
                 await site.restore(version, request.field, request.run.progress)
+                missing = await asyncio.to_thread(tree.missing_bytes)
+            now_s = asyncio.get_running_loop().time
+            started_s = now_s()
             await site.keep_claim(self._download(request, version, root, site, limit))
+            # Only what neither this node nor the site had says how fast the origin is.
+            if rate := measured_rate(missing, missing, now_s() - started_s):
+                self._rates[command.task, request.field] = rate
+                if len(self._rates) > _MAX_UNREPORTED_RATES:
+                    del self._rates[next(iter(self._rates))]
             sealed = await asyncio.to_thread(tree.seal, request.source.key, version)
         finally:
             if is_shared:

@@ -148,7 +148,10 @@ class CommandHandler:
         if run is not None:
             run = transition(run, Phase.STARTING, resumed_step=event.resumed_step)
             run = changed(
-                run, restore_bytes_per_s=event.restore_bytes_per_s, software=event.software
+                run,
+                restore_bytes_per_s=event.restore_bytes_per_s,
+                fetch_rates=event.fetch_rates,
+                software=event.software,
             )
             self._lifecycle.update(run)
             self._processes.try_start(run)

@@ -176,6 +176,7 @@ class Staged(Value, frozen=True, kw_only=True):
     key: RunKey
     resumed_step: int
     restore_bytes_per_s: int = 0
+    fetch_rates: Mapping[str, int] = field(default_factory=dict)
     software: InstalledSoftware | None = None
 
 

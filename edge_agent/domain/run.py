@@ -133,6 +133,7 @@ class NodeRun(Value, frozen=True, kw_only=True):
     started_ms: int = 0
     resumed_step: int = 0
     restore_bytes_per_s: int = 0
+    fetch_rates: Mapping[str, int] = field(default_factory=dict)
     image_digest: str = ""
     software: InstalledSoftware | None = None
     stop: Stop | None = None
@@ -257,6 +258,7 @@ def run_update(run: NodeRun) -> AgentRunUpdate:
             started_ms=run.started_ms,
             resumed_step=run.resumed_step,
             restore_bytes_per_s=run.restore_bytes_per_s,
+            fetch_rates=run.fetch_rates,
             image_digest=run.image_digest,
             software=run.software,
             diagnosis=run.stall,

@@ -115,6 +115,8 @@ class StagingContext:
     secrets: Mapping[str, str] = dataclass_field(default_factory=dict, repr=False)
     """The values of `run.secrets` by name. Keep them in memory: never put one in `Prepared`, a
     file or a command line. The stager masks them in the messages of errors that a step raises."""
+    fetch_rates: dict[str, int] = dataclass_field(default_factory=dict)
+    """The steps add the `measured_rate` of each download from a server, by the input's field."""
 
 
 class DriverMismatchError(Exception):

@@ -225,7 +225,9 @@ class Stager:
         upload = await asyncio.to_thread(self._record_upload, context, files)
         await asyncio.to_thread(mark_staged, directories)
         software = await asyncio.to_thread(installed_software, start, directories, secrets.values())
-        staged = Staged(key=request.key, resumed_step=0, software=software)
+        staged = Staged(
+            key=request.key, resumed_step=0, software=software, fetch_rates=context.fetch_rates
+        )
         if start.checkpoint is None:
             return staged
         try:

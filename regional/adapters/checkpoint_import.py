@@ -17,15 +17,14 @@ from weakref import WeakValueDictionary
 
 from intertie.base.background import cancel_and_wait
 from intertie.base.backoff import Backoff
-from intertie.base.interfaces import NS_PER_S, FencedError, StoreUnavailableError
+from intertie.base.interfaces import FencedError, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
-from intertie.model.checkpoint_rates import measured_rate
 from intertie.model.manifest import MAX_BYTES
 from intertie.model.task import CheckpointOrigin, Snapshot
 from intertie.rules.residency import constraints_of
-from regional.domain.events import ImportEnded, ImportMeasured, ImportProgressed
+from regional.domain.events import ImportEnded, ImportProgressed
 from regional.domain.rows import PREPARATION, RUN
 from regional.domain.runs.imports import may_import
 from regional.domain.runs.run import RegionRank
@@ -190,7 +189,6 @@ class CheckpointImport:
         )
         reference = self._reference(run, origin, snapshot)
         status.progress = self._puller.progress(reference)
-        started_ns = self._clock.now().boot_ns
         backoff, mismatches = Backoff(max_s=MAX_BACKOFF_S), 0
         while True:
             try:
@@ -206,20 +204,10 @@ class CheckpointImport:
                     raise
                 status.fail(_PERMANENT.get(exc.reason) or exc.message)
             else:
-                if not backoff.retries:
-                    self._report_rate(run.project, origin.region, status.progress, started_ns)
                 if not run.preparation:
                     self._data.watch(run)
                 return
             await backoff.wait()
-
-    def _report_rate(
-        self, project: str, source: str, progress: TransferProgress, started_ns: int
-    ) -> None:
-        elapsed_s = (self._clock.now().boot_ns - started_ns) / NS_PER_S
-        moved = progress.done_bytes - progress.skipped_bytes
-        if rate := measured_rate(moved, progress.total_bytes, elapsed_s):
-            self._commit_loop.post(ImportMeasured(project=project, source=source, bytes_per_s=rate))
 
     def _reference(
         self, run: RegionRank, origin: CheckpointOrigin, snapshot: Snapshot

@@ -195,7 +195,7 @@ class ImportProgressed(Value, frozen=True, kw_only=True):
 
 
 class ImportMeasured(Value, frozen=True, kw_only=True):
-    """The rate at which a large snapshot has arrived from the region `source`."""
+    """The rate at which a large snapshot, input or copy has arrived from the region `source`."""
 
     project: str
     source: str

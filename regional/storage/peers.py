@@ -146,7 +146,10 @@ class Peers:
         breaker = RouteBreaker(f"the data server of {origin.region}")
         breaker = self._breakers.setdefault(origin.region, breaker)
         return PullSource(
-            read=read, read_checked=partial(read, verify=True), direct=DirectSource(locate, breaker)
+            read=read,
+            read_checked=partial(read, verify=True),
+            direct=DirectSource(locate, breaker),
+            region=origin.region,
         )
 
     async def _locate(

@@ -9,6 +9,7 @@ the source must send each blob, unless this region already keeps it for the same
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import (
     AsyncGenerator,
     AsyncIterator,
@@ -27,8 +28,10 @@ from itertools import chain
 from weakref import WeakValueDictionary
 
 from intertie.base.background import cancel_and_wait
+from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES, measured_rate
 from intertie.model.manifest import MAX_BYTES
 from serverlib.blobs.batches import RequestBatches
 from serverlib.blobs.direct import DirectTransfers, is_direct_size
@@ -42,6 +45,8 @@ MAX_TRANSFERS = 12
 """How many blobs of one pull are being located, copied or committed at once."""
 MAX_BLOBS = 1 << 21
 """The chunks of 16 TiB. It bounds the memory that another region's manifests can take."""
+_MIN_MEASURED_BLOB_BYTES = 1 << 20
+"""With smaller blobs on average, round trips decide the duration of a pull."""
 _PERMANENT = frozenset({Reason.NOT_FOUND, Reason.INVALID_FIELD, Reason.TOO_LARGE})
 _WRONG_CONTENT = frozenset({Reason.DIGEST_MISMATCH, Reason.OFFSET_MISMATCH, Reason.TOO_LARGE})
 
@@ -85,6 +90,7 @@ class PullSource:
         tasks: The IDs of the tasks whose blobs need not be sent again, the writer first. If there
             are none, the data is an upload, and the project's other uploads need not be sent.
         max_tree_bytes: The most that one manifest may list.
+        region: The region that sends the data, if any.
     """
 
     read: ReadBlob
@@ -93,6 +99,7 @@ class PullSource:
     blobs: Mapping[str, int] = field(default_factory=dict)
     tasks: Sequence[str] = ()
     max_tree_bytes: int = 1 << 60
+    region: str = ""
 
 
 @dataclass(eq=False)
@@ -142,9 +149,20 @@ class _BlobTransfer:
 
 
 class Puller:
-    """Pulls into the region's store. Concurrent pulls share the transfer of their common blobs."""
+    """Pulls into the region's store. Concurrent pulls share the transfer of their common blobs.
 
-    def __init__(self, space: StoreSpace, direct: DirectTransfers | None = None) -> None:
+    After a large pull from another region, `on_rate` gets its project, that region, and the bytes
+    per second of the link.
+    """
+
+    def __init__(
+        self,
+        space: StoreSpace,
+        direct: DirectTransfers | None = None,
+        on_rate: Callable[[str, str, int], None] = lambda _project, _region, _rate: None,
+    ) -> None:
+        self._on_rate = on_rate
+        self._link_bytes = Counter[str]()
         self._direct = direct
         self._space = space
         self.references = space.references
@@ -223,6 +241,8 @@ class Puller:
                     if not (is_shared or await self._receive_directly(reference, source, blob)):
                         async with _reporting_damage(source, sha256):
                             await self._receive(reference, source.read, blob)
+                    if not is_shared:
+                        self._link_bytes[source.region] += blob.size
                     blob.set_received(blob.size)
                     received.add(sha256)
                     progress.received.add(sha256)
@@ -232,11 +252,22 @@ class Puller:
         trees = _manifests(reference)
         await work(tree for tree in trees if tree not in present)
         missing = (sha256 for sha256 in sizes if sha256 not in present and sha256 not in trees)
+        started_ns = self.references.clock.now().boot_ns
+        link_bytes = self._link_bytes[source.region]
         workers = [asyncio.create_task(work(missing)) for _ in range(MAX_TRANSFERS)]
         try:
             await asyncio.gather(*workers)
         finally:
             await cancel_and_wait(*workers)
+        # Concurrent pulls share the link, so the bytes of all count. Otherwise a project could make
+        # it look slow by starting many.
+        link_bytes = self._link_bytes[source.region] - link_bytes
+        elapsed_s = (self.references.clock.now().boot_ns - started_ns) / NS_PER_S
+        is_large = progress.total_bytes - progress.skipped_bytes >= MIN_MEASURED_BYTES
+        has_large_blobs = progress.total_bytes >= len(sizes) * _MIN_MEASURED_BLOB_BYTES
+        rate = measured_rate(link_bytes, link_bytes, elapsed_s)
+        if source.region and is_large and has_large_blobs and rate:
+            self._on_rate(lease.project, source.region, rate)
         if len(await self.references.referenced_by([lease], sizes)) < len(sizes):
             raise error(Reason.STREAM_EXPIRED, "The lease of the transfer has ended.")
         return sizes

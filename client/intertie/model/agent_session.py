@@ -120,6 +120,7 @@ class AgentRunUpdate(Value, frozen=True, kw_only=True):
     conditions: tuple[RunCondition, ...] = ()
     progress: StagingProgress | None = None
     restore_bytes_per_s: int = 0
+    fetch_rates: Mapping[str, int] = field(default_factory=dict)
     software: InstalledSoftware | None = None
 
 

@@ -12,7 +12,7 @@ MIN_MEASURED_BYTES = 32 << 20
 """The duration of a smaller transfer says little about that of a large one."""
 MAX_RATE_SOURCES = 64
 _MIN_BYTES_PER_S = 1 << 20
-_MAX_BYTES_PER_S = 16 << 30
+MAX_BYTES_PER_S = 16 << 30
 
 
 class CheckpointRates(Value, frozen=True, kw_only=True):
@@ -28,7 +28,7 @@ class CheckpointRates(Value, frozen=True, kw_only=True):
 
 def bounded_rate(bytes_per_s: int) -> int:
     """Return a reported rate within the plausible range, or 0 if it is unknown."""
-    return min(max(bytes_per_s, _MIN_BYTES_PER_S), _MAX_BYTES_PER_S) if bytes_per_s > 0 else 0
+    return min(max(bytes_per_s, _MIN_BYTES_PER_S), MAX_BYTES_PER_S) if bytes_per_s > 0 else 0
 
 
 def measured_rate(moved_bytes: int, total_bytes: int, elapsed_s: float) -> int:

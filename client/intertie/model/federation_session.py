@@ -148,6 +148,8 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     reclaimed_ms: int = 0
     staging_ms: int = 0
     billed_staging_ms: int = 0
+    device_model: str = ""
+    fetch_rates: Mapping[str, int] = field(default_factory=dict)
     resumed_step: int = 0
     last_disk: CheckpointRef | None = None
     image_digest: str = ""

@@ -5,7 +5,7 @@ shortened and not refused. Regions do that before they send, and the federation 
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from intertie.base.values import changed
 from intertie.model.failure import Failure
@@ -27,6 +27,8 @@ MAX_EXCLUDED = 256
 """More than the nodes of all placements of the largest gang."""
 MAX_CONDITIONS_PER_KIND = 8
 """A limit for each kind, so that a large gang cannot hide one kind behind another."""
+MAX_FETCH_RATES = 8
+"""A few downloads of each run are enough to learn from."""
 MAX_LOG_SEGMENTS = 16
 """Each of the two streams has a head and a tail."""
 MAX_LOG_BYTES = 1 << 30
@@ -66,6 +68,8 @@ def within_limits(update: RunUpdate) -> RunUpdate:
     return changed(
         update,
         node=_name(update.node),
+        device_model=_name(update.device_model),
+        fetch_rates=bounded_fetch_rates(update.fetch_rates),
         record=None,
         message=shortened(update.message, MAX_MESSAGE_BYTES),
         save_warning=_detail(update.save_warning),
@@ -85,6 +89,11 @@ def within_limits(update: RunUpdate) -> RunUpdate:
             for each in update.placement_reasons
         ),
     )
+
+
+def bounded_fetch_rates(rates: Mapping[str, int]) -> dict[str, int]:
+    """Return a limited number of download rates, with short names."""
+    return {_name(name): rate for name, rate in sorted(rates.items())[:MAX_FETCH_RATES]}
 
 
 def bounded_conditions(conditions: Sequence[RunCondition]) -> tuple[RunCondition, ...]:

@@ -255,6 +255,10 @@ class Run(Value, frozen=True, kw_only=True):
     """How long it held resources without a process. That time is neither useful nor lost."""
     billed_staging_ms: int = 0
     """The part of `staging_ms` that exceeded the region's allowance."""
+    device_model: str = ""
+    """The model of its devices. It is empty if it has none, or if its ranks have several models."""
+    fetch_rates: Mapping[str, int] = field(default_factory=dict)
+    """Bytes per second of the large inputs that it has downloaded, by field, such as `data[0]`."""
     resumed_step: int = 0
     image_digest: str = ""
     checkpoint: CheckpointRef | None = None

@@ -13,21 +13,19 @@ import math
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.lending import guest_terms, is_home
-from federation.domain.routing.move_time import bandwidth_of, resume_steps, steps_ms
-from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move, staging_ms
+from federation.domain.routing.move_time import resume_steps, steps_ms
+from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.routing.speeds import MAX_ESTIMATE_MS, speed_of
+from federation.domain.routing.transfers import bandwidth_of, transfer_time
 from intertie.base.values import Value, changed
 from intertie.model.pool import NodeClass
 from intertie.model.units import HOUR_MS
-from intertie.rules.capability.matching import model_matches
-from intertie.rules.capability.performance import relative_speed
 
 SPREAD_GANG_SLOWDOWN = 1.25
 """The assumed factor on the run time of a gang that does not get the topology that it prefers."""
 RESTART_MS = 30_000
 _MIN_EXPOSED_MS = HOUR_MS
 """Work of unknown length risks at least this much, because the long tasks cause most losses."""
-MAX_ESTIMATE_MS = 10 * 365 * 24 * HOUR_MS
-"""Limits each estimate, because the product of valid inputs can be millions of years."""
 
 
 class TimeEstimate(Value, frozen=True):
@@ -62,32 +60,6 @@ def without_preferred_topology(estimate: TimeEstimate) -> TimeEstimate:
     """Return the estimate for a region that has no domain of the level that a gang prefers."""
     assumed = (*estimate.assumed, f"{SPREAD_GANG_SLOWDOWN - 1:.0%} slower without its topology")
     return changed(estimate, rework=estimate.rework * SPREAD_GANG_SLOWDOWN, assumed=assumed)
-
-
-def stated_run_ms(scheduling_class: SchedulingClass, node: NodeClass | None) -> float:
-    """Return the task's own `estimate.duration`, scaled by data sheets, or 0 if it has none.
-
-    Filters use only this duration. Nothing that other tenants, nodes or regions report affects it.
-    """
-    if scheduling_class.work.source != "estimate":
-        return 0.0
-    without_measurements = node and changed(node, tags={})
-    speed, _ = speed_of(scheduling_class, without_measurements)
-    return min(scheduling_class.work.ms / speed, MAX_ESTIMATE_MS)
-
-
-def speed_of(scheduling_class: SchedulingClass, node: NodeClass | None) -> tuple[float, bool]:
-    """Return a node's speed relative to the task's estimate, and whether it is assumed.
-
-    The speed comes from compute units. A variant's declared speed already includes its hardware.
-    """
-    if scheduling_class.speed:
-        return scheduling_class.speed, False
-    model = node.model if node is not None else ""
-    is_reference = scheduling_class.work.on and model_matches((scheduling_class.work.on,), model)
-    if not model or not scheduling_class.requests[0].devices or is_reference:
-        return 1.0, False
-    return (node and relative_speed(node, scheduling_class.work.on)) or 1.0, True
 
 
 def lending_ends_ms(scheduling_class: SchedulingClass, member: FleetMember) -> int:
@@ -126,14 +98,13 @@ def estimate_time(
     """Estimate a run on a node class of a region. Lending ends after `ends_ms` (0: never)."""
     region = member.hello.region
     assumed: list[str] = []
-    transfer_bytes = bytes_to_move(scheduling_class.inputs, region)
-    bandwidth, is_assumed = bandwidth_of(region, facts)
-    if transfer_bytes and is_assumed:
-        assumed.append("bandwidth 1 Gbit/s")
-    speed, is_assumed = speed_of(scheduling_class, node)
+    transfer_ms, is_assumed = transfer_time(scheduling_class, member, facts)
     if is_assumed:
-        by_units = f"{speed:.2g} times the speed of {scheduling_class.work.on}, by compute units"
-        assumed.append("average speed" if speed == 1.0 else by_units)
+        assumed.append("bandwidth 1 Gbit/s")
+    speed, is_assumed = speed_of(scheduling_class, node, facts)
+    if is_assumed:
+        reference = scheduling_class.work.on or "its usual model"
+        assumed.append(f"{speed:.2g} times the speed of {reference}, by compute units")
     if scheduling_class.work.is_guess:
         assumed.append(f"duration {_format_duration(scheduling_class.work.ms)}")
     run_ms = min(scheduling_class.work.ms / speed, MAX_ESTIMATE_MS)
@@ -153,7 +124,7 @@ def estimate_time(
     )
     rework = 1.0 + write_overhead + rate * (interval_ms / 2 + restart_ms) / HOUR_MS
     assert rework >= 1.0, "rework cannot shorten a run"
-    transfer_ms = min(staging_ms(scheduling_class.inputs, region, bandwidth), MAX_ESTIMATE_MS)
+    transfer_ms = min(transfer_ms, MAX_ESTIMATE_MS)
     interruption_ms = 0.0
     if 0 < ends_ms < transfer_ms + run_ms * rework:
         lost_ms = (

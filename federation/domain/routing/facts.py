@@ -10,6 +10,7 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import Now
 from intertie.base.values import Value, field
 from intertie.model.validate.limits import MAX_VARIANTS
+from intertie.rules.capability.performance import DeviceModel
 from intertie.rules.residency import EMPTY_POLICY, Policy
 
 DeviceQuota = Callable[[str, str], tuple[int | None, int]]
@@ -29,6 +30,10 @@ def no_price_limit(_single: SchedulingClass, _prices: Prices, _now: Now) -> None
     """The `PriceLimit` that accepts every price."""
 
 
+def no_usual_model(_scheduling_class: SchedulingClass) -> None:
+    """Makes a duration refer to whichever model runs it."""
+
+
 class RoutingInputs(Value, frozen=True, kw_only=True):
     """The state that regions are checked against. `down` lists regions that a what-if disables."""
 
@@ -41,6 +46,8 @@ class RoutingInputs(Value, frozen=True, kw_only=True):
     down: frozenset[str] = frozenset()
     device_quota: DeviceQuota = no_quota
     price_limit: PriceLimit = no_price_limit
+    usual_model: Callable[[SchedulingClass], DeviceModel | None] = no_usual_model
+    """See `UsualModels.of`."""
     max_variants: int = MAX_VARIANTS
     """How many variants of a task are compared in each region."""
 

@@ -8,7 +8,6 @@ compares the two. Add a new filter in both places.
 from collections.abc import Callable
 
 from federation.domain.regions.fleet import FleetMember
-from federation.domain.routing.duration import stated_run_ms
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.fitting import (
     format_classes,
@@ -21,6 +20,7 @@ from federation.domain.routing.lending import is_home, lending_rejection
 from federation.domain.routing.links import failed_latency, failed_residency
 from federation.domain.routing.quote import Quote, quote, typical_nanos
 from federation.domain.routing.scheduling_class import SchedulingClass, unavailable_inputs
+from federation.domain.routing.speeds import stated_run_ms
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
 from intertie.model.features import format_features, missing_features

@@ -1,4 +1,4 @@
-"""Statistics from finished runs: the reliability of regions, and the duration of named work.
+"""Statistics from finished runs: the reliability of regions, run times and download rates.
 
 Counts decay with a half-life of seven days, so a region can recover its rating. Errors in the
 user's program do not count against a region. Only small aggregates are kept; `history_writer.py`
@@ -7,9 +7,11 @@ stores them. Many parties feed these numbers, so they rank regions and never exc
 
 import math
 from functools import lru_cache
+from statistics import median_high
 from typing import NamedTuple
 
 from federation.domain.routing.reclaims import was_reclaimed
+from federation.domain.routing.run_times import MAX_RUNS, FinishedRun, RunTimes, learn
 from intertie.base.values import Value, changed
 from intertie.model.failure import EvidenceSource
 from intertie.model.spec import Kind
@@ -26,6 +28,10 @@ CACHE_MS = 60_000
 """How long a computed reliability is cached. This is tiny compared with the half-life."""
 MAX_RECORDS = 100_000
 """The maximum number of records. The least recently updated one is evicted first."""
+MAX_DOWNLOADS = 5
+"""How many downloads from one source into one region count."""
+DOWNLOAD_TTL_MS = 30 * 24 * 3_600_000
+"""A source that seems slow is no longer used. After this time it gets another chance."""
 
 ANYWHERE = "*"
 """The region name in the records that aggregate all regions."""
@@ -48,10 +54,10 @@ _FAILED = frozenset({Outcome.FAILED, Outcome.LOST, Outcome.EVICTED, Outcome.RECL
 class HistoryRecord(Value, frozen=True, kw_only=True):
     """The aggregate for one key, as of `at_ms` (UTC). All values decay at the same rate.
 
-    The keys are `keeps/REGION/KIND` (reliability), `lends/REGION` (reclaims of guests) and
-    `takes/KIND/PROJECT/NAME` (duration).
-    `good` and `bad` count runs, and `hours` is their run time. `log_sum` and `log_squares` sum the
-    natural logarithms of durations in ms.
+    The keys are `keeps/REGION/KIND` (reliability), `lends/REGION` (reclaims of guests),
+    `takes/KIND/PROJECT/NAME` (`runs`) and `fetches/PROJECT/REGION/SOURCE` (`rates`, in bytes/s).
+    `good` and `bad` count runs, and `hours` is their run time. Version 0.6 has no `runs`, but sums
+    the natural logarithms of `good` durations in ms in `log_sum`.
     """
 
     key: str
@@ -61,6 +67,8 @@ class HistoryRecord(Value, frozen=True, kw_only=True):
     hours: float = 0.0
     log_sum: float = 0.0
     log_squares: float = 0.0
+    runs: tuple[FinishedRun, ...] = ()
+    rates: tuple[int, ...] = ()
 
     def decayed(self, now_ms: int) -> "HistoryRecord":
         """Return the record with its decay applied up to `now_ms`."""
@@ -74,13 +82,6 @@ class HistoryRecord(Value, frozen=True, kw_only=True):
             log_sum=self.log_sum * share,
             log_squares=self.log_squares * share,
         )
-
-
-class TypicalValue(Value, frozen=True):
-    """A typical value with a confidence from 0 (no data) to 1 (many consistent samples)."""
-
-    value: float
-    confidence: float
 
 
 class RegionReliability(NamedTuple):
@@ -113,6 +114,7 @@ class RunHistory:
         self._records: dict[str, HistoryRecord] = {}
         self._changed: set[str] = set()
         self._reliability: dict[str, tuple[RegionReliability, int]] = {}
+        self._times: dict[str, tuple[tuple[int, int], RunTimes | None]] = {}
         self.revision = 0
 
     def load(self, record: HistoryRecord) -> None:
@@ -133,10 +135,8 @@ class RunHistory:
 
     # --- learning --------------------------------------------------------------------------------
 
-    def record_run(
-        self, run: Run, *, kind: Kind, name: str, now_ms: int, speed: float = 0.0
-    ) -> None:
-        """Record an ended run. One whose variant declares a `speed` counts as if at speed 1."""
+    def record_run(self, run: Run, *, kind: Kind, now_ms: int) -> None:
+        """Record the outcome of an ended run."""
         assert run.outcome is not None, "the run has not ended"
         good = run.outcome is Outcome.SUCCEEDED
         ran_ms = run.ran_ms - run.billed_staging_ms  # Staging has its own estimate.
@@ -146,24 +146,42 @@ class RunHistory:
             return
         for where in (run.region, ANYWHERE):
             self._add(f"keeps/{where}/{kind}", now_ms, good, ran_ms / 3.6e6)
-        if good and ran_ms > 0 and name:
-            self._add(f"takes/{kind}/{name}", now_ms, True, 0.0, math.log(ran_ms * (speed or 1)))
 
-    def _add(self, key: str, now_ms: int, good: bool, hours: float, log: float = 0.0) -> None:
-        record = self._records.pop(key, HistoryRecord(key=key, at_ms=now_ms)).decayed(now_ms)
+    def record_time(self, kind: Kind, name: str, run: FinishedRun, now_ms: int) -> None:
+        """Record how long the work with a `work_name` took."""
+        key = f"takes/{kind}/{name}"
+        earlier = self._records[key].runs if key in self._records else ()
+        self._put(HistoryRecord(key=key, at_ms=now_ms, runs=(*earlier, run)[-MAX_RUNS:]))
+
+    def record_fetch(self, project: str, source: str, region: str, rate: int, now_ms: int) -> None:
+        """Record the bytes per second at which a project's run has downloaded an input."""
+        key = f"fetches/{project}/{region}/{source}"
+        is_recent = self.fetch_rate(project, source, region, now_ms) > 0
+        earlier = self._records[key].rates if is_recent else ()
+        self._put(HistoryRecord(key=key, at_ms=now_ms, rates=(*earlier, rate)[-MAX_DOWNLOADS:]))
+
+    def _add(self, key: str, now_ms: int, good: bool, hours: float) -> None:
+        record = self._records.get(key, HistoryRecord(key=key, at_ms=now_ms)).decayed(now_ms)
+        self._put(
+            changed(
+                record,
+                good=record.good + good,
+                bad=record.bad + (not good),
+                hours=record.hours + hours,
+            )
+        )
+
+    def _put(self, record: HistoryRecord) -> None:
+        key = record.key
+        self._records.pop(key, None)
+        self._times.pop(key, None)
         if len(self._records) >= MAX_RECORDS:
             oldest = next(iter(self._records))
             del self._records[oldest]
             self._changed.add(oldest)
             self._reliability.pop(oldest, None)
-        self._records[key] = changed(
-            record,
-            good=record.good + good,
-            bad=record.bad + (not good),
-            hours=record.hours + hours,
-            log_sum=record.log_sum + log,
-            log_squares=record.log_squares + log * log,
-        )
+            self._times.pop(oldest, None)
+        self._records[key] = record
         self._changed.add(key)
         self._reliability.pop(key, None)
         self.revision += 1
@@ -208,9 +226,28 @@ class RunHistory:
         record = record.decayed(now_ms)
         return record.bad / (_RECLAIM_PRIOR_HOURS + record.hours)
 
-    def duration(self, kind: Kind, name: str) -> TypicalValue | None:
-        """Return the median duration in ms of work with this name, assuming a log-normal."""
-        return _typical(self._records.get(f"takes/{kind}/{name}"))
+    def has_run_times(self, kind: Kind, name: str) -> bool:
+        """Return whether work with this `work_name` has finished before."""
+        return f"takes/{kind}/{name}" in self._records
+
+    def run_times(
+        self, kind: Kind, name: str, device_millis: int, stated_ms: int
+    ) -> RunTimes | None:
+        """Return what `learn` makes of a name that `has_run_times`. The last result is cached."""
+        record = self._records[f"takes/{kind}/{name}"]
+        if record.good and not stated_ms:  # A row of 0.6, which did not know the models.
+            return RunTimes(math.exp(record.log_sum / record.good), None, {})
+        size = (device_millis, stated_ms)
+        if record.key not in self._times or self._times[record.key][0] != size:
+            self._times[record.key] = size, learn(record.runs, *size)
+        return self._times[record.key][1]
+
+    def fetch_rate(self, project: str, source: str, region: str, now_ms: int) -> int:
+        """Return the bytes per second of a project's last downloads into a region, or 0."""
+        record = self._records.get(f"fetches/{project}/{region}/{source}")
+        if record is None or now_ms - record.at_ms > DOWNLOAD_TTL_MS:
+            return 0
+        return median_high(record.rates)
 
 
 def counts_against(run: Run) -> bool:
@@ -222,15 +259,6 @@ def counts_against(run: Run) -> bool:
         return False
     was_withdrawn = run.cause is Party.FEDERATION and not run.started_ms
     return run.outcome in _FAILED and run.failure_class not in _USER_FAILURES and not was_withdrawn
-
-
-def _typical(record: HistoryRecord | None) -> TypicalValue | None:
-    if record is None or record.good < 1e-3:
-        return None
-    mean = record.log_sum / record.good
-    assert math.isfinite(mean), "logarithms of positive values are finite"
-    spread = max(0.0, record.log_squares / record.good - mean * mean)
-    return TypicalValue(math.exp(mean), record.good / (record.good + 2.0) / (1.0 + spread))
 
 
 def _round_count(count: float) -> float:

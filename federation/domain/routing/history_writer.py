@@ -5,8 +5,11 @@ A crash loses the most recent changes. That is acceptable, because the history i
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.routing.router import Router
+from federation.domain.routing.scheduling_class import source_of
 from intertie.base.interfaces import NS_PER_MS
-from intertie.model.task import Task
+from intertie.model.checkpoint_rates import bounded_rate
+from intertie.model.inputs import items_of
+from intertie.model.task import Run, Task
 
 HISTORY = "history"
 """Row kind of the history, in the global shard."""
@@ -23,18 +26,27 @@ class HistoryWriter:
         """When the changed rows are stored next (boot_ns)."""
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
-        """Record the outcome if the change has ended a run."""
+        """Record the downloads that a run has reported, and its outcome once it has ended."""
         if before is None:
             return
         run, previous = after.run, before.run
-        had_ended = previous is not None and previous.outcome is not None
-        if run is None or run.outcome is None or had_ended:
+        if run is None or (previous is not None and previous.outcome is not None):
             return
         now = self._effects.now
-        with self._router.errors.contain():
-            self._router.record_run(after, now)
+        if run.fetch_rates and not (previous and previous.fetch_rates):
+            self._record_downloads(after, run)
+        if run.outcome is not None:
+            with self._router.errors.contain():
+                self._router.record_run(after, now)
         if self.deadline is None and self._router.history.has_changes:
             self.deadline = now.boot_ns + FLUSH_INTERVAL_MS * NS_PER_MS
+
+    def _record_downloads(self, task: Task, run: Run) -> None:
+        now_ms = self._effects.now.utc_ms
+        for path, item in items_of(task.spec) if task.spec is not None else ():
+            source = source_of(item)
+            if source and (rate := bounded_rate(run.fetch_rates.get(path, 0))):
+                self._router.history.record_fetch(task.project, source, run.region, rate, now_ms)
 
     def tick(self) -> None:
         """Store the changed rows if that is due."""

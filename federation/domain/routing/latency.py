@@ -40,6 +40,10 @@ class Latencies(Protocol):
         """Return the measured or declared bandwidth to a region in bytes per second, or None."""
         ...
 
+    def declared_bandwidth(self, region: str) -> float | None:
+        """Return the bandwidth that the federation's operator has declared, or None."""
+        ...
+
 
 class KnownLatencies(Value, frozen=True):
     """A fixed table of latencies, for tests and for federations that do not measure."""
@@ -54,6 +58,10 @@ class KnownLatencies(Value, frozen=True):
 
     def bandwidth(self, region: str) -> float | None:
         """Return the bandwidth to a region, if the table has it."""
+        return self.bandwidths.get(region)
+
+    def declared_bandwidth(self, region: str) -> float | None:
+        """See `Latencies.declared_bandwidth`."""
         return self.bandwidths.get(region)
 
 

@@ -10,8 +10,9 @@ from typing import NamedTuple
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.routing.transfers import bandwidth_of, link_rate
 from intertie.base.values import changed
-from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, bounded_rate
+from intertie.model.checkpoint_rates import bounded_rate
 from intertie.model.requires import OWN_DIRECTORIES, SHARED_DIRECTORIES
 from intertie.model.task import Plan
 from intertie.model.units import GIB, format_millis, format_size
@@ -33,12 +34,6 @@ class StepTime(NamedTuple):
         return f"{self.name} {_format_seconds(self.ms)}{' (assumed)' if self.is_assumed else ''}"
 
 
-def bandwidth_of(region: str, facts: RoutingInputs) -> tuple[float, bool]:
-    """Return the bandwidth to a region in bytes per second, and whether it is assumed."""
-    known = facts.latencies.bandwidth(region)
-    return (known, False) if known else (ASSUMED_BANDWIDTH, True)
-
-
 def upload_time(size: int, nodes: int, member: FleetMember) -> StepTime:
     """Return the time in which some nodes of a region upload `size` bytes together."""
     return _step("upload", size / nodes, member.rates.upload, UNMEASURED_NODE_BYTES_PER_S)
@@ -58,8 +53,8 @@ def resume_steps(
     restore = _step("restore", node_bytes, rates.restore, assumed)
     if source == region:
         return [restore]
-    bandwidth = min(bandwidth_of(each, facts)[0] for each in (source, region))
-    transfer = _step("transfer", size, rates.fetch.get(source, 0), bandwidth)
+    rate, _ = link_rate(single.project, source, member, facts)
+    transfer = _step("transfer", size, rates.fetch.get(source, 0), rate)
     return [transfer, restore._replace(overlap_ms=min(transfer.ms, restore.ms))]
 
 

@@ -14,6 +14,7 @@ from federation.domain.routing.duration import estimate_time
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.quote import Quote, quote_class
 from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.routing.speeds import expected_node, stated_run_ms
 from federation.domain.routing.variants import best_variant
 from intertie.base.values import Value
 from intertie.model.days import day_of
@@ -58,9 +59,12 @@ def possible_starts(
     variant = 0
     if len(scheduling_class.requests) > 1:
         variant = best_variant(scheduling_class, member, facts).variant
-    node = fitting.first_fit(scheduling_class.requests[variant], member.classes)
-    estimate = estimate_time(scheduling_class.of_variant(variant), member, node, facts)
-    needed_ms = round(SAFETY_FACTOR * estimate.total_ms(0)) + SAFETY_MS
+    single = scheduling_class.of_variant(variant)
+    node = fitting.first_fit(single.requests[0], member.classes)
+    estimate = estimate_time(single, member, node and expected_node(single, member, facts), facts)
+    # A guessed or learned speed must not use up the time that the user has said it needs.
+    longest_ms = max(estimate.total_ms(0), stated_run_ms(single, node))
+    needed_ms = round(SAFETY_FACTOR * longest_ms) + SAFETY_MS
     if scheduling_class.work.is_guess:
         unknown_ms = scheduling_class.timeout_ms or scheduling_class.deadline_ms // 2
         needed_ms = max(needed_ms, unknown_ms + SAFETY_MS)

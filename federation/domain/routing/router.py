@@ -31,6 +31,7 @@ from federation.domain.routing.quote import quote_class
 from federation.domain.routing.ranking import REROUTE_MS
 from federation.domain.routing.refusals import RegionRefusals
 from federation.domain.routing.scheduling_class import SchedulingClass, SchedulingClasses, work_name
+from federation.domain.routing.speeds import UsualModels, finished_run
 from federation.domain.routing.variants import (
     acceptable,
     estimate_variant,
@@ -50,11 +51,10 @@ from intertie.model.federation_session import Offer
 from intertie.model.inputs import FEDERATION, items_of, volume_requirements
 from intertie.model.pool import NodeClass
 from intertie.model.spec import Objective, Placement, TaskSpec
-from intertie.model.states import RegionState, WaitReason
+from intertie.model.states import Outcome, RegionState, WaitReason
 from intertie.model.task import CheckpointRef, Task, Verdict
 from intertie.model.units import HOUR_MS, MINUTE_MS
 from intertie.model.validate.defaults import MAX_NOTICE_MS
-from intertie.model.variants import declared_speed
 from intertie.rules.capability.sizing import deciding_classes, has_unstated_sizes, with_sizes
 from intertie.rules.capability.software import installed_version
 from intertie.rules.residency import Hop, Policy, check_egress, constraints_of, day_of
@@ -113,6 +113,7 @@ class Router:
         self.latencies = latencies
         self.prices = prices
         self.price_limits = PriceLimits(fleet, lookups.records)
+        self._usual_models = UsualModels(fleet)
         self.policy = policy
         self.weights = DEFAULT_WEIGHTS
         self.device_quota = lookups.device_quota
@@ -147,6 +148,7 @@ class Router:
             down=what_if.regions_down,
             device_quota=self.device_quota,
             price_limit=self.price_limits.of,
+            usual_model=self._usual_models.of,
             max_variants=max(
                 _MIN_COMPARED_VARIANTS, _MAX_COMPARISONS // (len(self._fleet.members) or 1)
             ),
@@ -620,11 +622,11 @@ class Router:
         run, spec = task.run, task.spec
         if run is None or run.outcome is None or spec is None:
             return
-        name = work_name(task.project, spec.name)
-        if any(each.moved_to for each in task.runs):
-            name = ""  # The last run did only a part of the work, so it says nothing of the whole.
-        speed = declared_speed(spec, run.variant)
-        self.history.record_run(run, kind=spec.kind, name=name, now_ms=now.utc_ms, speed=speed)
+        self.history.record_run(run, kind=spec.kind, now_ms=now.utc_ms)
+        is_measured = run.outcome is Outcome.SUCCEEDED and spec.name
+        if is_measured and (finished := finished_run(task, self._fleet)):
+            name = work_name(task.project, spec.name)
+            self.history.record_time(spec.kind, name, finished, now.utc_ms)
         if counts_against(run):  # Try the task's next run in another region first.
             self.penalties.record(self.classes.of_task(task), run.region, now.boot_ns)
         self._fleet.mark_changed(run.region)

@@ -5,6 +5,7 @@ routing reads, so it has no task ID, labels or command.
 """
 
 import math
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
@@ -16,14 +17,15 @@ from federation.domain.routing.reclaims import has_lost_too_much, is_reclaimable
 from intertie.base.values import Value, changed
 from intertie.model.caches import BoundedCache, bounded_cache
 from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
-from intertie.model.dependencies import with_input_locations
+from intertie.model.dependencies import TASK, with_input_locations
 from intertie.model.features import used_features
-from intertie.model.inputs import FEDERATION, items_of, volume_requirements
+from intertie.model.inputs import FEDERATION, HUB_SCHEMES, REMOTE, items_of, volume_requirements
 from intertie.model.money import Money
 from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.project import TRUST_ALL, ProjectTrust
 from intertie.model.spec import (
     CheckpointSpec,
+    DataItem,
     Gang,
     Kind,
     Latency,
@@ -40,6 +42,7 @@ from intertie.model.task import Run, Task
 from intertie.model.validate import resource_requests
 from intertie.model.validate.requests import requirements
 from intertie.model.variants import declared_speed, required_variant, variant_name
+from intertie.rules.capability.performance import DeviceModel
 from intertie.rules.residency import Constraints, constraints_of
 from intertie.rules.residency.cache_keys import CacheDirectory, cache_keys
 from intertie.rules.scheduling.order import attained_ms
@@ -58,12 +61,16 @@ class Work(Value, frozen=True):
     `source` is `estimate`, `history`, `assumed` or `ran`. `ran` means that an earlier run lasted
     longer than predicted, so its duration is used. `on` is the device model that an estimate refers
     to.
+
+    `speeds` has the learned speeds by the name of the model, relative to `ms`. Those of other
+    models are guessed from `on`, or else from the learned one of `model`. See `speeds.speed_of`.
     """
 
     ms: int = ASSUMED_WORK_MS
     source: str = "assumed"
-    confidence: float = 0.0
     on: str = ""
+    model: DeviceModel | None = None
+    speeds: tuple[tuple[str, float], ...] = ()
 
     @property
     def is_guess(self) -> bool:
@@ -75,7 +82,7 @@ class Input(Value, frozen=True):
     """An input of a run. It is fetched from a URI, or is available in the regions in `at`.
 
     `cached` has the share of it (0 to 1) that each region has cached. `install_ms` is the time to
-    unpack or build all of it after the download.
+    unpack or build all of it after the download. `source` is its `source_of`.
     """
 
     name: str
@@ -84,6 +91,7 @@ class Input(Value, frozen=True):
     has_uri: bool = True
     cached: tuple[tuple[str, float], ...] = ()
     install_ms: int = 0
+    source: str = ""
 
     def missing_share(self, region: str) -> float:
         """Return how much of it a region must fetch, from 0 to 1."""
@@ -158,6 +166,8 @@ class SchedulingClass:
     speeds: tuple[float, ...] = ()
     pinned: int | None = None
     links: tuple[LinkPeer, ...] = ()
+    all_requests: tuple[ResourceRequest, ...] = ()
+    """In a class from `of_variant`, the requests of all variants."""
     barred: frozenset[str] = field(init=False)
 
     def __post_init__(self) -> None:
@@ -174,8 +184,14 @@ class SchedulingClass:
         if len(self.requests) == 1:
             return self
         one = slice(max(index, 0), max(index, 0) + 1)
-        requests = self.requests[one]
-        return replace(self, requests=requests, speeds=self.speeds[one], names=(), pinned=None)
+        return replace(
+            self,
+            requests=self.requests[one],
+            all_requests=self.requests,
+            speeds=self.speeds[one],
+            names=(),
+            pinned=None,
+        )
 
     @property
     def speed(self) -> float:
@@ -417,7 +433,7 @@ class SchedulingClasses:
     def _expected_work(self, spec: TaskSpec, project: str, ran_ms: int) -> Work:
         work = _work(spec, self._history, project)
         if ran_ms > work.ms:
-            work = Work(_round_duration(ran_ms), "ran")
+            work = changed(work, ms=_round_duration(ran_ms), source="ran")
         if 0 < spec.run.timeout < work.ms:
             work = changed(work, ms=spec.run.timeout)
         return work
@@ -556,14 +572,31 @@ def _requests(
 
 
 def _work(spec: TaskSpec, history: RunHistory, project: str) -> Work:
-    estimate = spec.estimate
-    if estimate is not None and estimate.duration:
-        return Work(_estimate_ms(estimate.duration), "estimate", 1.0, estimate.on)
-    if spec.name:
-        typical = history.duration(spec.kind, work_name(project, spec.name))
-        if typical is not None:
-            return Work(_round_duration(typical.value), "history", round(typical.confidence, 1))
-    return _ASSUMED
+    work = _ASSUMED
+    stated_ms = 0
+    if spec.estimate is not None and spec.estimate.duration:
+        stated_ms = _estimate_ms(spec.estimate.duration)
+        work = Work(stated_ms, "estimate", spec.estimate.on)
+    name = work_name(project, spec.name)
+    if not (name and history.has_run_times(spec.kind, name)):
+        return work
+    if spec.run.variants:
+        request = resource_requests(spec)[0]
+    else:
+        request = _requests(spec.resources, requirements(spec), spec.gang)[0]
+    times = history.run_times(spec.kind, name, request.device_millis * request.nodes, stated_ms)
+    if times is None:
+        return work
+    if not stated_ms:
+        work = Work(_round_duration(times.ms), "history")
+    # Speeds have steps of 5%, so that a finished run rarely makes a new class.
+    speeds = (
+        (model, 1.05 ** round(math.log((stated_ms or times.ms) / ms, 1.05)))
+        for model, ms in sorted(times.by_model.items())
+    )
+    # A model without a data sheet says less about the others than the user's estimate does.
+    is_basis = times.model is not None and (times.model.has_sheet or not stated_ms)
+    return changed(work, model=times.model if is_basis else None, speeds=tuple(speeds))
 
 
 def _estimate_ms(ms: int) -> int:
@@ -583,6 +616,7 @@ _CORES_PER_DEVICE = 64
 _NO_CHECKPOINT = CheckpointSpec()
 _MAX_REPORTED_BYTES = 1 << 40
 """The size that one region reports for an input counts against all regions that lack it."""
+_MAX_SOURCE_CHARS = 200
 _COMPRESSION = 3
 _INSTALLED_BYTES_PER_MS = 40_000
 """Nodes report software by its unpacked size. An image of 1.5 GB is a download of about 0.5 GB.
@@ -608,10 +642,24 @@ def _inputs(spec: TaskSpec) -> tuple[Input, ...]:
     if not (spec.data or spec.model_weights):
         return code
     items = (
-        Input(item.name, item.size, item.at, bool(item.uri))
+        Input(item.name, item.size, item.at, bool(item.uri), source=source_of(item))
         for item in (*spec.data, *spec.model_weights)
     )
     return (*code, *items)
+
+
+def source_of(item: DataItem) -> str:
+    """Return the name under which a project's downloads of an input are measured, or "".
+
+    That is the regions that have it, or else its bucket, server or hub.
+    """
+    if item.at and not item.uri.startswith(TASK):
+        return ",".join(sorted(item.at))[:_MAX_SOURCE_CHARS]
+    if not item.uri.startswith(REMOTE):
+        return ""
+    scheme, _, rest = item.uri.partition("://")
+    host = "" if item.uri.startswith(HUB_SCHEMES) else re.split("[/?#]", rest)[0]
+    return f"{scheme}:{host.rpartition('@')[2]}"[:_MAX_SOURCE_CHARS]
 
 
 def _with_cached(

@@ -23,6 +23,7 @@ from federation.domain.routing.lending import guest_terms, lendable_units
 from federation.domain.routing.quote import Quote, quote_class
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.shares import counted_request
+from federation.domain.routing.speeds import expected_node
 from intertie.base.values import Value
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest
 from intertie.model.spec import Objective
@@ -66,12 +67,13 @@ class VariantOption(Value, frozen=True, kw_only=True):
 def estimate_variant(
     scheduling_class: SchedulingClass, variant: int, member: FleetMember, facts: RoutingInputs
 ) -> tuple[NodeClass | None, TimeEstimate]:
-    """Return the node class that a variant would use in a region, and its expected time."""
+    """Return the node class on which filters check a variant in a region, and its expected time."""
     single = scheduling_class.of_variant(variant)
     (request,) = single.requests
     node = fitting.first_fit(request, member.classes)
     ends_ms = lending_ends_ms(single, member)
-    estimate = estimate_time(single, member, node, facts, ends_ms)
+    expected = node and expected_node(single, member, facts)
+    estimate = estimate_time(single, member, expected, facts, ends_ms)
     if node is not None and fitting.misses_preference(request, member.classes):
         estimate = without_preferred_topology(estimate)
     return node, estimate

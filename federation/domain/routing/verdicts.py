@@ -11,8 +11,8 @@ from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import FILTERS, FilterInput, reason_of
 from federation.domain.routing.latency import round_trip
 from federation.domain.routing.loss import class_loss_probability, reclaim_exposure
-from federation.domain.routing.move_time import bandwidth_of
 from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move, staging_ms
+from federation.domain.routing.transfers import bandwidth_of
 from federation.domain.routing.variants import (
     VariantOption,
     expected_choice,

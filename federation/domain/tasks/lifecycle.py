@@ -591,6 +591,8 @@ def _merge_update(run: Run, update: RunUpdate) -> Run:
         reclaimed_ms=update.reclaimed_ms,
         staging_ms=update.staging_ms,
         billed_staging_ms=update.billed_staging_ms,
+        device_model=update.device_model or run.device_model,
+        fetch_rates=run.fetch_rates or update.fetch_rates,
         resumed_step=update.resumed_step,
         image_digest=run.image_digest or update.image_digest,
         checkpoint=update.checkpoint,

@@ -164,6 +164,10 @@ class LatencyTracker:
         measured = self.measured_bandwidth(region)
         return self._declared.bandwidth(region) if measured is None else float(measured.bytes_per_s)
 
+    def declared_bandwidth(self, region: str) -> float | None:
+        """See `Latencies.declared_bandwidth`."""
+        return self._declared.bandwidth(region)
+
     def measured_bandwidth(self, region: str) -> BandwidthSample | None:
         """Return a region's measured bandwidth, or None if there is no recent measurement."""
         measured = self._parse_bandwidths.get(region)

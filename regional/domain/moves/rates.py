@@ -17,6 +17,10 @@ from regional.domain.events import ImportMeasured
 from regional.domain.runs.store import RunStore
 
 _MAX_AGE_NS = 24 * HOUR_MS * NS_PER_MS
+_MAX_LINK_AGE_NS = 30 * _MAX_AGE_NS
+"""A link that seems slow is rarely used, so it is rarely measured."""
+_LINK_SAMPLES = 3
+"""How many transfers of one project count for a link."""
 _MAX_REPORTERS = 15
 
 T = TypeVar("T")
@@ -32,13 +36,21 @@ def _put_newest(entries: dict[str, T], key: str, value: T, limit: int = _MAX_REP
 class _RateSamples:
     """The latest rate and its time (boot_ns), by project and reporter."""
 
-    def __init__(self) -> None:
+    def __init__(self, max_age_ns: int = _MAX_AGE_NS) -> None:
+        self._max_age_ns = max_age_ns
         self._by_project: dict[str, dict[str, tuple[int, int]]] = {}
 
-    def add(self, project: str, reporter: str, bytes_per_s: int, now_ns: int) -> None:
+    def add(
+        self,
+        project: str,
+        reporter: str,
+        bytes_per_s: int,
+        now_ns: int,
+        limit: int = _MAX_REPORTERS,
+    ) -> None:
         if rate := bounded_rate(bytes_per_s):
             samples = self._by_project.get(project, {})
-            _put_newest(samples, reporter, (rate, now_ns))
+            _put_newest(samples, reporter, (rate, now_ns), limit)
             _put_newest(self._by_project, project, samples)
 
     def median(self, now_ns: int) -> int:
@@ -46,7 +58,7 @@ class _RateSamples:
         recent = defaultdict[str, list[int]](list)
         for project, samples in self._by_project.items():
             for rate, at_ns in samples.values():
-                if now_ns - at_ns <= _MAX_AGE_NS:
+                if now_ns - at_ns <= self._max_age_ns:
                     recent[project].append(rate)
         return median_high(map(median_high, recent.values())) if recent else 0
 
@@ -73,13 +85,14 @@ class RateTracker:
             self._restore.add(run.project, node_id, report.restore_bytes_per_s, now_ns)
 
     def on_import(self, event: ImportMeasured) -> None:
-        """Record a transfer. A slow source changes only the estimates for moves from there."""
-        samples = self._fetch.get(event.source, _RateSamples())
-        samples.add(event.project, event.source, event.bytes_per_s, self._effects.now.boot_ns)
+        """Record a transfer. A slow source changes only the estimates for data from there."""
+        samples = self._fetch.get(event.source, _RateSamples(_MAX_LINK_AGE_NS))
+        now_ns = self._effects.now.boot_ns
+        samples.add(event.project, str(now_ns), event.bytes_per_s, now_ns, _LINK_SAMPLES)
         _put_newest(self._fetch, event.source, samples, MAX_RATE_SOURCES)
 
     def current(self) -> CheckpointRates:
-        """Return the rates of the last day."""
+        """Return the recent rates."""
         now_ns = self._effects.now.boot_ns
         return CheckpointRates(
             upload=self._upload.median(now_ns),

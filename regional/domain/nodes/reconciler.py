@@ -11,7 +11,7 @@ from intertie.model.agent_session import (
     StopRun,
 )
 from intertie.model.evidence import Evidence
-from intertie.model.report_limits import bounded_progress
+from intertie.model.report_limits import bounded_fetch_rates, bounded_progress
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import RUN_TRANSITIONS, FailureClass, Outcome, Party, RunState
 from intertie.model.token import Token
@@ -218,6 +218,7 @@ class RunReconciler:
             placement,
             started_ms=placement.started_ms or update.started_ms,
             resumed_step=update.resumed_step or placement.resumed_step,
+            fetch_rates=placement.fetch_rates or bounded_fetch_rates(update.fetch_rates),
             unkillable=unkillable,
             awaits_launch=awaits_launch,
             exited=placement.exited or just_exited,

@@ -11,6 +11,7 @@ from intertie.base.values import changed
 from intertie.model.federation_session import InventoryEntry, RunUpdate
 from intertie.model.move_cost import INTERRUPTED, RunInterruption
 from intertie.model.outputs import missing_outputs
+from intertie.model.report_limits import bounded_fetch_rates
 from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
 from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.task import manifests_of
@@ -106,6 +107,7 @@ def build_update(ranks: Sequence[RegionRank]) -> RunUpdate:
     time = longest.metered_time
     unbilled_staging_ms = longest.billing.earlier_staging_ms + longest.placement.staging_ms
     is_gang = len(ranks) > 1
+    has_one_model = all(run.placement.model == head.placement.model for run in ranks)
     is_interrupted = state is RunState.ENDED and first.result.outcome in INTERRUPTED
     return RunUpdate(
         task=head.task,
@@ -134,6 +136,10 @@ def build_update(ranks: Sequence[RegionRank]) -> RunUpdate:
         reclaimed_ms=time.reclaimed_ms,
         staging_ms=unbilled_staging_ms + time.staging_ms,
         billed_staging_ms=time.staging_ms,
+        device_model=head.placement.model if has_one_model else "",
+        fetch_rates=bounded_fetch_rates(
+            {name: rate for run in ranks for name, rate in run.placement.fetch_rates.items()}
+        ),
         resumed_step=head.placement.resumed_step,
         image_digest=head.image_digest,
         placement_reasons=tuple(

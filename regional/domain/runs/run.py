@@ -215,6 +215,8 @@ class RunPlacement(Value, frozen=True, kw_only=True):
     usage: UsageInterval = UsageInterval()
     """The interval that includes that sample."""
     usage_complete: bool = False
+    fetch_rates: Mapping[str, int] = field(default_factory=dict)
+    """See `Run.fetch_rates`."""
     resumed_step: int = 0
     offer: CheckpointOffer | None = None
     """The newest snapshot of this rank."""

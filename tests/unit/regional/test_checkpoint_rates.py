@@ -38,7 +38,17 @@ def test_rates_are_bounded_and_expire(connected: Region, spec: TaskSpec) -> None
     assert rates(connected) == CheckpointRates(upload=MIB, restore=16 * GIB, fetch={"us": GIB})
     connected.handle(FederationDisconnected(session_id=connected.session_id))  # No summaries.
     connected.advance_ms(24 * HOUR_MS + 1)
+    assert rates(connected) == CheckpointRates(fetch={"us": GIB})
+    connected.handle(FederationDisconnected(session_id=connected.session_id))
+    connected.advance_ms(29 * 24 * HOUR_MS)
     assert rates(connected) == CheckpointRates(fetch={"us": 0})
+
+
+def test_one_slow_transfer_does_not_change_a_link(connected: Region) -> None:
+    for rate in (GIB, GIB, MIB):
+        connected.advance_ms(1)
+        connected.handle(ImportMeasured(project="vision", source="us", bytes_per_s=rate))
+    assert rates(connected).fetch == {"us": GIB}
 
 
 def test_a_project_cannot_outvote_another(connected: Region, spec: TaskSpec) -> None:

@@ -6,17 +6,31 @@ data sheet.
 """
 
 import math
+from functools import lru_cache
 
-from intertie.base.values import changed
+from intertie.base.values import Value, changed
 from intertie.model.pool import WHOLE, Device, NodeCapability, NodeClass, Performance
 from intertie.model.requires import parse_number
 from intertie.model.tags import NUMBER_FORMATS
-from intertie.rules.capability.devices import data_sheet, find_data_sheet
+from intertie.rules.capability.devices import DataSheet, data_sheet, find_data_sheet
 from intertie.rules.capability.formats import number_formats
 
 PERFORMANCE_TAGS = ("device_tflops", "device_bandwidth", "device_performance")
 _SUSTAINED = 0.75
 """The assumed share of its data sheet that a healthy device reaches in a probe."""
+_MIN_TFLOPS_PER_GB_S = 0.07
+"""Much of a job waits for memory, so weak matrix units cost less than the data sheet suggests. By
+its sheet a P100 has 0.35 of a V100, and Gavel (Narayanan et al., OSDI 2020) measured 0.79."""
+_UNLISTED_POWER = 84.0
+"""The power of a model without a data sheet: a quarter of a V100, as Gavel measured for a K80."""
+
+
+class DeviceModel(Value, frozen=True):
+    """Devices that are equally fast. The ratio of two `power` values is a guess of their speeds."""
+
+    name: str
+    power: float
+    has_sheet: bool
 
 
 def nominal(device: Device | NodeClass) -> Performance | None:
@@ -85,15 +99,44 @@ def capped(c: NodeClass) -> NodeClass:
     return changed(c, tags={**c.tags, **performance_tags(limit)})
 
 
-def relative_speed(c: NodeClass, reference: str) -> float | None:
-    """Return the speed of a class relative to a model such as `A100`, or None if one is unknown.
+def model_of(c: NodeClass) -> DeviceModel:
+    """Return the model of a node class. A partition is a model of its own."""
+    return _model(c.vendor, c.model, c.partition or WHOLE)
 
-    The speed is the geometric mean of the ratios of compute and of memory bandwidth. A measurement
-    lowers it if the device is slower than a healthy one.
-    """
-    sheet, limit = find_data_sheet(reference), nominal(c)
-    if sheet is None or limit is None:
-        return None
-    peak = limit.tflops / sheet.tflops * limit.memory_bandwidth / sheet.memory_bandwidth
+
+def named_model(name: str) -> DeviceModel | None:
+    """Return the model for a name that a user gives, such as `A100`, if it has a data sheet."""
+    sheet = find_data_sheet(name)
+    return sheet and DeviceModel(sheet.name, _power(sheet), has_sheet=True)
+
+
+@lru_cache(maxsize=1024)
+def _model(vendor: str, model: str, partition: int) -> DeviceModel:
+    sheet = data_sheet(vendor, model)
+    name = sheet.name if sheet else model
+    if partition != WHOLE:
+        name += f" ({partition / WHOLE:.0%})"
+    power = _power(sheet) if sheet else _UNLISTED_POWER
+    return DeviceModel(name, power * partition / WHOLE, sheet is not None)
+
+
+def _power(sheet: DataSheet) -> float:
+    """Return the geometric mean of compute and memory bandwidth."""
+    tflops = max(sheet.tflops, _MIN_TFLOPS_PER_GB_S * sheet.memory_bandwidth)
+    return math.sqrt(tflops * sheet.memory_bandwidth)
+
+
+def probed_share(c: NodeClass) -> float:
+    """Return the speed of a class relative to healthy devices of its model, from 0.01 to 1."""
+    if "device_tflops" not in c.tags or c.tags.get("device_performance") == "nominal":
+        return 1.0
+    if (limit := nominal(c)) is None:
+        return 1.0
     reached = math.sqrt(math.prod(_claimed_shares(c, limit))) / _SUSTAINED
-    return math.sqrt(peak) * min(1.0, max(0.01, reached))
+    return min(1.0, max(0.01, reached))
+
+
+def relative_speed(c: NodeClass, reference: str) -> float | None:
+    """Return a class's speed relative to a model such as `A100`, or None without data sheets."""
+    model, named = model_of(c), named_model(reference)
+    return model.power / named.power if named and model.has_sheet else None

@@ -11,7 +11,6 @@ from functools import reduce
 import numpy as np
 
 from federation.domain.routing import weights
-from federation.domain.routing.duration import stated_run_ms
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import link_residency, within_budget
 from federation.domain.routing.history import CACHE_MS
@@ -25,6 +24,7 @@ from federation.domain.routing.scheduling_class import (
     staging_ms,
     unavailable_inputs,
 )
+from federation.domain.routing.speeds import stated_run_ms
 from federation.domain.routing.vectorized.columns import BEFORE_JOURNAL, NO_KIND, Columns
 from federation.domain.routing.vectorized.ratings import Ratings
 from federation.domain.routing.vectorized.slices import (

@@ -10,8 +10,8 @@ from federation.domain.routing.loss import (
     reclaim_exposure,
     with_reclaims,
 )
-from federation.domain.routing.move_time import bandwidth_of
 from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.routing.transfers import bandwidth_of
 from federation.domain.routing.vectorized.columns import Columns
 from federation.domain.routing.weights import Floats
 from intertie.model.spec import Kind

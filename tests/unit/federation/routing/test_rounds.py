@@ -359,7 +359,7 @@ def test_reliability_ignores_user_errors(
             ended_ms=61_000,
         )
         for _ in range(5):
-            history.record_run(run, kind=Kind.TRAINING, name="n", now_ms=61_000)
+            history.record_run(run, kind=Kind.TRAINING, now_ms=61_000)
         return history.reliability("eu", Kind.TRAINING, 61_000).low
 
     good = seen(RunHistory(), Outcome.SUCCEEDED, None)

@@ -167,7 +167,7 @@ class Heartbeat(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., cached: _Optional[_Mapping[str, int]] = ..., has_cached: bool = ...) -> None: ...
 
 class AgentRunUpdate(_message.Message):
-    __slots__ = ("task", "token", "state", "pid", "started_ms", "ended_ms", "boot_ms", "exit_code", "signal", "outcome", "failure_class", "evidence", "message", "resumed_step", "outputs", "logs", "image_digest", "diagnosis", "unmatched_outputs", "conditions", "progress", "restore_bytes_per_s", "software", "all_conditions")
+    __slots__ = ("task", "token", "state", "pid", "started_ms", "ended_ms", "boot_ms", "exit_code", "signal", "outcome", "failure_class", "evidence", "message", "resumed_step", "outputs", "logs", "image_digest", "diagnosis", "unmatched_outputs", "conditions", "progress", "restore_bytes_per_s", "fetch_rates", "software", "all_conditions")
     class EvidenceEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -175,6 +175,13 @@ class AgentRunUpdate(_message.Message):
         key: str
         value: str
         def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    class FetchRatesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -197,6 +204,7 @@ class AgentRunUpdate(_message.Message):
     CONDITIONS_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_FIELD_NUMBER: _ClassVar[int]
     RESTORE_BYTES_PER_S_FIELD_NUMBER: _ClassVar[int]
+    FETCH_RATES_FIELD_NUMBER: _ClassVar[int]
     SOFTWARE_FIELD_NUMBER: _ClassVar[int]
     ALL_CONDITIONS_FIELD_NUMBER: _ClassVar[int]
     task: str
@@ -221,9 +229,10 @@ class AgentRunUpdate(_message.Message):
     conditions: _containers.RepeatedCompositeFieldContainer[_run_conditions_pb2.RunCondition]
     progress: _run_conditions_pb2.StagingProgress
     restore_bytes_per_s: int
+    fetch_rates: _containers.ScalarMap[str, int]
     software: _run_record_pb2.InstalledSoftware
     all_conditions: _containers.RepeatedCompositeFieldContainer[_run_conditions_pb2.RunCondition]
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., pid: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., evidence: _Optional[_Mapping[str, str]] = ..., message: _Optional[str] = ..., resumed_step: _Optional[int] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., image_digest: _Optional[str] = ..., diagnosis: _Optional[_Union[_failure_pb2.Diagnosis, _Mapping]] = ..., unmatched_outputs: _Optional[_Iterable[int]] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., restore_bytes_per_s: _Optional[int] = ..., software: _Optional[_Union[_run_record_pb2.InstalledSoftware, _Mapping]] = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., pid: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., evidence: _Optional[_Mapping[str, str]] = ..., message: _Optional[str] = ..., resumed_step: _Optional[int] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., image_digest: _Optional[str] = ..., diagnosis: _Optional[_Union[_failure_pb2.Diagnosis, _Mapping]] = ..., unmatched_outputs: _Optional[_Iterable[int]] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., restore_bytes_per_s: _Optional[int] = ..., fetch_rates: _Optional[_Mapping[str, int]] = ..., software: _Optional[_Union[_run_record_pb2.InstalledSoftware, _Mapping]] = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ...) -> None: ...
 
 class UsageSample(_message.Message):
     __slots__ = ("task", "token", "interval", "start_ms", "end_ms", "boot_ms", "cpu_used_ms", "memory_peak_bytes", "final", "disk_bytes", "egress_total_bytes", "energy_mj", "memory_bytes", "device_utilization", "device_memory_bytes")

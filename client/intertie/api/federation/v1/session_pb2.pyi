@@ -218,7 +218,14 @@ class AssignAck(_message.Message):
     def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., accepted: bool = ..., reason: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class RunUpdate(_message.Message):
-    __slots__ = ("task", "token", "revision", "state", "outcome", "node", "placements", "started_ms", "ended_ms", "exit_code", "signal", "failure_class", "cause", "message", "useful_ms", "lost_ms", "reclaimed_ms", "staging_ms", "billed_staging_ms", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "failures", "attestation", "wait", "nodes", "run_ms", "image_digest", "placement_reasons", "proof_salt", "record", "conditions", "progress", "is_redacted", "last_disk", "update_number", "update_refusal", "interruption", "save_warning", "all_conditions")
+    __slots__ = ("task", "token", "revision", "state", "outcome", "node", "placements", "started_ms", "ended_ms", "exit_code", "signal", "failure_class", "cause", "message", "useful_ms", "lost_ms", "reclaimed_ms", "staging_ms", "billed_staging_ms", "device_model", "fetch_rates", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "failures", "attestation", "wait", "nodes", "run_ms", "image_digest", "placement_reasons", "proof_salt", "record", "conditions", "progress", "is_redacted", "last_disk", "update_number", "update_refusal", "interruption", "save_warning", "all_conditions")
+    class FetchRatesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
     TASK_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
@@ -238,6 +245,8 @@ class RunUpdate(_message.Message):
     RECLAIMED_MS_FIELD_NUMBER: _ClassVar[int]
     STAGING_MS_FIELD_NUMBER: _ClassVar[int]
     BILLED_STAGING_MS_FIELD_NUMBER: _ClassVar[int]
+    DEVICE_MODEL_FIELD_NUMBER: _ClassVar[int]
+    FETCH_RATES_FIELD_NUMBER: _ClassVar[int]
     RESUMED_STEP_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     OUTPUTS_FIELD_NUMBER: _ClassVar[int]
@@ -280,6 +289,8 @@ class RunUpdate(_message.Message):
     reclaimed_ms: int
     staging_ms: int
     billed_staging_ms: int
+    device_model: str
+    fetch_rates: _containers.ScalarMap[str, int]
     resumed_step: int
     checkpoint: _files_pb2.CheckpointRef
     outputs: _containers.RepeatedCompositeFieldContainer[_files_pb2.OutputTree]
@@ -303,7 +314,7 @@ class RunUpdate(_message.Message):
     interruption: _move_cost_pb2.RunInterruption
     save_warning: str
     all_conditions: _containers.RepeatedCompositeFieldContainer[_run_conditions_pb2.RunCondition]
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., revision: _Optional[int] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., placements: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[_Union[_states_pb2.Party, str]] = ..., message: _Optional[str] = ..., useful_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., reclaimed_ms: _Optional[int] = ..., staging_ms: _Optional[int] = ..., billed_staging_ms: _Optional[int] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., run_ms: _Optional[int] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., proof_salt: _Optional[str] = ..., record: _Optional[_Union[_run_record_pb2.RecordedRun, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., is_redacted: bool = ..., last_disk: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., update_number: _Optional[int] = ..., update_refusal: _Optional[str] = ..., interruption: _Optional[_Union[_move_cost_pb2.RunInterruption, _Mapping]] = ..., save_warning: _Optional[str] = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., revision: _Optional[int] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., placements: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[_Union[_states_pb2.Party, str]] = ..., message: _Optional[str] = ..., useful_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., reclaimed_ms: _Optional[int] = ..., staging_ms: _Optional[int] = ..., billed_staging_ms: _Optional[int] = ..., device_model: _Optional[str] = ..., fetch_rates: _Optional[_Mapping[str, int]] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., run_ms: _Optional[int] = ..., image_digest: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., proof_salt: _Optional[str] = ..., record: _Optional[_Union[_run_record_pb2.RecordedRun, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., is_redacted: bool = ..., last_disk: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., update_number: _Optional[int] = ..., update_refusal: _Optional[str] = ..., interruption: _Optional[_Union[_move_cost_pb2.RunInterruption, _Mapping]] = ..., save_warning: _Optional[str] = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ...) -> None: ...
 
 class InventoryEntry(_message.Message):
     __slots__ = ("task", "token", "state", "revision")

@@ -1,0 +1,61 @@
+"""How long a region takes to fetch data (docs/reference/routing.md, "Transfer rates").
+
+A link between two regions is measured by its receiver, for all projects. A download from a server
+is measured by the run that needs it, and counts only for that project. No filter may use a rate.
+"""
+
+import math
+
+from federation.domain.regions.fleet import FleetMember
+from federation.domain.routing.facts import RoutingInputs
+from federation.domain.routing.scheduling_class import Input, SchedulingClass, staging_ms
+from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, MAX_BYTES_PER_S, bounded_rate
+
+
+def bandwidth_of(region: str, facts: RoutingInputs) -> tuple[float, bool]:
+    """Return the bandwidth to a region in bytes per second, and whether it is assumed."""
+    known = facts.latencies.bandwidth(region)
+    return (min(known, MAX_BYTES_PER_S), False) if known else (ASSUMED_BANDWIDTH, True)
+
+
+def link_rate(
+    project: str, source: str, member: FleetMember, facts: RoutingInputs
+) -> tuple[float, bool]:
+    """Return the bytes per second from the region `source`, and whether they are assumed."""
+    region = member.hello.region
+    measured = bounded_rate(member.rates.fetch.get(source, 0))
+    if rate := measured or facts.history.fetch_rate(project, source, region, facts.now.utc_ms):
+        return rate, False
+    bandwidth, is_assumed = bandwidth_of(region, facts)
+    # What the source reports about itself must not change the estimates of other regions.
+    limit = facts.latencies.declared_bandwidth(source) or math.inf
+    return (limit, False) if limit < bandwidth else (bandwidth, is_assumed)
+
+
+def transfer_time(
+    scheduling_class: SchedulingClass, member: FleetMember, facts: RoutingInputs
+) -> tuple[float, bool]:
+    """Return the ms to fetch and install what a region lacks, and whether a rate is assumed."""
+    region = member.hello.region
+    total_ms = 0.0
+    is_any_assumed = False
+    for item in scheduling_class.inputs:
+        if item.size and item.missing_share(region):
+            rate, is_assumed = _input_rate(scheduling_class.project, item, member, facts)
+            total_ms += staging_ms((item,), region, rate)
+            is_any_assumed |= is_assumed
+    return total_ms, is_any_assumed
+
+
+def _input_rate(
+    project: str, item: Input, member: FleetMember, facts: RoutingInputs
+) -> tuple[float, bool]:
+    region = member.hello.region
+    if item.source and (
+        rate := facts.history.fetch_rate(project, item.source, region, facts.now.utc_ms)
+    ):
+        return rate, False
+    if not item.at:
+        return bandwidth_of(region, facts)
+    rates = (link_rate(project, source, member, facts) for source in item.at)
+    return min(rates, key=lambda rate: (rate[1], -rate[0]))  # The fastest link that is known.
