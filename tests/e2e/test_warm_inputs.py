@@ -98,6 +98,17 @@ async def test_two_nodes_fetch_each_changed_file_once(user: User, hub: Hub) -> N
     assert hub.take_downloads() == ["a/b", "d/new"]
 
 
+async def test_download_is_measured_and_a_cache_hit_is_not(user: User, web: WebServer) -> None:
+    web.files["/large"] = bytes(33 << 20)
+    data = (DataItem(name="x", uri=web.url("/large")),)
+    rates = []
+    for _ in range(2):  # The second gang finds the input on both nodes.
+        task = await user.submit("true", data=data, large=True, gang=Gang(nodes=2))
+        rates.append(last_run(await user.wait(task, 120)).fetch_rates)
+    assert [list(each) for each in rates] == [["data[0]"], []]
+    assert rates[0]["data[0]"] > 0
+
+
 @pytest.mark.heavy
 async def test_damage_on_a_node_or_in_the_region_is_repaired(
     user: User, hub: Hub, cluster: RealCluster

@@ -79,6 +79,7 @@ class SimulatedRun:
     is_stopping: bool = False
     stopped_by: Party = Party.FEDERATION
     speed: float = 1.0
+    model: str = ""
     downloads: Sequence[SimulatedDownload] = ()
 
 
@@ -214,7 +215,7 @@ class SimulatedRegion:
         def on_fetched() -> None:
             if self._fetching.get(name) is fetching:
                 del self._fetching[name]
-                self._transfers.record_checkpoint(origin.region, _checkpoint_bytes(task))
+                self._transfers.record_transfer(origin.region, _checkpoint_bytes(task))
                 enqueue()
                 self._report(self.runs[task.id], RunState.QUEUED)
 
@@ -267,7 +268,14 @@ class SimulatedRegion:
     def _report(self, run: SimulatedRun, state: RunState, **fields: object) -> None:
         if run.token is not None and not self.is_lost:
             self._revision += 1
-            update = RunUpdate(task=run.name, token=run.token, revision=self._revision, state=state)
+            update = RunUpdate(
+                task=run.name,
+                token=run.token,
+                revision=self._revision,
+                state=state,
+                device_model=run.model,
+                fetch_rates=self._transfers.fetch_rates(run.downloads if run.started_ms else ()),
+            )
             self._context.send(self.name, changed(update, started_ms=run.started_ms, **fields))
 
     # --- changes ---------------------------------------------------------------------------------
@@ -430,8 +438,8 @@ class SimulatedRegion:
         run = self.runs[placement.run_key]
         run.placed_ms = self._timeline.now_ms
         self.pool.place(placement, run.placed_ms)
-        model = self.pool.model_of(placement)
-        run.speed *= self._context.conditions.speed(run.task.arrival.name, model, self.name)
+        run.model = self.pool.model_of(placement)
+        run.speed *= self._context.conditions.speed(run.task.arrival.name, run.model, self.name)
         self.pool.charge(run.job, 1)
         self._report(run, RunState.RUNNING)  # The router treats a staging run no differently.
 

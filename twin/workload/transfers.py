@@ -3,10 +3,12 @@
 Transfers do not slow each other down, and the cache has no limit.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, MIN_MEASURED_BYTES, CheckpointRates
+from intertie.model.dependencies import TASK
 from intertie.model.inputs import REMOTE, items_of
 from intertie.model.spec import DataItem
 from intertie.rules.residency.cache_keys import cache_keys, largest
@@ -19,6 +21,7 @@ from twin.workload.tasks import SimulatedTask
 class SimulatedDownload(NamedTuple):
     """An input that a region lacks. `cache_key` is empty if it cannot be cached."""
 
+    path: str
     item: DataItem
     source: str
     cache_key: str
@@ -55,18 +58,28 @@ class SimulatedTransfers:
                 continue
             host = urlsplit(item.uri).netloc
             if item.at:
-                downloads.append(SimulatedDownload(item, max(item.at, key=self.rate), key))
+                downloads.append(SimulatedDownload(path, item, max(item.at, key=self.rate), key))
             elif (host, self._region.name) in self._links:
-                downloads.append(SimulatedDownload(item, host, key))
+                downloads.append(SimulatedDownload(path, item, host, key))
         return downloads
 
     def record_download(self, download: SimulatedDownload) -> None:
-        """Cache an input that has arrived."""
+        """Cache an input that has arrived. The outputs of a task have crossed the link."""
+        if download.item.uri.startswith(TASK):
+            self.record_transfer(download.source, download.item.size)
         if download.cache_key:
             self._cached[download.cache_key] = download.item.size
 
-    def record_checkpoint(self, source: str, size: int) -> None:
-        """Measure the transfer of a checkpoint that has arrived."""
+    def fetch_rates(self, downloads: Sequence[SimulatedDownload]) -> dict[str, int]:
+        """Return what a node measures of a run's downloads from servers, by field."""
+        return {
+            each.path: round(self.rate(each.source))
+            for each in downloads
+            if each.item.size >= MIN_MEASURED_BYTES and not each.item.uri.startswith(TASK)
+        }
+
+    def record_transfer(self, source: str, size: int) -> None:
+        """Measure a transfer from another region that has arrived."""
         if size >= MIN_MEASURED_BYTES:
             self._checkpoint_rates[source] = round(self.rate(source))
 

@@ -229,3 +229,28 @@ async def test_a_guest_leaves_the_disk_of_the_federation_to_its_owner(
         with pytest.raises(IntertieError, match="is a guest"):
             await uploads.admit("guest", 1)
         await uploads.admit("home", (980 - other_mib - guest_mib) * MIB)
+
+
+async def test_concurrent_pulls_measure_the_whole_link_and_a_cache_hit_nothing(
+    tmp_path: Path,
+) -> None:
+    clock = FakeClock()
+    table = await open_table(tmp_path, clock)
+    files = {name: name.encode() * (32 * MIB) for name in "ab"}
+    served = {digest(x): x for data in files.values() for x in (data, manifest_of(data))}
+    waiting = asyncio.Barrier(len(files))
+
+    async def read(sha256: str, _: int) -> AsyncGenerator[bytes, None]:
+        if len(served[sha256]) > MIB:
+            await waiting.wait()
+            clock.advance(1)
+        yield served[sha256]
+
+    rates: list[tuple[str, str, int]] = []
+    puller = Puller(StoreSpace(table), on_rate=lambda *rate: rates.append(rate))
+    source = PullSource(read=read, tasks=["t"], region="us")
+    trees = [tree_of(table, name, StorageClass.SNAPSHOT, data) for name, data in files.items()]
+    for _ in range(2):
+        await asyncio.gather(*(puller.pull(tree, source) for tree in trees))
+    assert len(rates) == 2
+    assert rates[-1] == ("ada", "us", 32 * MIB)

@@ -112,4 +112,5 @@ def test_region_that_has_cached_the_image_or_data_is_preferred(harness: CoreHarn
         planned = harness.core.router.classes.of(
             without_payload(spec), (), project, source_digests=source_digests(spec)
         )
-        assert (planned.inputs == inputs) == is_seen
+        cached = [[item.cached for item in each] for each in (planned.inputs, inputs)]
+        assert (cached[0] == cached[1]) == is_seen

@@ -6,7 +6,6 @@ from statistics import mean
 from typing import Any
 
 import pytest
-from tests.support.datasets import data_file
 
 from federation.domain.events import SetProjectHome
 from federation.domain.routing.history import HistoryRecord
@@ -19,6 +18,7 @@ from intertie.model.spec import Accelerators, Estimate, Placement, Resources, Ta
 from intertie.model.states import Outcome, RunState
 from intertie.model.units import HOUR_MS
 from intertie.rules.capability.performance import model_of
+from tests.support.datasets import data_file
 from tests.support.federation import PROJECT, CoreHarness, make_node_class, make_spec, present
 
 MODELS = {"k80": "Tesla K80", "p100": "Tesla P100-PCIE-16GB", "v100": "Tesla V100-SXM2-16GB"}
