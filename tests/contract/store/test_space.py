@@ -244,7 +244,8 @@ async def test_concurrent_pulls_measure_the_whole_link_and_a_cache_hit_nothing(
         if len(served[sha256]) > MIB:
             await waiting.wait()
             clock.advance(1)
-        yield served[sha256]
+        for offset in range(0, len(served[sha256]), MIB):
+            yield served[sha256][offset : offset + MIB]
 
     rates: list[tuple[str, str, int]] = []
     puller = Puller(StoreSpace(table), on_rate=lambda *rate: rates.append(rate))
