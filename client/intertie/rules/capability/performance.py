@@ -107,7 +107,7 @@ def model_of(c: NodeClass) -> DeviceModel:
 def named_model(name: str) -> DeviceModel | None:
     """Return the model for a name that a user gives, such as `A100`, if it has a data sheet."""
     sheet = find_data_sheet(name)
-    return sheet and DeviceModel(sheet.name, _power(sheet), has_sheet=True)
+    return DeviceModel(sheet.name, _power(sheet), has_sheet=True) if sheet else None
 
 
 @lru_cache(maxsize=1024)
