@@ -35,7 +35,7 @@ from federation.domain.events import AdmitRegion, PolicyChanged, WeightsChanged
 from federation.domain.regions.registry import RegionRecord
 from federation.domain.routing.latency import UNMEASURED
 from federation.domain.routing.prices import Prices
-from federation.domain.rows import REGION
+from federation.domain.rows import LIVE, REGION
 from federation.server.billing.metering.archiver import Archiver
 from federation.server.billing.metering.billing import RATING_INTERVAL_S, Billing
 from federation.server.billing.metering.grants import Grants
@@ -62,6 +62,7 @@ from federation.server.snapshot import FederationSnapshots
 from federation.server.spending import SPENDING_INTERVAL_S, SpendingReader
 from federation.server.status import add_status, spending_service_accounts
 from federation.server.task.event_feed import EventFeed
+from federation.server.task.filters import live_index_terms
 from federation.server.task.lists import decode_event
 from federation.server.task.payloads import rank_regions
 from federation.server.task.reader import TaskReader
@@ -518,6 +519,7 @@ class Application(BaseApplication):
                 partial(self._make_core, keys.tokens),
                 encode_body,
                 hidden_kinds=UNCACHED_KINDS,
+                indexes={LIVE: live_index_terms},
                 bulkhead=CoreBulkhead(origin_of, replacement_for),
             ),
             store,

@@ -1,5 +1,7 @@
 """Apply the rule of `federation.domain.ownership` to callers, and audit what it allows."""
 
+from collections.abc import Sequence
+
 from federation.domain.ownership import AccessKind, access_error, shared_users
 from federation.domain.tasks.dependencies import find_live
 from federation.server.task.reader import TaskReader
@@ -77,6 +79,17 @@ class Ownership:
             return  # The audit log already has the call.
         name = str(TaskName(task.project, task.group or task.id))
         await self._trail.record_access(access.name.title(), str(caller), name, task.user)
+
+    async def record_changes(self, tasks: Sequence[Task]) -> None:
+        """Record which tasks of other persons a batch changes. Its call names only the project."""
+        caller = current_caller()
+        user = member_name(caller)
+        owners = {
+            str(TaskName(task.project, task.group or task.id)): task.user
+            for task in tasks
+            if task.user != user
+        }
+        await self._trail.record_accesses(AccessKind.CHANGE.name.title(), str(caller), owners)
 
     async def checkpoint_refusal(self, task: Task, consumer: str) -> IntertieError | None:
         """Return why the caller may not read a checkpoint. A region names its task, `consumer`."""

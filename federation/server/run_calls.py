@@ -36,6 +36,7 @@ _CHANGES = {
     "SubmitTask": AuditRule("task"),
     "BatchCreateTasks": AuditRule("parent"),
     "CancelTask": AuditRule(),
+    "BatchCancelTasks": AuditRule("parent"),
 }
 
 

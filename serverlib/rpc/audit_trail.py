@@ -139,6 +139,15 @@ class AuditTrail:
         """Durably record an access to another person's task, once in `REPEAT_WINDOW_MS`."""
         await self._append_once(f"Access/{kind}", actor, task, {"owner": owner})
 
+    async def record_accesses(self, kind: str, actor: str, owners: Mapping[str, str]) -> None:
+        """Durably record accesses to the tasks of other persons, by task, in one commit."""
+        await asyncio.gather(
+            *(
+                self._append_session(f"Access/{kind}", actor, task, {"owner": owner})
+                for task, owner in owners.items()
+            )
+        )
+
     async def record_run_call(self, call: Call) -> None:
         """Durably record that a run reads or uploads, once per method in `REPEAT_WINDOW_MS`."""
         project = f"projects/{call.identity.project}"

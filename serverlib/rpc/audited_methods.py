@@ -43,6 +43,7 @@ _ISSUED = AuditRule("subject", on_success_only=True, results=("credential", "use
 
 AUDIT_RULES: Mapping[str, AuditRule] = {
     _FEDERATION + "TaskService/CancelTask": AuditRule(exempt_role=Role.PROJECT),
+    _FEDERATION + "TaskService/BatchCancelTasks": AuditRule("parent", exempt_role=Role.PROJECT),
     _FEDERATION + "TaskService/RetryTask": AuditRule(exempt_role=Role.PROJECT),
     _FEDERATION + "TaskService/DeleteTasks": AuditRule("parent", details=("tasks",)),
     _FEDERATION + "TaskService/UpdateTask": _DEFAULT,

@@ -33,6 +33,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _FEDERATION + "TaskService/GetTask": _PEOPLE,
     _FEDERATION + "TaskService/ListTasks": _PEOPLE,
     _FEDERATION + "TaskService/CancelTask": _PEOPLE,
+    _FEDERATION + "TaskService/BatchCancelTasks": _PEOPLE,
     _FEDERATION + "TaskService/DeleteTasks": _PEOPLE,
     _FEDERATION + "TaskService/RetryTask": _PEOPLE,
     _FEDERATION + "TaskService/UpdateTask": _PROJECT,
@@ -209,6 +210,7 @@ RUN_METHODS = frozenset(
                 *("GetTask", "ListTasks", "WatchTasks", "ExplainTask", "ListTaskEvents"),
                 *("GetRun", "ListRuns", "ReadTaskLogs", "ListTaskOutputs", "ReadTaskOutput"),
                 *("ReadTaskCheckpoint", "IssueCapability", "LocatePayload", "CancelTask"),
+                "BatchCancelTasks",
             )
         ),
         _FEDERATION + "BlobService/UploadBlob",

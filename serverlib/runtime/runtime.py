@@ -46,7 +46,7 @@ from serverlib.runtime.effects import (
     Tick,
     Write,
 )
-from serverlib.runtime.view import CommittedView
+from serverlib.runtime.view import CommittedView, IndexFunction
 
 # Checked for every effect. A set lookup is much faster than isinstance with several classes.
 _DURABLE = frozenset({Write, Erase, Record, Reserve, CheckOwnership})
@@ -106,6 +106,7 @@ class Runtime(Generic[EventT, ExternalT]):
         make_core: Builds a core from the stored rows.
         encode: Serializes the value of a row or log entry.
         hidden_kinds: Row kinds that are stored but left out of `view`, such as finished tasks.
+        indexes: The index function of each row kind that `view` can search.
         max_batch: Maximum number of events in a batch.
         bulkhead: Replaces events that have failed before. Without one, as in the simulator, every
             error of the core propagates unchanged.
@@ -117,11 +118,13 @@ class Runtime(Generic[EventT, ExternalT]):
         encode: Callable[[object], bytes],
         *,
         hidden_kinds: frozenset[str] = frozenset(),
+        indexes: Mapping[str, IndexFunction] | None = None,
         max_batch: int = 500,
         bulkhead: CoreBulkhead | None = None,
     ) -> None:
         self.bulkhead = bulkhead
-        self.view = CommittedView()
+        self._indexes = indexes or {}
+        self.view = CommittedView(self._indexes)
         self._make_core = make_core
         self._encode = encode
         self._hidden_kinds = hidden_kinds
@@ -165,7 +168,7 @@ class Runtime(Generic[EventT, ExternalT]):
         assert not self._events, "load during a batch"
         assert not self._decided, "load during a commit"
         loaded = list(rows)
-        view = CommittedView()
+        view = CommittedView(self._indexes)
         for row in loaded:
             if row.kind not in self._hidden_kinds:
                 view.put(row.kind, row.key, row.value)

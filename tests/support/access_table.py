@@ -77,6 +77,13 @@ RPCS = [
     *_rows("TaskService", "ReadTaskCheckpoint", OWNER, name="$workspace", sha256=DIGEST),
     *_rows("TaskService", "CancelTask", CONTROL, name="$running"),
     *_rows("TaskService", "CancelTask", CONTROL, name="$stopped", discard=True),
+    *_rows(
+        "TaskService",
+        "BatchCancelTasks",
+        CONTROL,
+        parent=DEMO,
+        requests=[{"name": "$running", "request_id": "$uuid"}],
+    ),
     *_rows("TaskService", "RetryTask", CONTROL, name="$stopped"),
     *_rows(
         "TaskService",

@@ -35,7 +35,7 @@ COMMANDS: Mapping[str, CommandEntry] = {
         _USERS,
     ),
     "task": CommandEntry(
-        "intertie.cli.tasks.task", "app", "List, inspect, watch and cancel tasks.", _USERS
+        "intertie.cli.tasks.group", "app", "List, inspect, watch and cancel tasks.", _USERS
     ),
     "workspace": CommandEntry(
         "intertie.cli.workspaces", "app", "Work on a GPU in a shell, editor or notebook.", _USERS

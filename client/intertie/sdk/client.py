@@ -67,6 +67,7 @@ from intertie.rules.residency import Policy
 from intertie.rules.residency.cache_keys import source_digests
 from intertie.rules.residency.payload import with_payload, without_payload
 from intertie.sdk.calls.batches import BatchSubmitter
+from intertie.sdk.calls.cancel import BatchCanceller
 from intertie.sdk.calls.checkpoints import Checkpoint, open_trees, read_checkpoint
 from intertie.sdk.calls.debug import (
     ExecOutput,
@@ -585,6 +586,29 @@ class Client(WorkspaceCalls, ServiceCalls):
             name=name, reason=reason, request_id=self._ids.uuid7(), etag=etag
         )
         return task_from_pb(await self.connection.unary(TaskServiceStub, "CancelTask", request))
+
+    async def cancel_tasks(
+        self,
+        names: Sequence[str],
+        reason: str = "",
+        *,
+        on_progress: Callable[[int], None] | None = None,
+    ) -> list[Task | IntertieError]:
+        """Cancel many tasks of the project in batches. It is safe to repeat after an error.
+
+        A task is cancelled before those that it depends on, so their end does not fail it.
+
+        Args:
+            names: Full names of tasks, arrays or members.
+            reason: Recorded in the events of each task.
+            on_progress: Called after each batch with the number of results so far.
+
+        Returns:
+            One result per name, in order: the task without its `spec`, or the error that
+            `cancel_task` would raise. WRONG_STATE means that it has succeeded or failed.
+        """
+        canceller = BatchCanceller(self.connection, self._parent, self._ids)
+        return await canceller.cancel(names, reason, on_progress)
 
     async def share_task(self, name: str, users: Sequence[str]) -> Task:
         """Set the members who may enter one of your unfinished tasks, and read its home.

@@ -10,12 +10,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import accumulate
 from pathlib import Path
-
-from pathspec import GitIgnoreSpec
+from typing import TYPE_CHECKING
 
 from intertie.errors import invalid
 from intertie.model.secrets import CREDENTIAL_PATHS
 from intertie.sdk.git import exclude_files, repository_of, tracked_files
+
+if TYPE_CHECKING:
+    from pathspec import GitIgnoreSpec
 
 IGNORE_FILE = ".intertieignore"
 _CREDENTIALS = tuple(f"/{path}" for path in CREDENTIAL_PATHS)
@@ -28,7 +30,7 @@ _CLASSES = {"digit": "0-9", "lower": "a-z", "upper": "A-Z", "alpha": "a-zA-Z", "
 @dataclass(frozen=True, slots=True)
 class _Rule:
     base: str
-    pattern: GitIgnoreSpec
+    pattern: "GitIgnoreSpec"
     negated: bool
     directories_only: bool
     from_git: bool
@@ -117,6 +119,8 @@ def _read(file: Path, base: Path) -> list[_Rule]:
 
 
 def _parse(lines: Iterable[str], base: Path, *, from_git: bool) -> Iterator[_Rule]:
+    from pathspec import GitIgnoreSpec  # slow to import
+
     for raw in lines:
         line = re.sub(r"(?<!\\) +$", "", raw)
         glob = line.removeprefix("!").removesuffix("/")

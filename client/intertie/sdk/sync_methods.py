@@ -14,6 +14,7 @@ from collections.abc import (
 from datetime import datetime, timedelta
 from pathlib import Path
 
+from intertie.errors import IntertieError
 from intertie.formats.sweep import SweepMember
 from intertie.identity.spiffe import Role
 from intertie.model.condition import ServiceStatus
@@ -192,6 +193,16 @@ class SyncMethods:
     def cancel_task(self, name: str, reason: str = "", *, etag: str = "") -> Task:
         """Cancel a task and return it. It stays CANCELLING until its region confirms the stop."""
         return self._loop.run(self._client.cancel_task(name, reason, etag=etag))
+
+    def cancel_tasks(
+        self,
+        names: Sequence[str],
+        reason: str = "",
+        *,
+        on_progress: Callable[[int], None] | None = None,
+    ) -> list[Task | IntertieError]:
+        """Cancel many tasks of the project in batches. It is safe to repeat after an error."""
+        return self._loop.run(self._client.cancel_tasks(names, reason, on_progress=on_progress))
 
     def share_task(self, name: str, users: Sequence[str]) -> Task:
         """Set the members who may enter one of your unfinished tasks, and read its home."""

@@ -10,7 +10,6 @@ from base64 import b64encode
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from http.client import HTTPConnection, HTTPException
 from ipaddress import ip_address, ip_network
 from urllib.parse import unquote_to_bytes, urlsplit
 
@@ -50,6 +49,8 @@ class Proxy:
 
     def connect(self, host: str, port: int, timeout_s: float) -> socket.socket:
         """Return a socket to a server through HTTP CONNECT. Blocks, and raises OSError."""
+        from http.client import HTTPConnection, HTTPException  # slow to import
+
         with closing(HTTPConnection(self.address, timeout=timeout_s)) as tunnel:
             tunnel.set_tunnel(host, port, self.headers)
             try:

@@ -20,8 +20,8 @@ def split_conditions(message: Any) -> None:  # noqa: ANN401 - any message with b
         message.conditions.extend(older)
 
 
-def with_all_conditions(read: Read, write: Write) -> tuple[Read, Write]:
-    """Extend the converters of a message that has both fields."""
+def with_all_conditions(read: Read) -> Read:
+    """Extend the reader of a message that has both fields."""
 
     def read_all(message: Any) -> Any:  # noqa: ANN401 - as `Read`
         if not message.all_conditions:
@@ -32,8 +32,14 @@ def with_all_conditions(read: Read, write: Write) -> tuple[Read, Write]:
         joined.conditions.extend(message.all_conditions)
         return read(joined)
 
+    return read_all
+
+
+def with_split_conditions(write: Write) -> Write:
+    """Extend the writer of a message that has both fields."""
+
     def write_split(value: object, message: Any) -> None:  # noqa: ANN401 - as `Write`
         write(value, message)
         split_conditions(message)
 
-    return read_all, write_split
+    return write_split

@@ -8,8 +8,8 @@ than the conversion. Each converter is therefore compiled with `exec` into one f
         f = 'timeout_ms'; v_timeout_ms = ms_of_duration(pb.timeout) if has('timeout') else 0
         f = ''; return Model(name=pb.name, timeout_ms=v_timeout_ms)
 
-`f` is the current field, for error messages. For a field `x`, `d_x` is its default, `r_x` and `w_x`
-convert a nested message, and `e_x` and `n_x` are its enum tables. The source contains only
+`f` is the current field, for error messages. For a field `x`, `d_x` is its default, `c_x`
+converts a nested message, and `e_x` and `n_x` are its enum tables. The source contains only
 identifiers from this project's classes and descriptors, never data from a message.
 """
 
@@ -87,18 +87,43 @@ class _NumberTable(dict[StrEnum, int]):
         return int(str(member).removeprefix(_UNRECOGNIZED))
 
 
-def generate(
+def generate_reader(
     model: type[Any],
     matches: Sequence[Match],
     overrides: Sequence[Override],
-    inner: Callable[[Match], tuple[Read, Write]],
+    inner: Callable[[Match], Read],
     *,
     strict: bool,
-) -> tuple[Read, Write]:
-    """Compile the reader and writer for a class. `inner` returns those of a nested message.
+) -> Read:
+    """Compile the reader of a class. `inner` returns that of a nested message, once one is read.
 
     The reader of a `strict` message marks a value of which it skips a part. Writers refuse that.
     """
+    source = _read_source(model, matches, overrides, strict=strict)
+    read: Read = _run(source, model, matches, overrides, inner)["read"]
+    return read
+
+
+def generate_writer(
+    model: type[Any],
+    matches: Sequence[Match],
+    overrides: Sequence[Override],
+    inner: Callable[[Match], Write],
+) -> Write:
+    """Compile the writer of a class. `inner` is as for `generate_reader`."""
+    source = _write_source(model, matches, overrides)
+    write: Write = _run(source, model, matches, overrides, inner)["write"]
+    return write
+
+
+def _run(
+    source: Iterable[str],
+    model: type[Any],
+    matches: Sequence[Match],
+    overrides: Sequence[Override],
+    inner: Callable[[Match], Callable[..., object]],
+) -> dict[str, Any]:
+    """Execute the source of a converter, and return its globals."""
     scope: dict[str, Any] = {
         "Model": model,
         "partial_class": partial_class,
@@ -120,20 +145,23 @@ def generate(
         _bind(scope, match, inner)
     for i, override in enumerate(overrides):
         scope[f"read_{i}"], scope[f"write_{i}"] = override.read, override.write
-    read_source = _read_source(model, matches, overrides, strict=strict)
-    source = "\n".join((*read_source, *_write_source(model, matches, overrides)))
-    code = compile(source, f"<wire of {model.__name__}>", "exec")
+    code = compile("\n".join(source), f"<wire of {model.__name__}>", "exec")
     exec(code, scope)  # noqa: S102 - the source contains only identifiers
-    return scope["read"], scope["write"]
+    return scope
 
 
 def _bind(
-    scope: dict[str, Any], match: Match, inner: Callable[[Match], tuple[Read, Write]]
+    scope: dict[str, Any], match: Match, inner: Callable[[Match], Callable[..., object]]
 ) -> None:
     name = match.name
     scope[f"d_{name}"] = match.fallback
     if match.kind in (FieldKind.MESSAGE, FieldKind.MESSAGES):
-        scope[f"r_{name}"], scope[f"w_{name}"] = inner(match)
+
+        def convert_first(*arguments: object) -> object:
+            convert = scope[f"c_{name}"] = inner(match)  # Later calls go to it directly.
+            return convert(*arguments)
+
+        scope[f"c_{name}"] = convert_first
     if match.kind is FieldKind.MAP and match.inner is not None:
         scope[f"e_{name}"] = {member.value: member for member in match.inner}
     if match.kind is FieldKind.ENUM:
@@ -208,7 +236,7 @@ def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:  # noqa: C9
         case FieldKind.ENUM:
             return f"e_{name}[{value}]", True
         case FieldKind.MESSAGE:
-            return f"r_{name}({value}) if {has} else {unset}", True
+            return f"c_{name}({value}) if {has} else {unset}", True
         case FieldKind.DURATION:
             return f"ms_of_duration({value}) if {has} else {time}", True
         case FieldKind.TIMESTAMP:
@@ -218,7 +246,7 @@ def _read(match: Match, *, zero_is_unset: bool) -> tuple[str, bool]:  # noqa: C9
         case FieldKind.STRING_LIST:
             return f"tuple({value}.values) if {has} else None", False
         case FieldKind.MESSAGES:
-            return f"read_each(r_{name}, r) if (r := {value}) else ()", True
+            return f"read_each(c_{name}, r) if (r := {value}) else ()", True
         case FieldKind.MAP if match.inner:
             entries = f"e_{name}[k]: r[k] for k in r if k in e_{name}"
             return f"{{{entries}}} if (r := {value}) else {{}}", False
@@ -280,10 +308,10 @@ def _write(match: Match, *, zero_is_unset: bool) -> Sequence[str]:  # noqa: C901
         case FieldKind.ENUM:
             return (f"{given}{target} = n_{name}[v]",)
         case FieldKind.MESSAGE if zero_is_unset and match.fallback is not NODEFAULT:
-            fill = f"s = {target}; s.SetInParent(); w_{name}(v, s)"
+            fill = f"s = {target}; s.SetInParent(); c_{name}(v, s)"
             return (f"if v is not d_{name} and v != d_{name}: {fill}",)
         case FieldKind.MESSAGE:
-            return (f"{given}s = {target}; s.SetInParent(); w_{name}(v, s)",)
+            return (f"{given}s = {target}; s.SetInParent(); c_{name}(v, s)",)
         case FieldKind.DURATION if match.fallback or match.optional:
             return (f"{given}{target}.SetInParent(); fill_duration(v, {target})",)
         case FieldKind.DURATION:
@@ -295,7 +323,7 @@ def _write(match: Match, *, zero_is_unset: bool) -> Sequence[str]:  # noqa: C901
         case FieldKind.STRING_LIST:
             return (f"{given}{target}.SetInParent(); {target}.values.extend(v)",)
         case FieldKind.MESSAGES:
-            return (f"if v: fill_each(w_{name}, v, {target})",)
+            return (f"if v: fill_each(c_{name}, v, {target})",)
         case FieldKind.MAP:
             return (f"if v: {target}.update(v)",)
 

@@ -1,12 +1,13 @@
 """Convert between value classes and protobuf messages, based only on their declarations.
 
-`mapper(Model, PbMessage)` compiles the converters once per pair. An invalid message raises
+`mapper(Model, PbMessage)` compiles each converter once per pair. An invalid message raises
 INVALID_FIELD with the model's field path, such as `resources.cpu` or `run.files[2].size`.
 """
 
 import logging
 from collections.abc import Iterable, Sequence
-from functools import partial
+from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Generic, TypeVar, cast
 
 from google.protobuf.descriptor import Descriptor
@@ -14,8 +15,8 @@ from google.protobuf.message import Message
 
 from intertie.base.partial import upgrade_error
 from intertie.errors import IntertieError, Reason, invalid
-from intertie.wire.compatibility import with_all_conditions
-from intertie.wire.generate import Read, Write, generate
+from intertie.wire.compatibility import with_all_conditions, with_split_conditions
+from intertie.wire.generate import Read, Write, generate_reader, generate_writer
 from intertie.wire.matching import Match, Override, match_fields
 from intertie.wire.scalars import FieldError, UnknownStateError
 from intertie.wire.strictness import is_strict
@@ -26,16 +27,60 @@ P = TypeVar("P", bound=Message)
 _log = logging.getLogger("intertie.files")
 
 
+@dataclass(eq=False)
+class Converters:
+    """The reader and the writer of a class. Most go unused, so each is compiled on first use."""
+
+    model: type[Any]
+    message: Descriptor
+    overrides: Sequence[Override]
+    strict: bool
+
+    @cached_property
+    def matches(self) -> Sequence[Match]:
+        """The pairs of fields."""
+        return match_fields(self.model, self.message, self.overrides)
+
+    @cached_property
+    def read(self) -> Read:
+        """Converts a message to a value."""
+        read = generate_reader(
+            self.model,
+            self.matches,
+            self.overrides,
+            lambda match: self.nested(match).read,
+            strict=self.strict,
+        )
+        if "all_conditions" in self.message.fields_by_name:
+            return with_all_conditions(read)
+        return read
+
+    @cached_property
+    def write(self) -> Write:
+        """Writes a value into a message."""
+        write = generate_writer(
+            self.model, self.matches, self.overrides, lambda match: self.nested(match).write
+        )
+        if "all_conditions" in self.message.fields_by_name:
+            return with_split_conditions(write)
+        return write
+
+    def nested(self, match: Match) -> "Converters":
+        """Return the converters of a field that holds messages."""
+        assert match.inner is not None, match.name
+        assert match.descriptor.message_type is not None, match.name
+        return _converters(match.inner, match.descriptor.message_type, inherited=self.strict)
+
+
 class Mapper(Generic[M, P]):
     """Converts between values of one class and messages of one type."""
 
-    __slots__ = ("_message", "_read", "_write", "model")
+    __slots__ = ("_converters", "_message", "model")
 
-    def __init__(self, model: type[M], message: type[P], read: Read, write: Write) -> None:
+    def __init__(self, model: type[M], message: type[P], converters: Converters) -> None:
         self.model = model
         self._message = message
-        self._read = read
-        self._write = write
+        self._converters = converters
 
     def to_pb(self, value: M) -> P:
         """Convert a value to a message. Raises INVALID_FIELD if a field is out of range.
@@ -49,7 +94,7 @@ class Mapper(Generic[M, P]):
     def fill(self, value: M, message: P) -> None:
         """Write a value into an existing empty message, such as a nested one."""
         try:
-            self._write(value, message)
+            self._converters.write(value, message)
         except FieldError as exc:
             raise _invalid(exc) from None
 
@@ -59,7 +104,7 @@ class Mapper(Generic[M, P]):
         Raises VERSION_UNSUPPORTED for an unknown state or outcome.
         """
         try:
-            value: M = self._read(message)
+            value: M = self._converters.read(message)
         except UnknownStateError as exc:
             name = getattr(message, "name", "") or getattr(message, "task", "")
             subject = f"{self.model.__name__} {name}".strip()
@@ -81,13 +126,13 @@ class Mapper(Generic[M, P]):
         return values
 
 
-_CONVERTERS: dict[tuple[type[Any], str, bool], tuple[Read, Write]] = {}
+_CONVERTERS: dict[tuple[type[Any], str, bool], Converters] = {}
 
 
 def mapper(model: type[M], message: type[P], overrides: Sequence[Override] = ()) -> Mapper[M, P]:
-    """Return the mapper for a class and a message. Asserts that their fields match."""
-    read, write = _converters(model, cast(Descriptor, message.DESCRIPTOR), overrides)
-    return Mapper(model, message, read, write)
+    """Return the mapper for a class and a message. Its first use asserts that they match."""
+    converters = _converters(model, cast(Descriptor, message.DESCRIPTOR), overrides)
+    return Mapper(model, message, converters)
 
 
 def _converters(
@@ -96,22 +141,10 @@ def _converters(
     overrides: Sequence[Override] = (),
     *,
     inherited: bool = False,
-) -> tuple[Read, Write]:
+) -> Converters:
     strict = is_strict(message.name, inherited=inherited)
     key = (model, message.full_name, strict)
-    if key not in _CONVERTERS:
-        matches = match_fields(model, message, overrides)
-        inner = partial(_inner, inherited=strict)
-        _CONVERTERS[key] = generate(model, matches, overrides, inner, strict=strict)
-        if "all_conditions" in message.fields_by_name:
-            _CONVERTERS[key] = with_all_conditions(*_CONVERTERS[key])
-    return _CONVERTERS[key]
-
-
-def _inner(match: Match, *, inherited: bool) -> tuple[Read, Write]:
-    assert match.inner is not None, match.name
-    assert match.descriptor.message_type is not None, match.name
-    return _converters(match.inner, match.descriptor.message_type, inherited=inherited)
+    return _CONVERTERS.setdefault(key, Converters(model, message, overrides, strict))
 
 
 def _invalid(exc: FieldError) -> IntertieError:

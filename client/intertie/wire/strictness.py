@@ -41,7 +41,7 @@ TOLERANT = _names(
     "(Check|Explain|Export|Follow|Get|List|Locate|Plan|Pull|Read|Stat|Watch|WhoAmI)*Request",
     "IssueCapabilityRequest",
     # Stopping a task and renewing a certificate must work with any version.
-    "CancelTaskRequest Renew*Request RefreshRequest",
+    "CancelTaskRequest BatchCancelTasksRequest Renew*Request RefreshRequest",
     # The envelopes of streams, and the routine calls of regions and nodes.
     "(Attach|Debug|DialBack|AppendLog|AwaitRanks|ClaimInput|ReleaseInput|ReserveSpace)Request",
     "ExchangeHeadsRequest",

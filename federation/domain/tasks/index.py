@@ -1,7 +1,7 @@
 """The index of task lists: one stored row for each value by which a task can be filtered.
 
 A submission writes no index row. The state and region are indexed once a task has left PENDING,
-and the name, labels and payload once it has ended. Lists scan the unfinished tasks for the rest.
+and the name, labels and payload once it has ended. Lists find unfinished tasks in memory.
 Members of arrays are not indexed.
 """
 

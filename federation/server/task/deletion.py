@@ -5,12 +5,14 @@ records stay, because bills must remain verifiable.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
 
 from federation.domain.deletions import DELETION, Deletion
 from federation.domain.events import DeleteTasks
 from federation.domain.rows import SPEC, scope_of
 from federation.domain.tasks.blobs import digests_of
+from federation.domain.tasks.lifecycle import spec_of
 from federation.server.blob_access import FederationBlobAccess
 from federation.server.ownership import require_owner
 from federation.server.secrets import Secrets
@@ -23,6 +25,7 @@ from intertie.model.dependencies import upstreams_of
 from intertie.model.names import TaskName
 from intertie.model.task import Task
 from serverlib.rpc.call import caller
+from serverlib.rpc.slices import Slices
 from serverlib.runtime.commit_loop import CommitLoop
 
 MAX_TASKS = 500
@@ -54,15 +57,7 @@ class TaskDeletion:
         if not 1 <= len(request.tasks) <= MAX_TASKS:
             raise invalid("tasks", f"must have 1 to {MAX_TASKS} entries")
         tasks = {(task := await self._get(project, name)).id: task for name in request.tasks}
-        others = [(t, spec) async for t, spec in self._tasks.specs(project) if t.id not in tasks]
-        for other, spec in others:
-            needed = {
-                *upstreams_of(spec),
-                spec.resume_from.partition("@")[0].rpartition("/")[2],
-            } - {""}
-            for id_ in () if other.is_final else needed:
-                if used := tasks.get(id_) or tasks.get(array_id_of(id_)):
-                    raise _refusal(used, f"{other.name} depends on it", "Wait for that task.")
+        await self._check_unused(project, tasks)
         for array in (task for task in tasks.values() if task.members is not None):
             if page := await self._tasks.page(scope_of(project, array.id), "", MAX_TASKS):
                 await self._commit(DeleteTasks(tasks=tuple(member for _, member in page)))
@@ -70,9 +65,14 @@ class TaskDeletion:
         specs = [task.spec for task in tasks.values() if task.spec is not None]
         digests = {digest for spec in specs for digest in digests_of(spec)}
         scopes = {(t.user, t.spec.run.secret_scope) for t in tasks.values() if t.spec}
-        for other, spec in others:
-            digests -= digests_of(spec) if digests else set()
-            scopes.discard((other.user, spec.run.secret_scope))
+        # The tasks of a sweep share their files, so this rarely reads more than a page.
+        async with aclosing(self._tasks.specs(project)) as others:
+            async for other, spec in others:
+                if other.id not in tasks:
+                    digests -= digests_of(spec) if digests else set()
+                    scopes.discard((other.user, spec.run.secret_scope))
+                if not (digests or scopes):
+                    break
         payloads = digests & {spec.payload.sha256 for spec in specs if spec.payload}
         await self._blobs.purge(project, digests - payloads)
         secrets = [each for s in scopes for each in await self._secrets.of_scope(project, *s)]
@@ -88,6 +88,19 @@ class TaskDeletion:
         )
         await self._scrub()
         return pb.DeleteTasksResponse(pending_regions=await self._unconfirmed(project))
+
+    async def _check_unused(self, project: str, tasks: Mapping[str, Task]) -> None:
+        """Raise WRONG_STATE if a live task depends on one of `tasks`, or resumes from it."""
+        slices = Slices()
+        for other in list(self._tasks.core.tasks.live.values()):
+            if other.project != project or other.group:
+                continue
+            spec = spec_of(other)
+            source = spec.resume_from.partition("@")[0].rpartition("/")[2]
+            for id_ in {*upstreams_of(spec), source} - {""}:
+                if used := tasks.get(id_) or tasks.get(array_id_of(id_)):
+                    raise _refusal(used, f"{other.name} depends on it", "Wait for that task.")
+            await slices.pause()
 
     async def _get(self, project: str, text: str) -> Task:
         name = TaskName.parse(text, "tasks")

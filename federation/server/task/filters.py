@@ -13,10 +13,11 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 
+from federation.domain.tasks.index import index_scope
 from intertie.errors import IntertieError, invalid
 from intertie.model.names import LABEL_KEY
 from intertie.model.spec import Kind, Priority
-from intertie.model.states import FailureClass, TaskState
+from intertie.model.states import TASK_FINAL, FailureClass, TaskState
 from intertie.model.task import Task
 
 MAX_FILTER = 2_000
@@ -85,10 +86,26 @@ class TaskFilter:
         return all(comparison.matches(task) for comparison in self.comparisons)
 
     @property
-    def required(self) -> dict[str, str]:
-        """The value, by field, that every matching task has. Empty values are left out."""
-        exact = (c for c in self.comparisons if not (c.negated or c.is_prefix))
-        return {c.field: c.value for c in exact if c.value and c.at_ms is None}
+    def allowed(self) -> dict[str, set[str]]:
+        """The values, by field, of which every matching task has one. None of them is empty.
+
+        A field that the filter does not limit to some values is left out.
+        """
+        allowed: dict[str, set[str]] = {}
+        for comparison in self.comparisons:
+            field = comparison.field
+            values = {comparison.value}
+            if field == "finished":
+                field = "state"
+                is_final = (comparison.value == "true") is not comparison.negated
+                values = {state.value for state in TaskState if (state in TASK_FINAL) is is_final}
+            elif comparison.negated and field in ("state", "kind", "priority"):
+                values = set(_VALUES[field]) - values
+            elif comparison.negated or comparison.is_prefix or field == _CREATE_TIME:
+                continue
+            if "" not in values:
+                allowed[field] = values & allowed.get(field, values)
+        return allowed
 
     @property
     def since_ms(self) -> int:
@@ -193,6 +210,27 @@ def value_of(task: Task, field: str) -> str:
     if field.startswith(_LABELS):
         return task.spec.labels.get(field.removeprefix(_LABELS), "") if task.spec else ""
     return _FIELDS[field](task)
+
+
+def live_index_terms(task: object) -> list[str]:
+    """Return the terms of a live task in the index in memory: one for each value of a field.
+
+    Members are listed through their array. The row of an array has no spec, so it only gets the
+    term `shared_spec_term`.
+    """
+    assert isinstance(task, Task), "expected a Task"
+    if task.group:
+        return []
+    if task.spec is None:
+        return [shared_spec_term(task.project)]
+    values = [(field, read(task)) for field, read in _FIELDS.items() if field != "finished"]
+    values += [(_LABELS + key, value) for key, value in task.spec.labels.items()]
+    return [index_scope(task.project, field, value) for field, value in values if value]
+
+
+def shared_spec_term(project: str) -> str:
+    """Return the index term of a project's live arrays and services."""
+    return index_scope(project, "spec", "shared")
 
 
 def _syntax_error(where: int, what: str, remedy: str) -> IntertieError:

@@ -137,7 +137,7 @@ class TaskLister:
             page: Sequence[tuple[str, Task | None]]
             if array is None:
                 page, has_more = await self._tasks.candidates(
-                    project, filter_.required, before, limit, size + 1
+                    project, filter_.allowed, before, limit, size + 1
                 )
             else:
                 members = dict(await self._tasks.page(scope, before, limit))

@@ -1,8 +1,9 @@
 """Read tasks: live ones from the committed in-memory view, finished ones from the store."""
 
 import asyncio
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from functools import partial
+from heapq import nlargest
 
 from federation.domain.compatibility import is_client_of_0_5, without_older_copy
 from federation.domain.core import FederationCore
@@ -13,6 +14,7 @@ from federation.domain.tasks.index import index_scope
 from federation.domain.tasks.lifecycle import spec_of
 from federation.server.catalog_reader import decode_task, with_entries
 from federation.server.task.abridged import abridged
+from federation.server.task.filters import shared_spec_term
 from intertie.api.federation.v1 import task_pb2
 from intertie.base.codec import decoder
 from intertie.base.interfaces import Clock, Row
@@ -25,7 +27,7 @@ from intertie.model.copies import COPY_CONSUMERS
 from intertie.model.decision import Decision
 from intertie.model.dependencies import split_task_uri
 from intertie.model.inputs import items_of
-from intertie.model.names import PROJECT, TaskName, shard_of_id
+from intertie.model.names import PROJECT, TaskName, order_of_id, shard_of_id
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TASK_FINAL, TaskState
 from intertie.model.tags import suggestion
@@ -38,6 +40,9 @@ from serverlib.runtime.runtime import commit_unconfirmed_error
 
 _SCAN_PAGE = 500
 _INDEXED = ("state", "region", "display_name", "labels")
+"""The fields of finished tasks that have stored index rows."""
+MAX_SORTED = 1_000
+"""So many live candidates are always sorted in memory."""
 
 decode_spec = decoder(TaskSpec)
 decode_decision = decoder(Decision)
@@ -163,7 +168,7 @@ class TaskReader:
             )
         return decode_decision(body)
 
-    def to_pb(self, task: Task) -> task_pb2.Task:
+    def to_pb(self, task: Task, *, with_spec: bool = True) -> task_pb2.Task:
         """Return the task for a response: with its current wait reason, and small enough."""
         core = self._commit_loop.runtime.core
         if not task.is_final and isinstance(core, FederationCore):
@@ -172,7 +177,7 @@ class TaskReader:
             described = self.core.copies.view.describe(task)
             is_old = is_client_of_0_5(caller_protocols())
             task = without_older_copy(described, task) if is_old else described
-        return task_to_pb(abridged(task))
+        return task_to_pb(abridged(task if with_spec else changed(task, spec=None)))
 
     def readable(self, task: Task, run: Run) -> Run:
         """Return a run whose `stored_at` is the region to read its results from now."""
@@ -190,53 +195,89 @@ class TaskReader:
         return [(row.ord, task) for row, task in zip(newest, tasks, strict=True)]
 
     async def candidates(
-        self, project: str, required: Mapping[str, str], before: str, limit: int, max_reads: int
+        self, project: str, allowed: Mapping[str, set[str]], before: str, limit: int, max_reads: int
     ) -> tuple[Sequence[tuple[str, Task | None]], bool]:
-        """Like `page`, but use the index to skip most tasks that lack the `required` values.
+        """Like `page`, but use the indexes to skip most tasks that lack the `allowed` values.
 
         Returns:
             Up to `limit` sort keys, and whether more may follow. Each key has a task that the
             caller must still check, or None. At most `max_reads` tasks are read one by one.
         """
-        fields = [field for field in required if field.partition(".")[0] in _INDEXED]
-        if required.get("finished") == "false":
-            fields.append("finished")  # It has no index rows, so only live tasks are read.
-        if not fields:
-            page = await self.page(project, before, limit)
-            return page, len(page) == limit
-        pages = [await self._listed(project, required, field, before, limit) for field in fields]
-        # The page that reaches furthest back belongs to the most selective field.
-        best = min(pages, key=lambda rows: (len(rows), min(rows, default="")))
-        for rows in pages:
-            oldest = min(rows) if len(rows) == limit else ""
-            best = {o: row if o in rows or o < oldest else None for o, row in best.items()}
+        live = await self._live_candidates(project, allowed, before, limit)  # First, as in `page`.
+        ended = await self._ended_candidates(project, allowed, before, limit)
         found: dict[str, Task | None] = {}
         ids: dict[str, str] = {}
-        for order, row in best.items():
+        decoded: dict[str, Task] = {}
+        orders = sorted(live.keys() | ended.keys(), reverse=True)[:limit]
+        for order in orders:
             if len(ids) == max_reads:
                 break
-            found[order] = self._read(row) if row and row.kind == LIVE else None
-            if row and row.kind == INDEX:
+            row = ended.get(order)
+            found[order] = None
+            if row is not None and row.kind == DONE:
+                decoded[order] = self._read(row)
+            elif order in live:
+                found[order] = self._live(live[order])
+                if found[order] is None:  # It has ended meanwhile.
+                    ids[order] = live[order]
+            elif row is not None:
                 ids[order] = row.key.partition("/")[0]
+        complete = await with_entries(self._commit_loop.store, list(decoded.values()))
+        found.update(zip(decoded, complete, strict=True))
         found.update(zip(ids, await asyncio.gather(*map(self._stored, ids.values())), strict=True))
-        return list(found.items()), len(best) == limit or len(found) < len(best)
+        return list(found.items()), len(orders) == limit or len(found) < len(orders)
 
-    async def _listed(
-        self, project: str, required: Mapping[str, str], field: str, before: str, limit: int
+    async def _live_candidates(
+        self, project: str, allowed: Mapping[str, set[str]], before: str, limit: int
+    ) -> Mapping[str, str]:
+        """Return the IDs of the newest live tasks that may have the values, by sort key."""
+        view = self._commit_loop.runtime.view
+        by_field = [
+            [view.keys_with(LIVE, index_scope(project, field, value)) for value in values]
+            for field, values in allowed.items()
+        ]
+        by_field.sort(key=lambda sets: sum(map(len, sets)))
+        if not by_field or sum(map(len, by_field[0])) > max(MAX_SORTED, view.count(LIVE) // 2):
+            # Most tasks are candidates, and the store has them in order.
+            rows = await self._commit_loop.store.list_rows(
+                LIVE, project, before=before, limit=limit, descending=True
+            )
+            return {row.ord: row.key for row in rows}
+        ids = set[str]().union(*by_field[0])
+        for sets in by_field[1:]:
+            ids = set[str]().union(*(ids & each for each in sets))
+        ids |= view.keys_with(LIVE, shared_spec_term(project))
+        older = (id_ for id_ in ids if not before or order_of_id(id_) < before)
+        return {order_of_id(id_): id_ for id_ in nlargest(limit, older, key=order_of_id)}
+
+    async def _ended_candidates(
+        self, project: str, allowed: Mapping[str, set[str]], before: str, limit: int
     ) -> Mapping[str, Row | None]:
-        """Return the rows of the tasks that may have a field's value, by sort key, newest first."""
+        """Return rows for the newest finished tasks by sort key, or None where one cannot match."""
         list_rows = partial(
             self._commit_loop.store.list_rows, before=before, limit=limit, descending=True
         )
-        value, rows = required[field], list[Row]()
-        covers_live = field == "region" or (field == "state" and value != TaskState.PENDING)
-        if not covers_live and required.get("state") not in TASK_FINAL:
-            rows += await list_rows(LIVE, project)  # First, as in `page`.
-        rows += await list_rows(INDEX, index_scope(project, field, value))
-        by_order = {row.ord: row for row in rows}
-        return {order: by_order[order] for order in sorted(by_order, reverse=True)[:limit]}
+        indexed = {f: values for f, values in allowed.items() if f.partition(".")[0] in _INDEXED}
+        states = indexed.pop("state", set(TASK_FINAL)) & TASK_FINAL
+        if states != TASK_FINAL:
+            indexed["state"] = states
+        if not all(indexed.values()):
+            return {}
+        if not indexed:
+            return {row.ord: row for row in await list_rows(DONE, project)}
+        pages: list[dict[str, Row | None]] = []
+        for field, values in indexed.items():
+            scopes = [index_scope(project, field, value) for value in values]
+            rows = [row for scope in scopes for row in await list_rows(INDEX, scope)]
+            pages.append({row.ord: row for row in nlargest(limit, rows, key=lambda row: row.ord)})
+        # The page that reaches furthest back belongs to the most selective field.
+        best = min(pages, key=lambda page: (len(page), min(page, default="")))
+        for page in pages:
+            oldest = min(page) if len(page) == limit else ""
+            best = {o: row if o in page or o < oldest else None for o, row in best.items()}
+        return best
 
-    async def specs(self, project: str) -> AsyncIterator[tuple[Task, TaskSpec]]:
+    async def specs(self, project: str) -> AsyncGenerator[tuple[Task, TaskSpec], None]:
         """Yield all live and finished tasks and arrays of a project, each with its spec."""
         before = ""
         while page := await self.page(project, before, 500):

@@ -18,6 +18,7 @@ from federation.server.ownership import (
 )
 from federation.server.policy.egress import FederationEgress
 from federation.server.policy.ingress import Ingress
+from federation.server.task.cancel import Cancellations
 from federation.server.task.capabilities import Capabilities
 from federation.server.task.checkpoints import CheckpointReader
 from federation.server.task.deletion import TaskDeletion
@@ -98,6 +99,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self._tasks = tasks
         self._ownership = ownership
         self._submissions = submissions
+        self._cancellations = Cancellations(commit_loop, tasks, ownership)
         self._ingress = ingress
         self._egress = egress
         self._recovery = recovery
@@ -211,9 +213,12 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         return response
 
     async def CancelTask(self, request: pb.CancelTaskRequest, context: Context) -> task_pb2.Task:
-        await self._check_change(request.name)
-        task = await self._submissions.cancel(request, caller())
-        return self._tasks.to_pb(task)
+        return self._tasks.to_pb(await self._cancellations.cancel(request))
+
+    async def BatchCancelTasks(
+        self, request: pb.BatchCancelTasksRequest, context: Context
+    ) -> pb.BatchCancelTasksResponse:
+        return await self._cancellations.cancel_batch(request)
 
     async def DeleteTasks(
         self, request: pb.DeleteTasksRequest, context: Context

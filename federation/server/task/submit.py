@@ -1,4 +1,4 @@
-"""Submit and cancel tasks.
+"""Submit tasks.
 
 This module validates the request. Checks that depend on state are in the core. The items of a batch
 reach the core together and share a commit, but each has its own result.
@@ -12,7 +12,7 @@ from collections.abc import Set as AbstractSet
 from typing import Protocol
 from weakref import WeakValueDictionary
 
-from federation.domain.events import CancelTask, CreateTask
+from federation.domain.events import CreateTask
 from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS
 from federation.domain.tasks.blobs import blobs_of
@@ -85,7 +85,7 @@ class Uploads(Protocol):
 
 
 class Submissions:
-    """Serves CreateTask, BatchCreateTasks and CancelTask.
+    """Serves CreateTask and BatchCreateTasks.
 
     Args:
         commit_loop: Submits requests to the core.
@@ -198,12 +198,7 @@ class Submissions:
     ) -> pb.BatchCreateTasksResponse:
         """Create several tasks. Each item succeeds or fails independently."""
         project = parse_project(request.parent)
-        if not 1 <= len(request.requests) <= MAX_BATCH:
-            raise error(
-                Reason.TOO_LARGE if request.requests else Reason.INVALID_FIELD,
-                f"requests: {len(request.requests)} items; 1 to {MAX_BATCH} are allowed.",
-                remedy="Split the batch.",
-            )
+        check_batch_size(len(request.requests))
         size, in_progress = len(request.requests), self._in_progress
         async with self._batch_done:
             await self._batch_done.wait_for(lambda: in_progress[project] + size <= MAX_IN_PROGRESS)
@@ -239,36 +234,6 @@ class Submissions:
         ]
         answers = iter(await self._commit_loop.call_batch(accepted))
         return [each if isinstance(each, IntertieError) else next(answers) for each in read]
-
-    async def cancel(self, request: pb.CancelTaskRequest, caller: Identity) -> Task:
-        """Request cancellation. Raises WRONG_STATE if the task has succeeded or failed."""
-        name = TaskName.parse(request.name)
-        check_request_id(request.request_id)
-        if len(request.reason) > MAX_REASON:
-            raise invalid("reason", f"is over {MAX_REASON} characters")
-        digest = request_digest(request)
-
-        def make_event(correlation_id: int) -> CancelTask:
-            return CancelTask(
-                correlation_id=correlation_id,
-                id=name.id,
-                project=name.project,
-                reason=request.reason,
-                actor=str(caller),
-                request_id=request.request_id,
-                request_digest=digest,
-                etag=request.etag,
-                discard=request.discard,
-            )
-
-        claim = (REQUESTS, f"{name.project}/{request.request_id}", digest)
-        try:
-            reply = await self._commit_loop.call(make_event, claim)
-        except IntertieError as exc:
-            if exc.reason is not Reason.NOT_FOUND:
-                raise
-            return _cancel_finished(await self._tasks.get(name))
-        return await self._task_of_reply(reply)
 
     # --- one item --------------------------------------------------------------------------------
 
@@ -617,16 +582,14 @@ def _fill_result(result: pb.BatchCreateTasksResult, reply: object) -> None:
         result.status.CopyFrom(status_of(reply))
 
 
-def _cancel_finished(task: Task) -> Task:
-    """Return a task that is already cancelled. Raise WRONG_STATE for any other final state."""
-    if task.state is TaskState.CANCELLED:
-        return task
-    raise error(
-        Reason.WRONG_STATE,
-        f"{task.name} has already ended: it is {task.state.value}.",
-        remedy="Nothing is left to cancel.",
-        metadata={"resource": str(task.name), "state": task.state.value},
-    )
+def check_batch_size(size: int) -> None:
+    """Raise an error unless a batch has 1 to `MAX_BATCH` items."""
+    if not 1 <= size <= MAX_BATCH:
+        raise error(
+            Reason.TOO_LARGE if size else Reason.INVALID_FIELD,
+            f"requests: {size} items; 1 to {MAX_BATCH} are allowed.",
+            remedy="Split the batch.",
+        )
 
 
 def check_spec_project(spec: TaskSpec, project: str) -> None:

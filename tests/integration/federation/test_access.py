@@ -109,7 +109,7 @@ class Scene:
             response = await call
         except IntertieError as exc:
             return exc.reason.value
-        if method == "TaskService/BatchCreateTasks":
+        if method.startswith("TaskService/Batch"):
             return str(code_pb2.Code.Name(response.results[0].status.code))
         return "OK"
 

@@ -12,8 +12,8 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import Reason
-from intertie.model.spec import Placement
-from intertie.model.states import FailureClass, Outcome
+from intertie.model.spec import Placement, Priority
+from intertie.model.states import FailureClass, Outcome, TaskState
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.faulty_store import Fault, FaultyStore
 from tests.support.federation_harness import (
@@ -425,3 +425,63 @@ async def test_the_index_finds_old_tasks_and_follows_their_changes(
     await check("FAILED", "RUNNING")
     await tasks.RetryTask(pb.RetryTaskRequest(name=old, request_id=make_request_id(99)))
     await check("RUNNING", "FAILED")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        " AND ".join(f"state != {state}" for state in TaskState if state is not TaskState.RUNNING),
+        "state != PENDING",
+        "labels.a = b",
+        "display_name = old",
+        "user = bob AND finished = false",
+        "priority != normal",
+    ],
+)
+async def test_a_filter_does_not_scan_the_waiting_tasks(
+    harness: FederationHarness,
+    replica: Application,
+    tasks: TaskServiceStub,
+    eu: FakeRegion,
+    monkeypatch: pytest.MonkeyPatch,
+    text: str,
+) -> None:
+    bob = harness.tasks(replica.address, "project/demo/bob")
+    request = make_create(1, name="old", labels={"a": "b"}, priority=Priority.OPPORTUNISTIC)
+    await wait_for_state(tasks, (await bob.CreateTask(request)).name, "RUNNING")
+    for n in range(2, 6):
+        await tasks.CreateTask(make_create(n, placement=Placement(never=("eu",))))
+    monkeypatch.setattr("federation.server.task.lists.MAX_SCANNED", 2)
+
+    assert await names(tasks, filter=text, page_size=1) == ["old"]
+
+
+@pytest.mark.parametrize("max_sorted", [0, 1_000])
+async def test_filtered_pages_merge_live_tasks_arrays_and_finished_tasks(
+    tasks: TaskServiceStub, monkeypatch: pytest.MonkeyPatch, max_sorted: int
+) -> None:
+    monkeypatch.setattr("federation.server.task.reader.MAX_SORTED", max_sorted)
+    for n in range(1, 13):
+        labels = {"a": "c" if n % 4 == 0 else "b"}
+        request = make_create(n, name=f"t{n}", labels=labels, array=2 if n in (4, 5) else 0)
+        name = (await tasks.CreateTask(request)).name
+        if n % 3 == 0:
+            cancel = pb.CancelTaskRequest(name=name, request_id=make_request_id(90 + n))
+            await tasks.CancelTask(cancel)
+    expected = {
+        "labels.a = b": [11, 10, 9, 7, 6, 5, 3, 2, 1],
+        "labels.a = b AND state != CANCELLED": [11, 10, 7, 5, 2, 1],
+        "labels.a = c AND user = ann": [12, 8, 4],
+        "finished != false": [12, 9, 6, 3],
+        "state = PENDING AND state = CANCELLED": [],
+    }
+    for text, numbers in expected.items():
+        request_page = pb.ListTasksRequest(parent=PARENT, filter=text, page_size=2)
+        listed = []
+        while True:
+            page = await tasks.ListTasks(request_page)
+            listed += [task.spec.name for task in page.tasks]
+            request_page.page_token = page.next_page_token
+            if not page.next_page_token:
+                break
+        assert listed == [f"t{n}" for n in numbers], text

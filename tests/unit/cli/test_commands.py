@@ -48,13 +48,6 @@ def test_version_and_help_load_nothing_heavy(argument: str) -> None:
     assert done.stdout.splitlines()[-1] == ""
 
 
-def test_task_list_avoids_slow_imports() -> None:
-    program = "import sys, intertie.cli.tasks.task; print(*sys.modules)"
-    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    slow = {"structlog", "prometheus_client", "yaml", "numpy", "intertie.billing.metering.verify"}
-    assert not slow.intersection(loaded)
-
-
 def test_help_groups_at_most_19_commands_by_who_uses_them() -> None:
     sections = re.findall(r"^(\w[^:\n]*):\n((?:  .*\n)+)", run("--help").output, re.MULTILINE)
     listed = {

@@ -155,8 +155,11 @@ def test_error_path_starts_with_the_given_prefix() -> None:
 
 
 def test_mapper_rejects_mismatched_names() -> None:
+    class Other(Value, frozen=True):
+        name: str
+
     with pytest.raises(AssertionError, match="is paired with"):
-        mapper(TaskSpec, task_pb2.Task)
+        mapper(Other, task_pb2.Task).from_pb(task_pb2.Task())
 
 
 def test_mapper_rejects_unmatched_fields() -> None:
@@ -166,13 +169,13 @@ def test_mapper_rejects_unmatched_fields() -> None:
         unit: str = ""
 
     with pytest.raises(AssertionError, match="has none of"):
-        mapper(Weight, task_pb2.Weight)
+        mapper(Weight, task_pb2.Weight).from_pb(task_pb2.Weight())
 
     class Check(Value, frozen=True):
         name: str
 
     with pytest.raises(AssertionError, match="'have', 'need', 'passed'"):
-        mapper(Check, task_pb2.Check)
+        mapper(Check, task_pb2.Check).from_pb(task_pb2.Check())
 
 
 @pytest.mark.parametrize("ms", [-1, 10**18])

@@ -14,6 +14,7 @@ from intertie.wire import failures, pool, tasks
 from intertie.wire.mapping import Mapper
 from serverlib.wire import agent, federation_session
 from serverlib.wire.oneof import OneOf
+from tests.support.converters import all_converters
 from tests.support.properties import examples
 
 MAPPERS: list[Mapper[Any, Any]] = [
@@ -37,6 +38,13 @@ Values = Callable[[Any], st.SearchStrategy[Any]]
 
 def through_bytes(message: Message) -> Message:
     return type(message).FromString(message.SerializeToString())
+
+
+def test_every_class_matches_its_message() -> None:
+    """Converters are compiled on first use, so nothing else would find a mismatch in a rare one."""
+    for converters in all_converters():
+        assert callable(converters.read)
+        assert callable(converters.write)
 
 
 @pytest.mark.parametrize("mapper", MAPPERS, ids=lambda m: m.model.__name__)

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from google.protobuf import message_factory
 
-from intertie.api.federation.v1 import task_pb2, task_service_pb2
+from intertie.api.federation.v1 import task_service_pb2
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.formats.specfile import parse_spec
@@ -28,14 +28,14 @@ from intertie.sdk.protojson import json_of
 from intertie.sdk.resources import LENDING
 from intertie.wire import strictness
 from intertie.wire.canonical import encode_spec, read_spec
-from intertie.wire.mapping import _CONVERTERS
-from intertie.wire.matching import FieldKind, match_fields
+from intertie.wire.matching import FieldKind
 from intertie.wire.payloads import decode_payload
 from intertie.wire.reports import decode_report
 from intertie.wire.strictness import check_known, is_strict
 from intertie.wire.tasks import spec_from_pb, spec_to_pb
 from serverlib.wire.agent import FROM_AGENT, FROM_SCHEDULER
 from serverlib.wire.federation_session import FROM_FEDERATION, FROM_REGION
+from tests.support.converters import all_converters
 from tests.support.next_version import NEXT_FIELD, NEXT_VALUE, add_field, api_files, from_next
 
 SPEC = TaskSpec(run=RunSpec(command=("true",), files=(FileRef(path="a", sha256="0" * 64),)))
@@ -233,13 +233,7 @@ def test_an_update_with_an_unknown_state_is_refused_alone(field: str) -> None:
 
 def test_only_an_optional_part_can_be_skipped_for_its_description() -> None:
     """The reader of a condition returns None, which a required field could not hold."""
-
-    pool = task_pb2.DESCRIPTOR.pool
-    matches = {
-        model: match_fields(model, pool.FindMessageTypeByName(name))
-        for model, name, _ in list(_CONVERTERS)
-        if model.__name__ != "Task"  # Its overrides are not known here.
-    }
+    matches = {each.model: each.matches for each in all_converters()}
     skippable = {
         model
         for model, fields in matches.items()

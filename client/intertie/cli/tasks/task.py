@@ -1,6 +1,5 @@
-"""`intertie task ...`: list, inspect, watch and cancel tasks."""
+"""`intertie task watch`, `wait`, `events`, `runs`, `explain` and `share`."""
 
-from collections.abc import Mapping
 from contextlib import aclosing
 from typing import Annotated
 
@@ -8,16 +7,13 @@ import typer
 
 from intertie.base.values import changed
 from intertie.cli.clients import call_api, open_client, run
-from intertie.cli.lazy import CommandEntry, LazyGroup
 from intertie.cli.options import (
     Format,
     Output,
     Project,
     PropagateExitCode,
     TaskId,
-    TaskReason,
     WaitTimeout,
-    reject_options,
 )
 from intertie.cli.printing import (
     print_json_line,
@@ -26,20 +22,15 @@ from intertie.cli.printing import (
     print_result,
     print_structured,
 )
-from intertie.cli.tasks import checkpoint, listing, notifications, recovery, show
 from intertie.cli.tasks.plan_view import show_plan
-from intertie.cli.tasks.rerun import rerun
 from intertie.cli.tasks.resolve import (
-    AllUsers,
     Selector,
     TaskIds,
     resolve_newest,
     select,
 )
-from intertie.cli.tasks.update import update
 from intertie.cli.tasks.views import EVENTS, RUNS, TASKS, event_line
 from intertie.cli.tasks.waiting import combined_exit_code, interrupted_message, wait_for
-from intertie.errors import IntertieError, Reason
 from intertie.formats.run_status import format_status
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.sdk.calls.watch import is_settled
@@ -47,59 +38,6 @@ from intertie.sdk.client import Client
 from intertie.sdk.protojson import json_of
 
 
-class _Commands(LazyGroup):
-    """Loads slow-to-import subcommands lazily, so that `task list` stays fast."""
-
-    entries: Mapping[str, CommandEntry] = {
-        "logs": CommandEntry("intertie.cli.tasks.logs", "logs", "Print the log of a task."),
-        "outputs": CommandEntry("intertie.cli.tasks.files", "outputs", "List or download outputs."),
-        "top": CommandEntry(
-            "intertie.cli.tasks.debug", "top", "Show the live usage of a running task."
-        ),
-        "exec": CommandEntry(
-            "intertie.cli.tasks.debug",
-            "exec_",
-            "Run a command inside a running task.",
-            takes_command=True,
-        ),
-        "ssh": CommandEntry(
-            "intertie.cli.tasks.ssh", "ssh", "Log in to a running task.", takes_command=True
-        ),
-        "ssh-config": CommandEntry(
-            "intertie.cli.tasks.ssh", "ssh_config", "Set up scp, rsync and editors for a task."
-        ),
-        "cp": CommandEntry(
-            "intertie.cli.tasks.tunnel", "cp", "Copy files to or from a running task."
-        ),
-        "port-forward": CommandEntry(
-            "intertie.cli.tasks.tunnel", "port_forward", "Forward local ports to a running task."
-        ),
-        "delete": CommandEntry(
-            "intertie.cli.tasks.delete", "delete", "Delete finished tasks for good."
-        ),
-        "residency": CommandEntry(
-            "intertie.cli.policy.placement_proof", "residency", "Prove where a task ran."
-        ),
-        "schema": CommandEntry(
-            "intertie.cli.tasks.schema", "schema", "Print the schema of task files."
-        ),
-    }
-
-
-app = typer.Typer(
-    cls=_Commands, no_args_is_help=True, help="List, inspect, watch and cancel tasks."
-)
-app.command("checkpoint")(checkpoint.checkpoint)
-app.command("update")(update)
-app.command("rerun")(rerun)
-app.command("retry")(recovery.retry)
-app.command("fence")(recovery.fence)
-app.add_typer(notifications.app, name="notify")
-app.command("list")(listing.list_)
-app.command("show")(show.show)
-
-
-@app.command()
 def watch(
     ctx: typer.Context,
     task_ids: Annotated[
@@ -146,7 +84,6 @@ def _print_event(event: TaskEvent, output: Format) -> None:
         print_lines([event_line(event)])
 
 
-@app.command()
 def wait(
     ctx: typer.Context,
     task_ids: TaskIds = None,
@@ -173,7 +110,6 @@ def wait(
     raise typer.Exit(combined_exit_code(ended, propagate=propagate))
 
 
-@app.command()
 def events(
     ctx: typer.Context, task_id: TaskId, project: Project = "", output: Output = Format.TABLE
 ) -> None:
@@ -190,7 +126,6 @@ def events(
     EVENTS.print_list(run(call()), output)
 
 
-@app.command()
 def runs(
     ctx: typer.Context, task_id: TaskId, project: Project = "", output: Output = Format.TABLE
 ) -> None:
@@ -212,7 +147,6 @@ def runs(
         )
 
 
-@app.command()
 def explain(
     ctx: typer.Context,
     task_id: TaskId,
@@ -241,48 +175,6 @@ def explain(
     show_plan(run(call()), output)
 
 
-@app.command()
-def cancel(
-    ctx: typer.Context,
-    task_ids: TaskIds = None,
-    selector: Selector = None,
-    all_users: AllUsers = False,
-    reason: TaskReason = "",
-    wait_: Annotated[bool, typer.Option("--wait", help="Wait until the task has stopped.")] = False,
-    timeout: WaitTimeout = None,
-    project: Project = "",
-    output: Output = Format.TABLE,
-) -> None:
-    """Cancel tasks or arrays. A task stays CANCELLING until its region confirms the stop.
-
-    Example: intertie task cancel --label team=vision
-    """
-    if not wait_:
-        reject_options(ctx, "--timeout", why="without --wait")
-
-    async def call() -> list[Task]:
-        async with open_client(ctx, project) as client:
-            tasks = await select(client, task_ids, selector, all_users=all_users)
-            # Newest first, so that a task is cancelled before its upstream task can fail it.
-            for i in sorted(range(len(tasks)), key=lambda i: -tasks[i].created_ms):
-                name = str(tasks[i].name)
-                try:
-                    if len(tasks) == 1 or not tasks[i].is_final:
-                        tasks[i] = await client.cancel_task(name, reason)
-                except IntertieError as exc:
-                    if exc.reason is not Reason.WRONG_STATE or (task_ids and len(tasks) == 1):
-                        raise
-                    tasks[i] = await client.get_task(name)  # It has already ended.
-            if not wait_:
-                return tasks
-            return await wait_for(
-                client, [str(t.name) for t in tasks], timeout_s=timeout, quiet=False
-            )
-
-    TASKS.print_list(run(call()), output)
-
-
-@app.command()
 def share(
     ctx: typer.Context,
     task_id: TaskId,

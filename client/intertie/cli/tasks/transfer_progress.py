@@ -1,17 +1,7 @@
 """Show the bytes, rate and remaining time of an upload or download on stderr."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
-
-from rich.console import Console
-from rich.progress import (
-    BarColumn,
-    DownloadColumn,
-    Progress,
-    TextColumn,
-    TimeRemainingColumn,
-    TransferSpeedColumn,
-)
+from contextlib import ExitStack, contextmanager
 
 from intertie.base.clock import SystemClock
 from intertie.base.interfaces import Clock
@@ -31,18 +21,35 @@ def transfer_progress(verb: str) -> Iterator[OnProgress]:
     if not should_show_progress():
         yield ProgressLines(verb, SystemClock())
         return
+    with ExitStack() as stack:
+        draw: OnProgress | None = None
+
+        def on_progress(now: Transferred) -> None:
+            nonlocal draw
+            if draw is None and now.done < now.total:
+                draw = stack.enter_context(_bar(verb))
+            if draw is not None:
+                draw(now)
+
+        yield on_progress
+
+
+@contextmanager
+def _bar(verb: str) -> Iterator[OnProgress]:
+    # These are slow to import, and most commands transfer nothing that takes time.
+    from rich import progress
+    from rich.console import Console
+
     columns = (
-        TextColumn(verb),
-        BarColumn(),
-        DownloadColumn(binary_units=True),
-        TransferSpeedColumn(),
-        TimeRemainingColumn(),
+        progress.TextColumn(verb),
+        progress.BarColumn(),
+        progress.DownloadColumn(binary_units=True),
+        progress.TransferSpeedColumn(),
+        progress.TimeRemainingColumn(),
     )
-    with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
-        row = bar.add_task("", visible=False)
-        yield lambda now: bar.update(
-            row, completed=now.done, total=now.total, visible=now.total > 0
-        )
+    with progress.Progress(*columns, console=Console(stderr=True), transient=True) as bar:
+        row = bar.add_task("")
+        yield lambda now: bar.update(row, completed=now.done, total=now.total)
 
 
 class ProgressLines:

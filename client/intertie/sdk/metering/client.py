@@ -6,7 +6,7 @@ Responses are untrusted. `pull_log` verifies the log, and `intertie.billing.mete
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from intertie.api.metering.v1 import dispute_service_pb2 as dispute_pb
 from intertie.api.metering.v1 import metering_service_pb2 as pb
@@ -15,13 +15,15 @@ from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceSt
 from intertie.billing.metering import canonical
 from intertie.billing.metering.dsse import StatementKey, open_envelope, payload_of
 from intertie.billing.metering.grant import SignedGrant
-from intertie.billing.metering.verify import HiddenLeaf, Leaf
 from intertie.billing.pricing.invoice import CreditBearer, Invoice, decode_invoice
 from intertie.billing.pricing.prices import PAYLOAD_TYPE, PriceList
 from intertie.errors import Reason, error
 from intertie.model.disputes import Dispute
 from intertie.sdk.connection import Connection
 from intertie.wire.disputes import dispute_from_pb
+
+if TYPE_CHECKING:
+    from intertie.billing.metering.verify import Leaf
 
 MAX_GRANTS = 1_000
 """Maximum number of grants per call."""
@@ -93,7 +95,9 @@ class MeteringClient:
         response = await self._unary("GetLogCheckpoint", request)
         return tuple(response.notes)
 
-    async def entries(self, origin: str, start: int, end: int) -> AsyncGenerator[list[Leaf], None]:
+    async def entries(
+        self, origin: str, start: int, end: int
+    ) -> AsyncGenerator[list["Leaf"], None]:
         """Yield entries [start, end) of a log in order, resuming after a disconnect.
 
         An empty range makes no call.
@@ -300,8 +304,10 @@ class MeteringClient:
         return await self._connection.unary(MeteringServiceStub, method, request)
 
 
-def _leaves(response: pb.PullEntriesResponse) -> list[Leaf]:
+def _leaves(response: pb.PullEntriesResponse) -> list["Leaf"]:
     hashes = response.hashes or [b""] * len(response.entries)
+    from intertie.billing.metering.verify import HiddenLeaf  # slow to import
+
     return [
         HiddenLeaf(digest) if digest else entry
         for entry, digest in zip(response.entries, hashes, strict=True)

@@ -175,6 +175,28 @@ class CancelTaskRequest(_message.Message):
     discard: bool
     def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., discard: bool = ...) -> None: ...
 
+class BatchCancelTasksRequest(_message.Message):
+    __slots__ = ("parent", "requests")
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    parent: str
+    requests: _containers.RepeatedCompositeFieldContainer[CancelTaskRequest]
+    def __init__(self, parent: _Optional[str] = ..., requests: _Optional[_Iterable[_Union[CancelTaskRequest, _Mapping]]] = ...) -> None: ...
+
+class BatchCancelTasksResult(_message.Message):
+    __slots__ = ("task", "status")
+    TASK_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    task: _task_pb2.Task
+    status: _status_pb2.Status
+    def __init__(self, task: _Optional[_Union[_task_pb2.Task, _Mapping]] = ..., status: _Optional[_Union[_status_pb2.Status, _Mapping]] = ...) -> None: ...
+
+class BatchCancelTasksResponse(_message.Message):
+    __slots__ = ("results",)
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    results: _containers.RepeatedCompositeFieldContainer[BatchCancelTasksResult]
+    def __init__(self, results: _Optional[_Iterable[_Union[BatchCancelTasksResult, _Mapping]]] = ...) -> None: ...
+
 class UpdateTaskRequest(_message.Message):
     __slots__ = ("name", "reason", "request_id", "etag", "settings")
     NAME_FIELD_NUMBER: _ClassVar[int]

@@ -71,6 +71,11 @@ class TaskServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CancelTaskRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
                 _registered_method=True)
+        self.BatchCancelTasks = channel.unary_unary(
+                '/intertie.api.federation.v1.TaskService/BatchCancelTasks',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCancelTasksRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCancelTasksResponse.FromString,
+                _registered_method=True)
         self.DeleteTasks = channel.unary_unary(
                 '/intertie.api.federation.v1.TaskService/DeleteTasks',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.DeleteTasksRequest.SerializeToString,
@@ -230,6 +235,14 @@ class TaskServiceServicer(object):
     def CancelTask(self, request, context):
         """Cancels a task and returns immediately. The task is CANCELLING until its region confirms the
         stop.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BatchCancelTasks(self, request, context):
+        """Cancels several tasks in the given order. Each item succeeds or fails independently. Put a task
+        before those that it depends on, or their end fails it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -430,6 +443,11 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     servicer.CancelTask,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CancelTaskRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.SerializeToString,
+            ),
+            'BatchCancelTasks': grpc.unary_unary_rpc_method_handler(
+                    servicer.BatchCancelTasks,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCancelTasksRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCancelTasksResponse.SerializeToString,
             ),
             'DeleteTasks': grpc.unary_unary_rpc_method_handler(
                     servicer.DeleteTasks,
@@ -709,6 +727,33 @@ class TaskService(object):
             '/intertie.api.federation.v1.TaskService/CancelTask',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.CancelTaskRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__pb2.Task.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BatchCancelTasks(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/BatchCancelTasks',
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCancelTasksRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.BatchCancelTasksResponse.FromString,
             options,
             channel_credentials,
             insecure,
