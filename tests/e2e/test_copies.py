@@ -708,3 +708,23 @@ async def test_region_that_is_restored_without_files_gets_its_results_back(tmp_p
             assert await user.logs(task) == f"{text}\n".encode()
             (model,) = await user.client.download_outputs(str(task.name), tmp_path / text)
             assert model.read_text() == f"{text} weights\n"
+
+
+@pytest.mark.heavy
+async def test_output_that_crosses_a_link_measures_it_for_other_data() -> None:
+    async with federation(WEST, EAST) as (_, user):
+        in_east = Placement(only=("east",))
+        data = DataItem(name="set", uri="s3://bucket/set/", size=1 << 30, at=("west",))
+
+        async def is_measured() -> bool:
+            plan = await user.client.plan_task(user.spec("true", data=(data,), placement=in_east))
+            (east,) = (each for each in plan.verdicts if each.region == "east")
+            return east.staging_ms > 0 and "bandwidth 1 Gbit/s" not in east.assumed
+
+        assert not await is_measured()
+        write = "head -c 40000000 /dev/urandom > $INTERTIE_OUTPUT_DIR/model"
+        source = await user.submit(write, placement=IN_WEST, large=True)
+        model = DataItem(name="model", uri=f"task:{source.id}/model")
+        reader = await user.submit("true", data=(model,), placement=in_east, large=True)
+        assert (await user.wait(reader, 120)).state is TaskState.SUCCEEDED
+        await eventually(is_measured, what="east has reported the link's rate")

@@ -11,7 +11,7 @@ from statistics import median_high
 from typing import NamedTuple
 
 from federation.domain.routing.reclaims import was_reclaimed
-from federation.domain.routing.run_times import MAX_RUNS, FinishedRun, RunTimes, learn
+from federation.domain.routing.run_times import MAX_RUNS, FinishedRun, LearnedTimes, learn
 from intertie.base.values import Value, changed
 from intertie.model.failure import EvidenceSource
 from intertie.model.spec import Kind
@@ -114,7 +114,7 @@ class RunHistory:
         self._records: dict[str, HistoryRecord] = {}
         self._changed: set[str] = set()
         self._reliability: dict[str, tuple[RegionReliability, int]] = {}
-        self._times: dict[str, tuple[tuple[int, int], RunTimes | None]] = {}
+        self._times: dict[str, tuple[tuple[int, int], LearnedTimes | None]] = {}
         self.revision = 0
 
     def load(self, record: HistoryRecord) -> None:
@@ -232,11 +232,11 @@ class RunHistory:
 
     def run_times(
         self, kind: Kind, name: str, device_millis: int, stated_ms: int
-    ) -> RunTimes | None:
+    ) -> LearnedTimes | None:
         """Return what `learn` makes of a name that `has_run_times`. The last result is cached."""
         record = self._records[f"takes/{kind}/{name}"]
         if record.good and not stated_ms:  # A row of 0.6, which did not know the models.
-            return RunTimes(math.exp(record.log_sum / record.good), None, {})
+            return LearnedTimes(math.exp(record.log_sum / record.good), None, {})
         size = (device_millis, stated_ms)
         if record.key not in self._times or self._times[record.key][0] != size:
             self._times[record.key] = size, learn(record.runs, *size)

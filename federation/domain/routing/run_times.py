@@ -43,7 +43,7 @@ class FinishedRun(Value, frozen=True, kw_only=True):
     stated_ms: int = 0
 
 
-class RunTimes(NamedTuple):
+class LearnedTimes(NamedTuple):
     """The expected times of a job in ms: `ms` on its best known `model`, and those on others."""
 
     ms: float
@@ -51,7 +51,7 @@ class RunTimes(NamedTuple):
     by_model: dict[str, float]
 
 
-def learn(runs: Sequence[FinishedRun], device_millis: int, stated_ms: int) -> RunTimes | None:
+def learn(runs: Sequence[FinishedRun], device_millis: int, stated_ms: int) -> LearnedTimes | None:
     """Return the expected times of a task, given the earlier runs of its name, oldest first.
 
     A task that states its duration learns from the runs that stated theirs, in proportion. Only the
@@ -74,7 +74,7 @@ def learn(runs: Sequence[FinishedRun], device_millis: int, stated_ms: int) -> Ru
     base = max(logs, key=lambda m: (min(len(logs[m]), 3), bool(m and m.has_sheet), len(logs[m])))
     base_log = median(logs[base])
     if base is None:
-        return RunTimes(math.exp(base_log), None, {})
+        return LearnedTimes(math.exp(base_log), None, {})
     run_variance = _variance(list(logs.values()))
     by_model = {base.name: math.exp(base_log)}
     for model, values in logs.items():
@@ -87,7 +87,7 @@ def learn(runs: Sequence[FinishedRun], device_millis: int, stated_ms: int) -> Ru
         weight = sheet_variance / (sheet_variance + noise)
         if abs(surprise) <= _MAX_SURPRISE and weight >= 0.5:  # Otherwise it is still a guess.
             by_model[model.name] = math.exp(expected_log + weight * surprise)
-    return RunTimes(math.exp(base_log), base, by_model)
+    return LearnedTimes(math.exp(base_log), base, by_model)
 
 
 def _has_met_estimate(run: FinishedRun) -> bool:
