@@ -202,6 +202,7 @@ nav:
       - Configuration: reference/configuration.md
       - Capability tags: reference/capability-tags.md
       - States: reference/states.md
+      - Codes of holds and events: reference/codes.md
       - Errors: reference/errors.md
       - Metrics: reference/metrics.md
       - Authorization: reference/authorization.md

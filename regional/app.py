@@ -7,6 +7,7 @@ runs in reverse order.
 import asyncio
 import random
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, assert_never
 
@@ -14,7 +15,7 @@ from intertie.base.codec import encode_body
 from intertie.base.interfaces import Clock, IdSource, Now, Store
 from intertie.base.logs import logger
 from intertie.billing.metering.sequence import LogState
-from intertie.errors import Reason, error
+from intertie.errors import IntertieError, Reason, error
 from intertie.identity.bans import Bans
 from intertie.identity.check import PeerCheck
 from intertie.identity.load import IdentityDirectory
@@ -539,6 +540,10 @@ class Application(BaseApplication):
             self._renewal = self_renewal(
                 identity, authority, self._clock, self._rng, self._server.is_clock_trusted
             )
+            # The hello advertises the identity's anchors, so replace outdated ones before it.
+            if self._renewal.is_due:
+                with suppress(IntertieError, OSError):  # The background task retries, and logs.
+                    await self._renewal.renew()
             self._renewal.start()
         if settings.listen:
             self.join_port = self._server.listen(settings.listen, anonymous=True)

@@ -208,9 +208,12 @@ class DataPlane:
 
     def add_to(self, gateway: Server) -> None:
         """Add the services for payloads and results to a gateway before it starts."""
-        payloads = PayloadServicer(self.payloads, self.uploads, self._egress.check_payload)
+        payloads = PayloadServicer(
+            self.payloads, self.uploads, self._egress.check_payload, self._egress.check_upload
+        )
         add_PayloadServiceServicer_to_server(payloads, gateway)
-        add_BlobServiceServicer_to_server(BlobServicer(payloads.authorize), gateway)
+        blobs = BlobServicer(payloads.authorize, payloads.check_residency)
+        add_BlobServiceServicer_to_server(blobs, gateway)
         results = ResultServicer(self.reader.stream, self.peers.locate_runs, self._sign)
         add_TaskServiceServicer_to_server(results, gateway)
 

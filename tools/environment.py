@@ -101,6 +101,20 @@ TEST_PROGRAMS = {
     "postgres": ("postgresql",),
 }
 BROWSER_PROGRAMS = {"chromium": ("chromium",), "node": ("nodejs",), "npm": ("npm",)}
+GENERATOR_FILES = {
+    "/usr/bin/protoc": "protobuf-compiler",
+    "/usr/include/google/protobuf/any.proto": "libprotobuf-dev",
+    "/usr/bin/protoc-gen-go": "protoc-gen-go",
+    "/usr/bin/protoc-gen-go-grpc": "protoc-gen-go-grpc",
+    "/usr/share/gocode/src/google.golang.org/grpc": "golang-google-grpc-dev",
+    "/usr/share/gocode/src/google.golang.org/protobuf": "golang-google-protobuf-dev",
+    "/usr/bin/javac": "default-jdk-headless",
+    "/usr/bin/grpc_java_plugin": "protobuf-compiler-grpc-java-plugin",
+    "/usr/share/java/grpc-stub.jar": "libgrpc-java",
+    "/usr/share/java/protobuf.jar": "libprotobuf-java",
+    "/usr/share/java/geronimo-annotation-1.3-spec.jar": "libgeronimo-annotation-1.3-spec-java",
+}
+"""A file of each Debian package that generates or builds stubs for Go and Java."""
 SLURM_PROGRAMS = {
     "munged": ("munge",),
     "sbatch": ("slurm-client",),
@@ -324,6 +338,8 @@ def missing_packages(purpose: str) -> list[str]:
         missing.append("libnss-wrapper")
     if purpose == "heavy" and not Path("/usr/lib/python3/dist-packages/mpi4py").exists():
         missing += ["openmpi-bin", "python3-mpi4py"]
+    if purpose == "heavy":
+        missing += [package for file, package in GENERATOR_FILES.items() if not Path(file).exists()]
     if purpose in ("heavy", "hosts") and not DEBIAN_KEYRING.exists():
         missing.append("debian-archive-keyring")
     if importlib.util.find_spec("ensurepip") is None:

@@ -1,18 +1,18 @@
-// Call the federation and the gateways of regions. docs/tasks/node.md explains the variables.
-import { readFileSync } from "node:fs";
-import { join } from "node:path";
+// Call the federation and the gateways of regions. docs/tasks/node.md explains INTERTIE_CREDENTIAL.
 import { Readable } from "node:stream";
 import { fileURLToPath } from "node:url";
 
 import grpc from "@grpc/grpc-js";
 import protoLoader from "@grpc/proto-loader";
 
+import { login } from "./login.mjs";
+
 export function variable(name) {
   if (!process.env[name]) throw new Error(`Set the environment variable ${name}.`);
   return process.env[name];
 }
 
-const services = ["federation/v1/task", "federation/v1/blob", "federation/v1/secret", "regional/v1/payload"];
+const services = ["federation/v1/credential", "federation/v1/task", "federation/v1/blob", "federation/v1/secret", "regional/v1/payload"];
 const definition = protoLoader.loadSync(services.map((name) => `intertie/api/${name}_service.proto`), {
   includeDirs: [fileURLToPath(new URL("../../proto", import.meta.url))],
   enums: String,
@@ -24,11 +24,9 @@ const methods = Object.entries(definition)
   .flatMap(([, service]) => Object.entries(service));
 export const TaskSpec = definition["intertie.api.federation.v1.TaskSpec"];
 
-const identity = (file) => readFileSync(join(variable("IDENTITY"), file));
-
 // Return an object with a function for each RPC. A stream is an iterable, and a response a promise.
-function connect(address, serverName, trust, metadata) {
-  const credentials = grpc.credentials.createSsl(trust, identity("key.pem"), identity("cert.pem"));
+function connect(address, serverName, trust, own = {}, metadata = new grpc.Metadata()) {
+  const credentials = grpc.credentials.createSsl(trust, own.key, own.chain);
   const client = new grpc.Client(address, credentials, {
     "grpc.ssl_target_name_override": serverName,
     "grpc.default_authority": serverName,
@@ -46,13 +44,23 @@ function connect(address, serverName, trust, metadata) {
   return Object.fromEntries(methods.map(([name, method]) => [name, bind(method)]));
 }
 
-export const federation = connect(variable("FEDERATION"), variable("SERVER_NAME"), identity("trust.pem"), new grpc.Metadata());
+let session = { renewAt: 0 };
+
+// Return the certificate and the connection to the federation. Both are replaced before they expire.
+export async function current() {
+  if (Date.now() > session.renewAt) {
+    const own = await login(variable("INTERTIE_CREDENTIAL"), connect);
+    session = { ...own, federation: connect(own.endpoint, `federation.${own.trustDomain}`, own.trust, own) };
+  }
+  return session;
+}
 
 // Connect to a region's gateway for one project or task. The capability lasts 15 minutes.
 export async function gateway(region, scope, name) {
-  const access = await federation.IssueCapability({ region, scope, name });
+  const own = await current();
+  const access = await own.federation.IssueCapability({ region, scope, name });
   const metadata = new grpc.Metadata();
   metadata.set("intertie-capability-bin", access.capability);
-  const serverName = variable("SERVER_NAME").replace(/^federation/, `scheduler.${region}`);
-  return connect(access.gateway.address, serverName, Buffer.from(access.gateway.trustPem), metadata);
+  const serverName = `scheduler.${region}.${own.trustDomain}`;
+  return connect(access.gateway.address, serverName, Buffer.from(access.gateway.trustPem), own, metadata);
 }

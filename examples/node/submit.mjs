@@ -8,35 +8,36 @@ import { isDeepStrictEqual, parseArgs } from "node:util";
 
 import { status } from "@grpc/grpc-js";
 
-import { TaskSpec, federation, gateway, variable } from "./rpc.mjs";
+import { TaskSpec, current, gateway, variable } from "./rpc.mjs";
 
 const CHUNK_BYTES = 1 << 20;
 // A HELD task waits for its owner, so stop waiting for it too.
 const ENDED = ["SUCCEEDED", "FAILED", "CANCELLED", "HELD"].map((state) => `TASK_STATE_${state}`);
-const parent = `projects/${variable("PROJECT")}`;
+const federation = async () => (await current()).federation;
+let parent;
 const digest = (data) => createHash("sha256").update(data).digest("hex");
 
 // A gateway gets the ciphertext of a restricted secret, and the federation only its key.
 async function storeSecret(secret, scope, region, residency) {
   const value = Buffer.from(variable(secret));
-  if (!region) return federation.SetSecret({ parent, secret, scope, value });
+  if (!region) return (await federation()).SetSecret({ parent, secret, scope, value });
   const key = randomBytes(32);
   const nonce = randomBytes(12);
   const version = randomBytes(16).toString("hex");
   const cipher = createCipheriv("aes-256-gcm", key, nonce).setAAD(Buffer.from(version));
   const ciphertext = Buffer.concat([nonce, cipher.update(value), cipher.final(), cipher.getAuthTag()]);
   await (await gateway(region, "secrets", parent)).PutCiphertext({ parent, version, ciphertext });
-  return federation.SetSecret({ parent, secret, scope, value: key, version, regions: [region], residency });
+  return (await federation()).SetSecret({ parent, secret, scope, value: key, version, regions: [region], residency });
 }
 
 // Upload a file or directory below `root`, and return its entries for `run.files`.
-async function upload(server, root, name = "") {
+async function upload(server, residency, root, name = "") {
   const local = `${root}/${name}`;
   const stat = fs.lstatSync(local);
   if (stat.isSymbolicLink()) return [{ path: name, symlink: fs.readlinkSync(local) }];
   if (stat.isDirectory()) {
     const files = [];
-    for (const child of fs.readdirSync(local)) files.push(...(await upload(server, root, path.posix.join(name, child))));
+    for (const child of fs.readdirSync(local)) files.push(...(await upload(server, residency, root, path.posix.join(name, child))));
     return name && files.length === 0 ? [{ path: name, directory: true }] : files;
   }
   if (!stat.isFile()) throw new Error(`${local} is not a regular file. Remove it.`);
@@ -47,7 +48,13 @@ async function upload(server, root, name = "") {
   for (let offset = stored.sizeBytes; offset <= data.length; offset += CHUNK_BYTES) {
     chunks.push({ ...blob, offset, data: data.subarray(offset, offset + CHUNK_BYTES) });
   }
-  if (!stored.exists) await server.UploadBlob(chunks);
+  if (!stored.exists) {
+    // With the residency, a server in the wrong place refuses the file. Version 0.6.1 does not know that field.
+    await server.UploadBlob([{ ...chunks[0], residency }, ...chunks.slice(1)]).catch((error) => {
+      if (!error.metadata?.get("grpc-status-details-bin")[0]?.includes("UNKNOWN_FIELD")) throw error;
+      return server.UploadBlob(chunks);
+    });
+  }
   return [{ path: name, mode: stat.mode & 0o777, ...blob }];
 }
 
@@ -55,8 +62,10 @@ async function upload(server, root, name = "") {
 async function storePayload(server, region, spec) {
   const serializedSpec = TaskSpec.serialize({ ...spec, payload: { salt: randomBytes(32).toString("hex") } });
   const returned = (await server.StorePayload({ parent, serializedSpec })).spec;
-  // The gateway may replace only payload fields. This spec has two of them.
-  const run = { ...spec.run, command: returned.run.command, files: returned.run.files };
+  // This spec has two payload fields. The comment on TaskSpec.payload has their placeholders.
+  const sizeBytes = spec.run.files.reduce((sum, file) => sum + (file.sizeBytes ?? 0), 0);
+  const files = spec.run.files.length > 0 ? [{ path: "-", sha256: "0".repeat(64), sizeBytes }] : [];
+  const run = { ...spec.run, command: ["-"], files };
   const expected = { ...spec, run, payload: { sha256: digest(serializedSpec), regions: [region] } };
   if (!isDeepStrictEqual(returned, TaskSpec.deserialize(TaskSpec.serialize(expected)))) {
     throw new Error(`The gateway of ${region} returned a changed spec. Report it to an administrator.`);
@@ -66,17 +75,17 @@ async function storePayload(server, region, spec) {
 
 async function submit({ dir, within, secret: secrets = [] }, command) {
   // Send no payload before this answer. It also applies the project's trust and default residency.
-  const { gateways: [region], residency } = await federation.CheckResidency({ parent, spec: { residency: { within } } });
+  const { gateways: [region], residency } = await (await federation()).CheckResidency({ parent, spec: { residency: { within } } });
   const secretScope = secrets.length > 0 ? randomBytes(16).toString("hex") : "";
   for (const secret of secrets) await storeSecret(secret, secretScope, region, residency);
-  const server = region ? await gateway(region, "upload", parent) : federation;
-  let spec = { name: "from-node", residency, run: { command, secrets, secretScope, files: await upload(server, dir) } };
+  const server = region ? await gateway(region, "upload", parent) : await federation();
+  let spec = { name: "from-node", residency, run: { command, secrets, secretScope, files: await upload(server, residency, dir) } };
   if (region) spec = await storePayload(server, region, spec);
-  return federation.CreateTask({ parent, spec, requestId: randomUUID() });
+  return (await federation()).CreateTask({ parent, spec, requestId: randomUUID() });
 }
 
 // The federation and a gateway answer alike, but only a gateway has the results of a stored payload.
-const resultsAt = async (task, region) => (task.spec.payload ? gateway(region, "task", task.name) : federation);
+const resultsAt = async (task, region) => (task.spec.payload ? gateway(region, "task", task.name) : federation());
 const regionOf = (run) => run.holders.at(-1) ?? run.region;
 
 async function follow(task, run, stream, offset = 0, failures = 0) {
@@ -121,12 +130,13 @@ try {
   const many = { type: "string", multiple: true };
   const { values, positionals } = parseArgs({ options: { dir: one, out: one, within: many, secret: many }, allowPositionals: true });
   if (!values.dir || !values.out || fs.existsSync(values.out)) throw new Error("Give --dir, and an --out that does not exist.");
+  parent = `projects/${(await current()).project}`;
   let task = await submit(values, positionals);
   console.error(`submitted ${task.name}`);
   let followed = 0;
   while (!ENDED.includes(task.state)) {
     await sleep(500);
-    task = await federation.GetTask({ name: task.name });
+    task = await (await federation()).GetTask({ name: task.name });
     for (const run of task.runs.filter((each) => each.n > followed && each.startTime)) {
       await Promise.all([follow(task, run, "stdout"), follow(task, run, "stderr")]);
       followed = run.n;

@@ -74,6 +74,10 @@ class FederationBlobAccess:
         """Return the digests in specs that were not uploaded or have expired. Renew the others."""
         return await self.uploads.keep(project, specs, self._retention_ms)
 
+    async def discard_new(self, project: str, spec: TaskSpec) -> None:
+        """Delete those files of a spec that no accepted spec has named."""
+        await self.uploads.discard_new(project, spec)
+
     async def sweep(self) -> int:
         """Delete the expired uploads that no live task needs, and return their number."""
         await self.references.expire(

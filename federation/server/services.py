@@ -56,7 +56,6 @@ from federation.server.task.service import TaskServicer
 from federation.server.task.submit import Submissions
 from federation.server.task.watch import TaskWatcher
 from intertie.api.federation.v1.account_service_pb2_grpc import add_AccountServiceServicer_to_server
-from intertie.api.federation.v1.blob_service_pb2 import UploadBlobRequest
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.api.federation.v1.credential_service_pb2_grpc import (
     add_CredentialServiceServicer_to_server,
@@ -92,11 +91,12 @@ from intertie.identity.check import PeerCheck
 from intertie.identity.identity import Identity
 from intertie.identity.load import IdentityDirectory
 from intertie.model.federation_session import ByteChunk
-from intertie.model.spec import RunSpec, TaskSpec
+from intertie.model.spec import Residency, RunSpec, TaskSpec
+from intertie.rules.residency.spec_checks import check_against
+from intertie.rules.residency.trust import with_project_residency
 from intertie.rules.scheduling.rehearsal import Change
 from serverlib.blobs.outputs import OutputFiles
-from serverlib.blobs.service import BlobCaller, BlobServicer
-from serverlib.blobs.store import Upload
+from serverlib.blobs.service import BlobServicer
 from serverlib.gate.gate import ChangeGate
 from serverlib.gate.service import ChangeServicer
 from serverlib.gate.settings import RuntimeSettings
@@ -158,24 +158,19 @@ class ServiceDeps:
     gate: ChangeGate
 
 
-class _FederationBlobServicer(BlobServicer):
-    """Refuses the uploads of a project whose residency excludes the federation."""
-
-    def __init__(self, deps: ServiceDeps) -> None:
-        super().__init__(deps.blob_access.authorize)
-        self._deps = deps
-
-    async def _begin(self, access: BlobCaller, first: UploadBlobRequest) -> Upload:
-        if project := caller().project:
-            residency = self._deps.tasks.core.projects.trust(project).residency
-            await self._deps.ingress.check(project, TaskSpec(run=RunSpec(), residency=residency))
-        return await super()._begin(access, first)
+async def _check_upload(deps: ServiceDeps, residency: Residency) -> None:
+    """Refuse an upload if its own residency, or that of its project, excludes the federation."""
+    if project := caller().project:
+        policy, trust = deps.ingress.policy(), deps.tasks.core.projects.trust(project)
+        spec = TaskSpec(run=RunSpec(), residency=residency)
+        check_against(policy, spec)
+        await deps.ingress.check(project, with_project_residency(spec, trust, policy))
 
 
 def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     """Add all services except those for enrollment to a server before it starts."""
     tasks = deps.tasks
-    blobs = _FederationBlobServicer(deps)
+    blobs = BlobServicer(deps.blob_access.authorize, partial(_check_upload, deps))
     add_TaskServiceServicer_to_server(_task_servicer(deps, blobs, trail), server)
     add_SecretServiceServicer_to_server(deps.secrets, server)
     add_NotificationServiceServicer_to_server(deps.notifier, server)

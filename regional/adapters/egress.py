@@ -12,7 +12,7 @@ from intertie.errors import Reason, error, invalid
 from intertie.model.federation_session import PolicyUpdate, ReadBytes
 from intertie.model.gateway import DIRECT
 from intertie.model.inputs import digest_of, items_of
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import Residency, RunSpec, TaskSpec
 from intertie.rules.residency import (
     EMPTY_POLICY,
     NO_POLICY,
@@ -25,6 +25,7 @@ from intertie.rules.residency import (
     day_of,
 )
 from intertie.rules.residency.parser import decode_policy
+from intertie.rules.residency.payload import payload_violation
 from regional.domain.admission.residency import KnownPolicy
 from regional.domain.events import PolicyReceived
 from regional.domain.rows import POLICY, SINGLETON_KEY
@@ -71,6 +72,27 @@ class RegionEgress:
         ruling = check_egress(self._policy(), constraints, source, (here,), day)
         if not ruling.allowed:
             raise error(Reason.RESIDENCY_VIOLATION, f"{ruling.reason} (rule: {ruling.rule}).")
+
+    def check_upload(self, residency: Residency, submitter: str) -> None:
+        """Raise RESIDENCY_VIOLATION unless this region may store a payload from a jurisdiction."""
+        spec = TaskSpec(run=RunSpec(), residency=residency)
+        if not constraints_of(spec).is_restricted:
+            return
+        violation = payload_violation(
+            self._policy(),
+            spec,
+            replica=self._jurisdiction,
+            submitter=submitter,
+            regions={},
+            day=day_of(self._clock.now().utc_ms),
+        )
+        if violation is not None:
+            raise error(
+                Reason.RESIDENCY_VIOLATION,
+                f"The upload may not be stored in {self._jurisdiction}: {violation.reason}.",
+                remedy="Send it to a gateway that CheckResidency returns.",
+                metadata={"rule": violation.rule},
+            )
 
     def check_payload(self, spec: TaskSpec, reader: str, sha256: str = "") -> None:
         """Like `check`, for a payload or its blob `sha256`, which a gateway sends to `reader`."""

@@ -134,10 +134,23 @@ class ClientUploads:
         await references.add(
             changed(wanted, trees=trees, expires_ms=expires_ms, review_ms=review_ms), sizes
         )
-        for lease in await references.below(project, f"{UPLOADS}/{_NEW}"):
-            if present := await references.referenced_by([lease], sizes):
-                await references.update(lease, removed=present)
+        await self._end_leases(project, sizes)
         return all(stat.exists for stat in await blobs.stat(list(sizes)))
+
+    async def _end_leases(self, project: str, digests: Collection[str]) -> None:
+        for lease in await self._references.below(project, f"{UPLOADS}/{_NEW}"):
+            if present := await self._references.referenced_by([lease], digests):
+                await self._references.update(lease, removed=present)
+
+    async def discard_new(self, project: str, spec: TaskSpec) -> None:
+        """Delete the files of a spec that have only the lease of a new blob."""
+        digests = set(await self.uploaded(project, uploaded_digests(spec)))
+        for tree in digests.intersection(uploaded_trees(spec)):
+            listed = await self._references.blobs.of(project).tree(tree)
+            digests.update(await self.uploaded(project, listed))
+        if digests:
+            await self._end_leases(project, digests)
+            await self._references.collect(project)
 
     async def release(self, project: str, digests: Iterable[str]) -> None:
         """Delete files and trees that no task names any more."""

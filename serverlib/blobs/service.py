@@ -15,6 +15,9 @@ from intertie.api.federation.v1 import blob_service_pb2_grpc as pb_grpc
 from intertie.base.background import wait_all
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import Reason, error, invalid
+from intertie.model.spec import Residency, RunSpec, TaskSpec
+from intertie.model.validate import validate
+from intertie.wire.secrets import RESIDENCY
 from serverlib.blobs.batches import MAX_BATCH_CHUNKS
 from serverlib.blobs.direct import DirectTransfers, is_direct_size
 from serverlib.blobs.root import blob_not_found
@@ -71,10 +74,21 @@ class BlobCaller:
 
 
 class BlobServicer(pb_grpc.BlobServiceServicer):
-    """Implements BlobService. `authorize` returns the caller of a request, or raises an error."""
+    """Implements BlobService.
 
-    def __init__(self, authorize: Callable[[pb.BlobScope], Awaitable[BlobCaller]]) -> None:
+    Args:
+        authorize: Returns the caller of a request, or raises an error.
+        check_residency: Raises an error unless this server may store an upload with a residency.
+            Without it, an upload must not name one.
+    """
+
+    def __init__(
+        self,
+        authorize: Callable[[pb.BlobScope], Awaitable[BlobCaller]],
+        check_residency: Callable[[Residency], Awaitable[None]] | None = None,
+    ) -> None:
         self._authorize = authorize
+        self._check_residency = check_residency
 
     async def ReserveSpace(
         self, request: pb.ReserveSpaceRequest, context: Context
@@ -109,12 +123,15 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         async for chunk in requests:
             if upload is None:
                 access = await self._authorize(chunk.scope)
+                await self._admit_residency(chunk)
                 access.remaining_bytes = chunk.scope.remaining_bytes
                 if chunk.HasField("direct"):
                     return await self._upload_directly(access, chunk)
                 upload = await self._begin(access, chunk)
                 if upload.offset == upload.size and chunk.offset < upload.size:
                     break  # all data is already stored
+            elif chunk.HasField("residency"):
+                await self._admit_residency(chunk)
             if data := chunk.data:  # Each access copies it.
                 if chunk.offset:  # Other uploads grow meanwhile.
                     await access.admit(upload.sha256, upload.size, upload.offset)
@@ -125,6 +142,17 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         sha256, size = upload.sha256, upload.size
         await upload.finish(access.record)
         return pb.UploadBlobResponse(sha256=sha256, size_bytes=size)
+
+    async def _admit_residency(self, chunk: pb.UploadBlobRequest) -> None:
+        if self._check_residency is None:
+            if chunk.HasField("residency"):
+                remedy = "Upload to the federation, or to a region's gateway."
+                raise invalid("residency", "is not checked on this port", remedy=remedy)
+            return
+        residency = RESIDENCY.from_pb(chunk.residency)
+        if chunk.HasField("residency"):
+            validate(TaskSpec(run=RunSpec(command=("-",)), residency=residency))
+        await self._check_residency(residency)
 
     async def store_small(self, contents: Sequence[bytes], context: Context) -> None:
         """Store the caller's blobs as UploadBlob would, unless it has uploaded them before."""

@@ -2,10 +2,10 @@
 
 import asyncio
 import hashlib
-import json
 import os
 import subprocess
 from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -14,24 +14,29 @@ import pytest
 from devcluster.plan import ClusterPlan
 from intertie.api.federation.v1 import secret_service_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
-from intertie.api.federation.v1.blob_service_pb2 import UploadBlobRequest
+from intertie.api.federation.v1.blob_service_pb2 import StatBlobsRequest, UploadBlobRequest
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.secret_service_pb2_grpc import SecretServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.api.regional.v1.payload_service_pb2 import StorePayloadRequest
+from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceStub
 from intertie.base.clock import SystemIds
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.gateway import Scope
 from intertie.model.project import ProjectTrust
-from intertie.model.spec import PayloadRef, Placement, Residency, TaskSpec
+from intertie.model.spec import FileRef, PayloadRef, Placement, Residency, TaskSpec
 from intertie.rules.residency.payload import without_payload
+from intertie.sdk.calls.upload import Uploader
 from intertie.sdk.client import Client
 from intertie.sdk.connection import Connection
 from intertie.sdk.projects import ProjectClient
+from intertie.wire.payloads import encode_payload
 from intertie.wire.tasks import spec_to_pb
 from tests.e2e.test_data_path import canaries, cli, found, leaked, received
 from tests.support.cluster import RealCluster, User, make_cluster, separate_regions
 from tests.support.node_examples import install_node_examples
+from tools.environment import ROOT
 
 pytestmark = pytest.mark.heavy
 
@@ -136,21 +141,18 @@ async def test_refusals_name_the_gateway_to_use(user: User) -> None:
             await read(server, "ReadTaskLogs", pb.ReadTaskLogsRequest(name=name))
 
 
+async def service_account(cluster: RealCluster) -> str:
+    create = "auth credential create job --role project/demo --location DE/DE-BE -o name"
+    return (await cli(cluster, "dev-admin", *create.split())).strip()
+
+
 async def node(
     cluster: RealCluster, directory: Path, *options: str, secret: str = "a-long-secret"
 ) -> subprocess.CompletedProcess[str]:
-    """Run `job/main.sh` of a directory with the Node example, as a user in Berlin."""
+    """Run `job/main.sh` of a directory with the Node example, as a service account in Berlin."""
     if not (directory / "examples").exists():
         install_node_examples(directory)
-    printed = await cli(cluster, "berlin", "auth", "context", "list", "-o", "json")
-    (context,) = (each for each in json.loads(printed)["contexts"] if each["name"] == "berlin")
-    variables = {
-        "FEDERATION": context["endpoint"],
-        "SERVER_NAME": context["server_name"],
-        "IDENTITY": context["identity"],
-        "PROJECT": "demo",
-        "TOKEN": secret,
-    }
+    variables = {"INTERTIE_CREDENTIAL": await service_account(cluster), "TOKEN": secret}
     command = "node examples/node/submit.mjs --dir job --out out --secret TOKEN ./main.sh"
     return await asyncio.to_thread(
         subprocess.run,
@@ -251,6 +253,69 @@ async def test_clients_refuse_a_spec_that_a_gateway_has_changed(
         assert task.spec.payload.regions == ("hamburg",)
     finally:
         lie.unlink()
+
+
+async def test_a_server_in_the_wrong_country_refuses_the_uploads_of_the_sdk(user: User) -> None:
+    federation, content = user.client.connection, os.urandom(100)
+    ref = FileRef(path="code", sha256=hashlib.sha256(content).hexdigest(), size=len(content))
+    china, berlin = (federation.gateway(each, Scope.UPLOAD, PARENT) for each in ("china", "berlin"))
+    for server in (federation, china):
+        with pytest.raises(IntertieError) as refused:
+            await Uploader(server, residency=GERMANY).upload({ref: content})
+        assert refused.value.reason is Reason.RESIDENCY_VIOLATION
+        request = StatBlobsRequest(sha256=[ref.sha256])
+        (stat,) = (await server.unary(BlobServiceStub, "StatBlobs", request)).blobs
+        assert (stat.exists, stat.size_bytes) == (False, 0)
+    assert await Uploader(berlin, residency=GERMANY).upload({ref: content}) == len(content)
+
+    spec = changed(user.spec("true", residency=GERMANY), payload=PayloadRef(salt="a" * 64))
+    store = StorePayloadRequest(parent=PARENT, serialized_spec=encode_payload(spec))
+    with pytest.raises(IntertieError, match="may not be stored in CN"):
+        await china.unary(PayloadServiceStub, "StorePayload", store)
+
+
+async def test_go_needs_one_secret_and_survives_a_restart_of_the_federation(
+    cluster: RealCluster, tmp_path: Path
+) -> None:
+    program, job, go_on = tmp_path / "submit", tmp_path / "job", cluster.layout.root / "go-on"
+    await asyncio.to_thread(subprocess.run, [ROOT / "examples/go/build.sh", program], check=True)
+    marks = canaries(str(tmp_path))
+    (job / "sub" / "hollow").mkdir(parents=True)
+    (job / "sub" / marks["workdir-name"]).write_text(marks["workdir"])
+    (job / "link").symlink_to(f"sub/{marks['workdir-name']}")
+    (job / "empty").touch()
+    (job / "large").write_bytes(large := os.urandom(3 << 19))
+    script = f"""
+        until test -e {go_on}; do sleep 0.1; done
+        test -d sub/hollow; cat empty link; cp empty large "$INTERTIE_OUTPUT_DIR"; {WRITE_500}
+    """
+    process = await asyncio.create_subprocess_exec(
+        *(program, "-dir", job, "-out", tmp_path / "out", "-within", "DE", "-max-rtt", "5s"),
+        *("sh", "-ec", script),
+        env={"INTERTIE_CREDENTIAL": await service_account(cluster)},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+    )
+    assert process.stderr is not None
+    try:
+        async with asyncio.timeout(180):
+            before = await process.stderr.readuntil(b"\nRUNNING")
+            (replica,) = cluster.description.replicas
+            cluster.crash(replica)
+            go_on.touch()
+            await asyncio.to_thread(cluster.heal)
+            log, after = await process.communicate()
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+    assert process.returncode == 0, before + after
+    assert b"got a certificate" in after
+    assert after.count(b"\nSUCCEEDED") == 1
+    assert log.decode() == marks["workdir"]
+    out = tmp_path / "out"
+    files = {str(f.relative_to(out)): f.read_bytes() for f in out.rglob("*") if f.is_file()}
+    assert files == FILES | {"empty": b"", "large": large}
+    assert not leaked(cluster, marks)
 
 
 async def test_outputs_of_runs_in_two_regions(cluster: RealCluster, user: User) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from edge_agent.supervisor.machine import procfs
 from intertie.base.values import changed
+from intertie.model.codes import EventReason
 from intertie.model.retry import RetryLimits
 from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.snapshot_choice import snapshot_notices
@@ -397,7 +398,7 @@ async def test_a_last_save_that_a_rank_could_not_reach_is_torn(
     procfs.send(server, signal.SIGSTOP)
     await evict(cluster, task)
     resumed = await user.wait_until(task, lambda found: len(found.runs) > 1, "the next run")
-    notice = dict(snapshot_notices(resumed))["CHECKPOINT_TORN"]
+    notice = dict(snapshot_notices(resumed))[EventReason.CHECKPOINT_TORN]
     (whole,) = re.findall(r"--resume-from (.*)`", notice)
     again = await user.submit(PRELUDE + script, gang=PAIR, resume_from=whole)
     assert await outputs(user, again) == ["old old"] * 2

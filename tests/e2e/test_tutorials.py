@@ -105,6 +105,11 @@ def test_the_node_client(shell: Shell) -> None:
 
 
 @pytest.mark.heavy
+def test_the_go_client(shell: Shell) -> None:
+    assert "\n42\n" in shell.follow("tasks/go.md")
+
+
+@pytest.mark.heavy
 def test_the_twin_tutorial(shell: Shell) -> None:
     output = shell.follow("operate/twin-tutorial.md")
     shell.run("grep -q data:image/svg+xml earnings.html")

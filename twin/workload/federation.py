@@ -22,6 +22,7 @@ from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import invalid
 from intertie.model import federation_session as protocol
+from intertie.model.codes import EventReason
 from intertie.model.features import declared_features
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority, TaskSpec
@@ -241,7 +242,9 @@ class FederationSimulation:
         for task in [store.live[id_] for id_ in store.ids_at(region)]:
             if task.region == region:
                 self._begin()
-                store.update(task, lifecycle.lose_run(task, self._timeline.now_ms, ""), "FENCED")
+                store.update(
+                    task, lifecycle.lose_run(task, self._timeline.now_ms, ""), EventReason.FENCED
+                )
 
     # --- events ----------------------------------------------------------------------------------
 

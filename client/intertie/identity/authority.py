@@ -201,21 +201,22 @@ def region_trust_pem(authority: Authority) -> bytes:
 
     The copy constrains only identities, not host names. Otherwise every node would reject the
     scheduler as soon as its certificate names a new host.
+
+    There are two such copies. The first names the federation's trust domain, as the federation root
+    does, for a joining node. That name breaks the copy's own constraint, which Go 1.19 checks. So
+    the second has no name.
     """
     if authority.region is None:
         return region_issuer(authority).trust_pem
     cert = authority.cert
-    # Like the federation root, it gives a joining node the federation's trust domain.
     uri = x509.UniformResourceIdentifier(f"spiffe://{authority.federation}")
     builder = (
         x509.CertificateBuilder()
         .subject_name(cert.subject)
         .issuer_name(cert.subject)
         .public_key(authority.key.public_key())
-        .serial_number(x509.random_serial_number())
         .not_valid_before(cert.not_valid_before_utc)
         .not_valid_after(cert.not_valid_after_utc)
-        .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
     )
     for extension in cert.extensions:
         if isinstance(extension.value, x509.NameConstraints):
@@ -223,7 +224,12 @@ def region_trust_pem(authority: Authority) -> bytes:
             builder = builder.add_extension(x509.NameConstraints(identities, None), critical=True)
         elif not isinstance(extension.value, x509.AuthorityKeyIdentifier):
             builder = builder.add_extension(extension.value, extension.critical)
-    return to_pem(builder.sign(authority.key, hashes.SHA256()), *authority.old_anchors)
+    named = builder.add_extension(x509.SubjectAlternativeName([uri]), critical=False)
+    copies = [
+        each.serial_number(x509.random_serial_number()).sign(authority.key, hashes.SHA256())
+        for each in (named, builder)
+    ]
+    return to_pem(*copies, *authority.old_anchors)
 
 
 def constrained_trust_pem(trust_pem: bytes, hosts: Sequence[str], now: Now) -> bytes:

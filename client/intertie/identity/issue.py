@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -52,8 +52,21 @@ def public_key_of_csr(csr_pem: bytes) -> ec.EllipticCurvePublicKey:
         raise invalid("csr_pem", "is not a PEM-encoded PKCS#10 request.") from exc
     if not signed:
         raise invalid("csr_pem", "is not signed by its own key.")
+    return _p256_key(key, "csr_pem")
+
+
+def public_key_of_pem(pem: bytes) -> ec.EllipticCurvePublicKey:
+    """Parse a P-256 SubjectPublicKeyInfo. Raises INVALID_FIELD for `public_key_pem`."""
+    try:
+        key = serialization.load_pem_public_key(pem)
+    except (ValueError, UnsupportedAlgorithm) as exc:
+        raise invalid("public_key_pem", "is not a PEM block of the type PUBLIC KEY.") from exc
+    return _p256_key(key, "public_key_pem")
+
+
+def _p256_key(key: object, field: str) -> ec.EllipticCurvePublicKey:
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise invalid("csr_pem", "must contain an ECDSA P-256 key.")
+        raise invalid(field, "must contain an ECDSA P-256 key.")
     return key
 
 

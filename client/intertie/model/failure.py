@@ -6,6 +6,7 @@ The rules that interpret them are in `intertie.rules.failure`.
 from enum import StrEnum
 
 from intertie.base.values import Value
+from intertie.model.codes import HoldCode
 from intertie.model.states import FailureClass, Outcome
 
 MAX_DIAGNOSIS_CHARS = 4_000
@@ -92,8 +93,9 @@ class Failure(Value, frozen=True, kw_only=True):
 
 
 class Held(Value, frozen=True, kw_only=True):
-    """Explains why a task is HELD and how to fix it."""
+    """Explains why a task is HELD and how to fix it. `code` is a `HoldCode`, or a newer one."""
 
+    code: str = HoldCode.UNRECORDED.value
     reason: str
     remedy: str
     since_ms: int

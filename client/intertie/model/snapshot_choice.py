@@ -7,6 +7,7 @@ import re
 
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
+from intertie.model.codes import EventReason
 from intertie.model.spec import Kind
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
 from intertie.model.stored_items import ItemKind, LocationState
@@ -126,20 +127,20 @@ def with_selected(task: Task, selector: str) -> Task:
     return changed(task, checkpoint=ref, copies=tuple(c for c in task.copies if c.has(ref)))
 
 
-def snapshot_notices(task: Task) -> list[tuple[str, str]]:
+def snapshot_notices(task: Task) -> list[tuple[EventReason, str]]:
     """Return an event reason and a message for each run that lost work, and for a failure."""
     if task.spec is not None and task.spec.kind in (Kind.WORKSPACE, Kind.SERVICE):
         return []
     notices = []
     for run in task.runs:
         if is_torn(run):
-            notices.append(("CHECKPOINT_TORN", _torn_text(task, run)))
+            notices.append((EventReason.CHECKPOINT_TORN, _torn_text(task, run)))
         elif text := _trial_text(task, run):
-            notices.append(("CHECKPOINT_TORN", text))
+            notices.append((EventReason.CHECKPOINT_TORN, text))
         if not is_torn(run) and run.outcome in _INTERRUPTIONS and (text := _lost_text(task, run)):
-            notices.append(("WORK_LOST", text))
+            notices.append((EventReason.WORK_LOST, text))
     if hint := _load_hint(task):
-        notices.append(("CHECKPOINT_SUSPECT", hint))
+        notices.append((EventReason.CHECKPOINT_SUSPECT, hint))
     return notices
 
 

@@ -641,7 +641,10 @@ class Task(Value, frozen=True, kw_only=True):
 
 
 class TaskEvent(Value, frozen=True, kw_only=True):
-    """A change of a task, as shown by `task events`. `before` is None for the creation."""
+    """A change of a task, as shown by `task events`.
+
+    `before` is None for the creation. `reason` is an `EventReason`, or a newer one.
+    """
 
     task: str
     at_ms: int

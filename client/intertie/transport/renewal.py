@@ -183,8 +183,9 @@ def self_renewal(
     )
 
 
-def _pins(pem: bytes) -> set[str]:
-    return {root_pin(cert) for cert in x509.load_pem_x509_certificates(pem)}
+def _pins(pem: bytes) -> list[str]:
+    """Keep duplicates, so that an identity that lacks one copy of an anchor is outdated."""
+    return sorted(root_pin(cert) for cert in x509.load_pem_x509_certificates(pem))
 
 
 def hosts_of(cert_pem: bytes) -> tuple[str, ...]:

@@ -13,6 +13,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.values import changed
+from intertie.model.codes import EventReason
 from intertie.model.stored_items import ItemKind, StoredItem
 from intertie.model.task import Task
 
@@ -239,4 +240,4 @@ class CopyAttempts:
         reported = self.state(task).reported
         if (region, code) not in reported:
             reported.add((region, code))
-            self._catalog.record_event(task, "COPY_FAILED", message)
+            self._catalog.record_event(task, EventReason.COPY_FAILED, message)

@@ -23,6 +23,7 @@ from federation.domain.rows import CATALOG, DONE, INDEX, scope_of
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
+from intertie.model.codes import EventReason
 from intertie.model.names import TaskName, order_of_id
 from intertie.model.stored_items import StoredItem
 from intertie.model.task import Task
@@ -111,11 +112,13 @@ class DataCatalog:
             self._remember(task.id, task)
         return task
 
-    def save(self, task: Task, after: Task, reason: str = "", message: str = "") -> None:
+    def save(
+        self, task: Task, after: Task, reason: EventReason | None = None, message: str = ""
+    ) -> None:
         """Store changed locations of a task that is in memory, with an event if it has a reason."""
         if not task.is_final:
             after = changed(after, version=task.version + 1)
-            self._tasks.update(task, after, reason)
+            self._tasks.update(task, after, reason or EventReason.COPIES_CHANGED)
         else:
             assert self._loaded.get(task.id) is task, "the change is based on a stale value"
             after = self._with_all_items(after)
@@ -128,7 +131,7 @@ class DataCatalog:
         if reason:
             self.record_event(after, reason, message)
 
-    def record_event(self, task: Task, reason: str, message: str) -> None:
+    def record_event(self, task: Task, reason: EventReason, message: str) -> None:
         """Add an event to a live or final task."""
         self._tasks.record_event(task, task, reason, message)
 

@@ -29,6 +29,7 @@ from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import Reason
+from intertie.model.codes import EventReason
 from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.states import TaskState
 from intertie.model.stored_items import ItemKind, LocationState, StoredItem
@@ -157,7 +158,7 @@ class CheckpointCopies:
                 after = with_copy(task, region, CheckpointCopy(origin=copy.origin))
                 is_gone = self.regions.is_gone(region)
                 message = f"{region} is gone, with its copy of snapshot {stored.step}"
-                self.catalog.save(task, after, "COPY_LOST" if is_gone else "", message)
+                self.catalog.save(task, after, EventReason.COPY_LOST if is_gone else None, message)
                 return
             if not self.regions.is_connected(region):
                 continue
@@ -252,7 +253,7 @@ class CheckpointCopies:
             after = without_lost_snapshots(with_item(after, item), self.regions)
         is_first = old is None or old.checkpoint is None or old.is_abandoned
         message = f"{destination} has a copy of snapshot {stored.step}"
-        self.catalog.save(task, after, "CHECKPOINT_COPIED" if is_first else "", message)
+        self.catalog.save(task, after, EventReason.CHECKPOINT_COPIED if is_first else None, message)
 
     def _on_failure(self, task: Task, transfer: CopyTransfer, code: str, text: str) -> None:
         region, source = transfer.destination, transfer.source
@@ -263,7 +264,7 @@ class CheckpointCopies:
         if code == COPY_MISSING and old is not None and old.checkpoint is not None:
             message = f"{region} no longer has its copy of snapshot {old.checkpoint.step}"
             after = with_copy(task, region, CheckpointCopy(origin=old.origin))
-            self.catalog.save(task, after, "COPY_LOST", message)
+            self.catalog.save(task, after, EventReason.COPY_LOST, message)
             return
         is_skipped = False
         if code in BAD_DATA and source is not None:

@@ -34,6 +34,7 @@ from federation.domain.rows import INDEX
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
+from intertie.model.codes import EventReason
 from intertie.model.stored_items import ItemKind, LocationState
 from intertie.model.task import CheckpointCopy, Task
 
@@ -293,7 +294,7 @@ class Departures:
             self._catalog.save(task, after)
         if parts:
             message = f"{region} is gone and did not hand over {', '.join(parts)}"
-            self._catalog.record_event(task, "DATA_LEFT_BEHIND", message)
+            self._catalog.record_event(task, EventReason.DATA_LEFT_BEHIND, message)
 
 
 def _read_of(region: str) -> ReadCatalog:

@@ -27,6 +27,7 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import Reason, error
+from intertie.model.codes import EventReason
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.stored_items import ItemKind, LocationState
 from intertie.model.task import CheckpointCopy, CheckpointRef, Task
@@ -218,5 +219,5 @@ class CopyFallback:
         message += f" in {location.region}"
         if location.position != (ref.token, ref.step):
             message += f", which is {describe_age(location.checkpoint, ref)}"
-        self._tasks.update(task, after, "")
-        self._tasks.record_event(task, after, "CHECKPOINT_COPY_USED", message)
+        self._tasks.update(task, after, EventReason.COPIES_CHANGED)
+        self._tasks.record_event(task, after, EventReason.CHECKPOINT_COPY_USED, message)

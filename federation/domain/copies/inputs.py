@@ -17,6 +17,7 @@ from federation.domain.rows import DONE, scope_of
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from intertie.model.arrays import array_id_of
+from intertie.model.codes import EventReason
 from intertie.model.dependencies import input_tasks
 from intertie.model.lost_outputs import describe_loss, resubmit_command
 from intertie.model.states import TaskState, WaitReason
@@ -179,7 +180,7 @@ class TaskInputs:
             if not upstream.is_truncated:
                 upstream.is_truncated = True
                 reader = self._tasks.live[min(upstream.readers)]
-                self._tasks.record_event(reader, reader, "COPY_FAILED", message)
+                self._tasks.record_event(reader, reader, EventReason.COPY_FAILED, message)
 
 
 def _wait(task: Task, loss: str, advice: str) -> Wait:

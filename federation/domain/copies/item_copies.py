@@ -24,6 +24,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.values import changed
 from intertie.errors import Reason
+from intertie.model.codes import EventReason
 from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.outputs import continued_runs, runs_with_outputs
 from intertie.model.stored_items import (
@@ -201,7 +202,7 @@ class ItemCopies:
             item = item.with_location(transfer.recipient, LocationState.RETIRED)
             item = item.with_location(region, LocationState.PROVEN)
             message = f"{region} now keeps {describe_item(item)}"
-            self._save(task, item, f"{item.kind}_HANDED_OVER", message)
+            self._save(task, item, EventReason(f"{item.kind}_HANDED_OVER"), message)
             return
         self.attempts.confirm(task, region, item.run)
         old = item.location(region)
@@ -213,12 +214,12 @@ class ItemCopies:
                 item.with_location(region, old.state) if old.state in PRIMARY_STATES else copied
             )
             message = f"{region} has repaired {describe_item(item)} from another copy"
-            self._save(task, repaired, "DATA_REPAIRED", message)
+            self._save(task, repaired, EventReason.DATA_REPAIRED, message)
         elif old is not None and old.is_intact:
             self._save(task, copied)
         else:
             message = f"{region} has a copy of the outputs of run {item.run}"
-            self._save(task, copied, "OUTPUTS_COPIED", message)
+            self._save(task, copied, EventReason.OUTPUTS_COPIED, message)
 
     def _on_failure(
         self, task: Task, item: StoredItem, transfer: CopyTransfer, status: CopyStatus
@@ -237,7 +238,7 @@ class ItemCopies:
             message = f"{transfer.recipient} no longer has {what}"
             if is_ambiguous:
                 message = f"{what} has expired or is damaged, and is not handed over"
-            self._save(task, lost, "COPY_LOST", message)
+            self._save(task, lost, EventReason.COPY_LOST, message)
             return
         self.attempts.back_off(task, region, item.kind, item.run)
         message = f"{region} could not copy {what}: {status.message}"
@@ -253,7 +254,9 @@ class ItemCopies:
         if request.run and (location is None or not location.has_data):
             self.effects.send(transfer.destination, ReleaseCopy(task=request.task, run=request.run))
 
-    def _save(self, task: Task, item: StoredItem, reason: str = "", message: str = "") -> None:
+    def _save(
+        self, task: Task, item: StoredItem, reason: EventReason | None = None, message: str = ""
+    ) -> None:
         self.catalog.save(task, with_item(task, item), reason, message)
 
 

@@ -12,6 +12,7 @@ from federation.domain.events import DataLost
 from federation.domain.regions.runs import with_possible_durations
 from federation.domain.tasks.lifecycle import accept_late_checkpoint
 from intertie.base.values import changed
+from intertie.model.codes import EventReason
 from intertie.model.federation_session import RunUpdate
 from intertie.model.report_limits import within_limits
 from intertie.model.snapshot_choice import written_by
@@ -37,18 +38,21 @@ def record_loss(
         if not location.is_damaged or not all(map(regions.is_gone, item.intact_regions)):
             return
         item = item.with_location(region, location.state)
-        reason, message = "DATA_REPAIRED", f"{region} has all files of {what} again"
+        reason, message = EventReason.DATA_REPAIRED, f"{region} has all files of {what} again"
     elif loss.is_damaged:
         item = item.with_location(region, location.state, is_damaged=True)
-        reason, message = "DATA_DAMAGED", f"{region} has found damage in {what}"
+        reason, message = EventReason.DATA_DAMAGED, f"{region} has found damage in {what}"
         is_last = all(map(regions.is_gone, item.intact_regions))
         message += "; no copy is intact" if is_last else "; another copy is intact"
     else:
         # A new copy would push out the next one, so each wait is as long as the item's age.
         wait_ms = max(DAY_MS, now_ms - task.ended_ms) if task.is_final else DAY_MS
-        reason, message = "COPY_LOST", f"{region} needed space, and deleted its copy of {what}"
+        reason, message = (
+            EventReason.COPY_LOST,
+            f"{region} needed space, and deleted its copy of {what}",
+        )
         if location.state in PRIMARY_STATES and loss.kind is not ItemKind.RESULTS:
-            reason = "LAST_DISK_DROPPED"
+            reason = EventReason.LAST_DISK_DROPPED
             message = f"{region} needed space, and deleted the last disk of run {loss.run}"
         item = item.with_location(region, LocationState.LOST)
         item = changed(item, retry_ms=now_ms + wait_ms, problem=message)
@@ -70,7 +74,7 @@ def record_late_saves(
         catalog.save(task, after)
         return
     message = f"{region} is back, with snapshot {after.checkpoint.step} of the lost run"
-    catalog.save(task, after, "CHECKPOINT_RECOVERED", message)
+    catalog.save(task, after, EventReason.CHECKPOINT_RECOVERED, message)
 
 
 def record_replaced_checkpoint(
@@ -94,7 +98,9 @@ def record_replaced_checkpoint(
         return
     message = _replaced_message(region, epoch, f"snapshot {known.step}")
     item = changed(item.with_location(region, LocationState.LOST), problem=message)
-    catalog.save(task, without_lost_snapshots(with_item(task, item), regions), "COPY_LOST", message)
+    catalog.save(
+        task, without_lost_snapshots(with_item(task, item), regions), EventReason.COPY_LOST, message
+    )
 
 
 def record_forgotten_checkpoint(
@@ -116,7 +122,7 @@ def record_forgotten_checkpoint(
     message = f"{region} was restored from a backup, and may lack snapshot {ref.step}"
     item = item.with_location(region, LocationState.ORIGINAL, is_damaged=True)
     after = without_lost_snapshots(with_item(task, item), regions)
-    catalog.save(task, after, "DATA_DAMAGED", message)
+    catalog.save(task, after, EventReason.DATA_DAMAGED, message)
 
 
 def record_replaced_disk(catalog: DataCatalog, task: Task, region: str, update: RunUpdate) -> None:
@@ -134,7 +140,7 @@ def record_replaced_disk(catalog: DataCatalog, task: Task, region: str, update: 
         return
     message = _replaced_message(region, epoch, "its last disk")
     item = changed(item.with_location(region, LocationState.LOST), problem=message)
-    catalog.save(task, with_item(task, item), "COPY_LOST", message)
+    catalog.save(task, with_item(task, item), EventReason.COPY_LOST, message)
 
 
 def _run_at(task: Task, region: str, epoch: Epoch) -> Run | None:

@@ -14,6 +14,7 @@ from federation.domain.effects import ReadCatalog
 from federation.domain.regions.registry import RegionRecord, RegionRegistry
 from federation.domain.rows import INDEX
 from intertie.base.values import changed
+from intertie.model.codes import EventReason
 from intertie.model.stored_items import ItemKind
 from intertie.model.task import Task
 
@@ -56,4 +57,6 @@ class RestoredRegions:
                 damaged = item.with_location(region, own.state, is_damaged=True)
                 message = f"{region} was restored from a backup, and may lack {describe_item(item)}"
                 current = self._catalog.current(task)
-                self._catalog.save(current, with_item(current, damaged), "DATA_DAMAGED", message)
+                self._catalog.save(
+                    current, with_item(current, damaged), EventReason.DATA_DAMAGED, message
+                )

@@ -22,6 +22,7 @@ from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.errors import Reason, error
+from intertie.model.codes import EventReason
 from intertie.model.federation_session import (
     CancelRun,
     InventoryEntry,
@@ -164,7 +165,7 @@ class InventoryReconciler:
             self._resend(task, run)
         if task.state is TaskState.UNKNOWN and entry.state is not RunState.ENDED:
             after = lifecycle.confirm_run(task, entry.state, self._effects.now.utc_ms)
-            self._tasks.update(task, after, "RECONNECTED", actor=task.region)
+            self._tasks.update(task, after, EventReason.RECONNECTED, actor=task.region)
 
     def _evict_if_unable_to_start(self, task: Task, run: Run) -> None:
         """A region returns queued runs below `min_generation`, but placed ones would wait."""
@@ -195,9 +196,11 @@ class InventoryReconciler:
         message = f"{task.region} no longer reports a run that it had accepted"
         if task.state is not TaskState.UNKNOWN:
             after = lifecycle.transition(task, TaskState.UNKNOWN, now.utc_ms)
-            self._tasks.update(task, after, "MISSING", message)
+            self._tasks.update(task, after, EventReason.MISSING, message)
             return
         missing_ms = (now.boot_ns - since_ns) // NS_PER_MS
         lease_ms = max(self._timing.lease_ms, self._registry.records[task.region].lease_ms)
         if lifecycle.is_movable(task) and missing_ms >= self._timing.lease_wait_ms(lease_ms):
-            self._tasks.update(task, lifecycle.lose_run(task, now.utc_ms, message), "LOST")
+            self._tasks.update(
+                task, lifecycle.lose_run(task, now.utc_ms, message), EventReason.LOST
+            )

@@ -21,6 +21,7 @@ from federation.domain.tasks.recovery import (
 )
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
+from intertie.model.codes import EventReason
 from intertie.model.federation_session import (
     AssignAck,
     CancelRun,
@@ -96,7 +97,7 @@ class RunTracker:
                 message=message,
                 region=region,
             )
-        self._tasks.update(task, after, "REJECTED", message, actor=region)
+        self._tasks.update(task, after, EventReason.REJECTED, message, actor=region)
         if task.state is not TaskState.CANCELLING:
             self._record_refusal(after, region, reason)
 
@@ -145,7 +146,9 @@ class RunTracker:
         if update.started_ms and not run.started_ms:
             self._router.refusals.on_run_started(region)
         if fallback := explain_fallback(task, run, update):
-            self._tasks.record_event(task, task, "CHECKPOINT_FALLBACK", fallback, actor=region)
+            self._tasks.record_event(
+                task, task, EventReason.CHECKPOINT_FALLBACK, fallback, actor=region
+            )
         if update.state is RunState.ENDED:
             self._on_end(task, run, update)
             return
@@ -153,7 +156,7 @@ class RunTracker:
         if after.run == run and after.state is task.state:
             return
         retries = explain_retries(task, run, update)
-        reason = "RECOVERY" if retries else update.state.value
+        reason = EventReason.RECOVERY if retries else EventReason(update.state)
         self._tasks.update(task, after, reason, retries or update.message, actor=region)
         if task.state is TaskState.CANCELLING:
             send_cancel(self._effects, after)
@@ -235,7 +238,7 @@ class RunTracker:
         if update.outcome is Outcome.REJECTED and not after.is_final:
             after = lifecycle.exclude_region(after, region)
         texts = explain_retries(task, run, update), explain_end(run, update, recovery, after)
-        reason, detail = str(update.outcome), " ".join(filter(None, texts))
+        reason, detail = EventReason(str(update.outcome)), " ".join(filter(None, texts))
         if run.state in (RunState.ASSIGNED, RunState.QUEUED):
             self._ledger.settle_if_unused(task.id, after.runs[-1])
         hourly_nanos = self.settle(region, update, is_current=True)
@@ -243,7 +246,7 @@ class RunTracker:
             prices = self._router.prices.of(region, task.price_epoch)
             shortfall = self._ledger.shortfall(after, hourly_nanos, prices)
             if shortfall is not None and shortfall.final:
-                reason, detail = "BUDGET_EXHAUSTED", shortfall.message
+                reason, detail = EventReason.BUDGET_EXHAUSTED, shortfall.message
                 after = lifecycle.fail_for_budget(after, detail, now_ms)
         self._tasks.update(task, after, reason, detail, actor=region)
         if is_refusal or update.outcome is Outcome.REJECTED:
@@ -273,7 +276,7 @@ class RunTracker:
             return
         after = lifecycle.exclude_nodes(task, region, update, self._effects.now.utc_ms)
         if after is not task:
-            self._tasks.update(task, after, "NODES_EXCLUDED", actor=region)
+            self._tasks.update(task, after, EventReason.NODES_EXCLUDED, actor=region)
 
     # --- grants ----------------------------------------------------------------------------------
 

@@ -22,6 +22,7 @@ from federation.domain.tasks.lifecycle import is_movable
 from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
+from intertie.model.codes import EventReason
 from intertie.model.disconnect import disconnect_policy, is_autonomous
 from intertie.model.project import Project
 from intertie.model.spec import TaskSpec
@@ -139,11 +140,13 @@ class UnreachableRegions:
             message = f"{task.region} is unreachable"
             if not is_movable(task):
                 message += f". The task waits for it. {fence_advice(after)}."
-            self._tasks.update(task, after, "UNREACHABLE", message)
+            self._tasks.update(task, after, EventReason.UNREACHABLE, message)
             task = after
         if self._is_move_due(task) and self._may_reschedule(now.boot_ns):
             message = f"{task.region} was unreachable until its lease expired"
-            self._tasks.update(task, lifecycle.lose_run(task, now.utc_ms, message), "LOST")
+            self._tasks.update(
+                task, lifecycle.lose_run(task, now.utc_ms, message), EventReason.LOST
+            )
 
     def _seen_ms(self, region: str) -> int:
         """Return the UTC time of a region's last message, or 0 if this replica has had none."""

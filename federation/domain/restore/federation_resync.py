@@ -17,6 +17,7 @@ from federation.domain.tasks.assignment import store_grant
 from federation.domain.tasks.billing.ledger import ReservationLedger
 from federation.domain.tasks.store import TaskStore
 from intertie.billing.metering.grant import grant_sha256, parse_grant
+from intertie.model.codes import EventReason
 from intertie.model.federation_session import ResyncPage, ResyncRun
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome
@@ -103,6 +104,6 @@ class FederationResync:
         )
         after = lifecycle.adopt_run(task, run, self._effects.now.utc_ms)
         message = "assigned after the restored backup was taken"
-        self._tasks.update(task, after, "RESYNCED", message, actor=region)
+        self._tasks.update(task, after, EventReason.RESYNCED, message, actor=region)
         if (old := task.live_run) is not None:
             self._runs.stop_stale_run(old.region, str(task.name), old.token, old.state)

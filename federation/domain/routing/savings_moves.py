@@ -26,6 +26,7 @@ from federation.domain.tasks.preparations import TaskPreparations
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
+from intertie.model.codes import EventReason
 from intertie.model.federation_session import CancelRun, Offer, OfferRequest
 from intertie.model.pool import ResourceRequest
 from intertie.model.preparations import has_slow_staging
@@ -284,7 +285,7 @@ class SavingsMoves:
     def _store_move(self, task: Task, region: str, reason: str) -> None:
         runs = (*task.runs[:-1], changed(task.runs[-1], move_to=region, move_reason=reason))
         after = lifecycle.transition(task, task.state, self.effects.now.utc_ms, runs=runs)
-        self.tasks.update(task, after, "MOVING")
+        self.tasks.update(task, after, EventReason.MOVING)
 
 
 def seeks_savings(spec: TaskSpec) -> bool:

@@ -31,6 +31,7 @@ from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
+from intertie.model.codes import EventReason
 from intertie.model.federation_session import StartMove
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport
 from intertie.model.services import (
@@ -392,7 +393,9 @@ class ServiceController:
         for id_ in lost:
             if spec_of(live[id_]).tolerance.on_disconnect is None:
                 self._cancel(id_, message)
-                self._tasks.update(live[id_], lose_run(live[id_], now.utc_ms, message), "LOST")
+                self._tasks.update(
+                    live[id_], lose_run(live[id_], now.utc_ms, message), EventReason.LOST
+                )
 
     def _scale(
         self, service: Service, observed: _Observed, revision: Revision, replicas: Sequence[Replica]

@@ -24,6 +24,7 @@ from intertie.model.arrays import (
     new_member,
     uncreated_member,
 )
+from intertie.model.codes import EventReason
 from intertie.model.states import TASK_FINAL, FailureClass, TaskState, WaitReason
 from intertie.model.task import ArrayStatus, Task, Wait
 
@@ -169,7 +170,7 @@ class Arrays:
             after = changed(array, failure_class=failure, message=message)
         members.fatal = None
         self._fill(after, members)
-        return self._store(array, after, "MEMBERS")
+        return self._store(array, after, EventReason.MEMBERS)
 
     def _fill(self, array: Task, members: _Members) -> None:
         queued = members.counts[TaskState.PENDING] - len(members.waiting)
@@ -201,7 +202,9 @@ class Arrays:
             position += 1
         members.status = changed(status, created=position, skipped=tuple(sorted(skipped)))
 
-    def _store(self, array: Task, after: Task, reason: str, actor: str | None = None) -> Task:
+    def _store(
+        self, array: Task, after: Task, reason: EventReason, actor: str | None = None
+    ) -> Task:
         members, now_ms = self._arrays[array.id], self._effects.now.utc_ms
         status, state = _summarize(after, members)
         if after is array and (status, state) == (array.members, array.state):
@@ -227,7 +230,9 @@ class Arrays:
     def cancel(self, array: Task, reason: str, actor: str, with_target: bool) -> Task:
         """Stop creating members. The caller has cancelled the live ones."""
         after = changed(array, state=TaskState.CANCELLING, cancel_reason=reason, failure_class=None)
-        return self._store(array, changed(after, ends_with_target=with_target), "CANCEL", actor)
+        return self._store(
+            array, changed(after, ends_with_target=with_target), EventReason.CANCEL, actor
+        )
 
     def add_replica(self, revision: Task, region: str) -> None:
         """Create a replica of a service in `region`, unless its project may queue no more tasks."""

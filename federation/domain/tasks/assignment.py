@@ -37,6 +37,7 @@ from federation.domain.timing import MAX_GRANT_MS
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.billing.metering.grant import Grant, grant_sha256, parse_grant
+from intertie.model.codes import EventReason
 from intertie.model.federation_session import CancelRun, LastSeenRun, Offer
 from intertie.model.names import shard_of_id
 from intertie.model.run_record import image_origins
@@ -154,7 +155,7 @@ class Assigner:
             self._funds.put(changed(hold, grant=sha256, granted_ms=budget_ms))
         after = lifecycle.with_grant(after, sha256, request.max_share)
         after = lifecycle.with_decision(after, decision)
-        self._tasks.update(task, after, "ASSIGNED", _assigned_message(after))
+        self._tasks.update(task, after, EventReason.ASSIGNED, _assigned_message(after))
         encoded = grant.encode()
         store_grant(self._effects, task.id, encoded)
         self._send(after, offer.id, encoded, grant.payer)
@@ -254,7 +255,7 @@ class Assigner:
         now = self._effects.now
         if shortfall.final:
             after = lifecycle.fail_for_budget(task, shortfall.message, now.utc_ms)
-            self._tasks.update(task, after, "BUDGET_EXHAUSTED", shortfall.message)
+            self._tasks.update(task, after, EventReason.BUDGET_EXHAUSTED, shortfall.message)
             return
         wait = Wait(
             reason=WaitReason.BUDGET,

@@ -21,6 +21,7 @@ from federation.domain.tasks import lifecycle
 from federation.domain.tasks.queue import NEVER
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
+from intertie.model.codes import EventReason
 from intertie.model.inputs import FEDERATION
 from intertie.model.spec import IfUnavailable
 from intertie.model.states import FailureClass, RegionState, TaskState, WaitReason
@@ -28,7 +29,6 @@ from intertie.model.task import Task, Wait
 from intertie.model.units import HOUR_MS
 from intertie.model.workspaces import older_home_command
 
-ABANDONED = "CHECKPOINT_ABANDONED"
 """The reason of the event with which a task starts from the beginning."""
 _FIRST_RETRY_MS = 5_000
 _MAX_FETCH_RETRY_MS = 5 * 60_000
@@ -261,7 +261,7 @@ class CheckpointWaits:
             if (waiting := self._waiting.get(task_id)) is not None:
                 task, wait = self._tasks.live[task_id], waiting.wait
                 message = f"{wait.detail.rstrip('.')}. The task {wait.next}."
-                self._tasks.record_event(task, task, "CHECKPOINT_UNAVAILABLE", message)
+                self._tasks.record_event(task, task, EventReason.CHECKPOINT_UNAVAILABLE, message)
         self._unreported.clear()
         return restarted
 
@@ -287,8 +287,10 @@ class CheckpointWaits:
             return
         after = lifecycle.give_up_checkpoint(task, self._effects.now.utc_ms)
         why = f"{why.rstrip('.')}, and checkpoint.if_unavailable is restart"
-        self._tasks.update(task, after, ABANDONED)
-        self._tasks.record_event(task, after, ABANDONED, explain_restart(task, why))
+        self._tasks.update(task, after, EventReason.CHECKPOINT_ABANDONED)
+        self._tasks.record_event(
+            task, after, EventReason.CHECKPOINT_ABANDONED, explain_restart(task, why)
+        )
 
 
 def explain_restart(task: Task, why: str) -> str:

@@ -11,6 +11,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
+from intertie.model.codes import EventReason
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 
@@ -80,7 +81,7 @@ class Deadlines:
         message = "its deadline passed while it waited"
         now_ms = self._effects.now.utc_ms
         after = lifecycle.fail_pending(task, FailureClass.TIME_LIMIT, message, now_ms)
-        self._tasks.update(task, after, "DEADLINE", message)
+        self._tasks.update(task, after, EventReason.DEADLINE, message)
 
 
 def remaining_ms(task: Task, now_ms: int) -> int:

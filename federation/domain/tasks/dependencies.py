@@ -16,6 +16,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.arrays import array_id_of, format_summary, uncreated_member
+from intertie.model.codes import EventReason
 from intertie.model.dependencies import satisfies, upstreams_of
 from intertie.model.states import FailureClass, TaskState, WaitReason
 from intertie.model.task import Producer, Task, Wait
@@ -116,11 +117,11 @@ class Dependencies:
             after = lifecycle.transition(
                 _with_producer(task, upstream), task.state, now_ms, queued_ms=now_ms
             )
-            self._tasks.update(task, after, "UPSTREAM_SUCCEEDED")
+            self._tasks.update(task, after, EventReason.UPSTREAM_SUCCEEDED)
             detail = name_of(upstream)
             if upstream.members is not None and upstream.state is not TaskState.SUCCEEDED:
                 detail += f" ({format_summary(upstream.members, upstream.state)})"
-            self._tasks.record_event(task, after, "UPSTREAM_SUCCEEDED", detail)
+            self._tasks.record_event(task, after, EventReason.UPSTREAM_SUCCEEDED, detail)
             return after
         problem, failed = _failure(upstream)
         remedy = f"To continue both: intertie task retry {failed}"
@@ -130,7 +131,7 @@ class Dependencies:
         pending = lifecycle.retry(task, now_ms) if is_held else task
         after = lifecycle.fail_pending(pending, FailureClass.UPSTREAM, message, now_ms)
         after = changed(after, failed_upstream=failed)
-        self._tasks.update(task, after, "UPSTREAM_FAILED", message)
+        self._tasks.update(task, after, EventReason.UPSTREAM_FAILED, message)
         return after
 
 

@@ -25,6 +25,7 @@ from federation.domain.tasks.queue import NEVER, DelayedTask, TaskQueue
 from federation.domain.tasks.spread import RegionSpread
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
+from intertie.model.codes import EventReason, HoldCode
 from intertie.model.failure import Held
 from intertie.model.inputs import items_of
 from intertie.model.states import FailureClass, Outcome, Party, TaskState, WaitReason
@@ -142,6 +143,7 @@ class Enqueuer:
         self._effects.emit(FederationAlarm(kind="internal_error", message=message, cause=error))
         now_ms = self._effects.now.utc_ms
         held = Held(
+            code=HoldCode.ROUTING_FAILED,
             reason="its routing caused an internal error",
             remedy="ask an administrator to report the error in the federation's log",
             since_ms=now_ms,
@@ -149,7 +151,7 @@ class Enqueuer:
         for task_id in task_ids:
             self._queue.remove(task_id)
             self._queue.remove_movable(task_id)
-            self._hold_if_pending(task_id, held, "ROUTING_FAILED")
+            self._hold_if_pending(task_id, held, EventReason.ROUTING_FAILED)
 
     @property
     def has_restored_tasks(self) -> bool:
@@ -160,15 +162,16 @@ class Enqueuer:
         """Hold the tasks that are ready to run, but may have run since the restored backup."""
         while self._restored:
             held = Held(
+                code=HoldCode.RESTORED,
                 reason="it was restored from a backup, and may have run or been cancelled since",
                 remedy="check that a second run does no harm",
                 since_ms=self._effects.now.utc_ms,
             )
             task = self._tasks.live.get(self._restored.pop())
             if task is not None and self._resync.has_lost_history(task):
-                self._hold_if_pending(task.id, held, "RESTORED")
+                self._hold_if_pending(task.id, held, EventReason.RESTORED)
 
-    def _hold_if_pending(self, task_id: str, held: Held, reason: str) -> None:
+    def _hold_if_pending(self, task_id: str, held: Held, reason: EventReason) -> None:
         task = self._tasks.live.get(task_id)
         if task is not None and task.state is TaskState.PENDING:
             after = lifecycle.transition(

@@ -26,6 +26,7 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.codes import EventReason
 from intertie.model.failure import Attestation
 from intertie.model.federation_session import CancelRun
 from intertie.model.states import RunState, TaskState, WaitReason
@@ -58,7 +59,7 @@ class RunFences:
         regions = [run.region for run in task.runs if run.may_be_alive and not event.by_user]
         settled = [region for region in regions if self.ledger.settle_fenced(region, task.id)]
         if settled:
-            self.tasks.record_event(task, task, "FENCED", event.reason, actor=event.actor)
+            self.tasks.record_event(task, task, EventReason.FENCED, event.reason, actor=event.actor)
             return task
         if (rejection := self._check(task, by_user=event.by_user)) is not None:
             raise rejection
@@ -71,7 +72,7 @@ class RunFences:
             after = lifecycle.lose_run(task, now_ms, message, attestation)
         assert any(run.attestation == attestation for run in after.runs), "attestation was dropped"
         assert after.is_final or after.region != task.region, "a lost run must release its region"
-        self.tasks.update(task, after, "FENCED", event.reason, actor=event.actor)
+        self.tasks.update(task, after, EventReason.FENCED, event.reason, actor=event.actor)
         if (record := self.registry.records.get(task.region)) is not None:
             self.on_region_change(None, record)
         return after

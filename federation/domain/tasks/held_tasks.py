@@ -5,6 +5,7 @@ on different nodes. A manual retry or change may fix both. Errors in the program
 task FAILED at once (see `intertie.rules.failure.recovery`).
 """
 
+from intertie.model.codes import HoldCode
 from intertie.model.failure import EvidenceSource, Failure, Held
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.sharing import CHECKPOINT_DIRECTORY, OUTPUT_DIRECTORY, UNEVEN_SAVES
@@ -34,12 +35,14 @@ def evaluate_hold(task: Task, failure: FailureClass | None, now_ms: int) -> Held
     signature = repeated_signature(failures)
     max_attempts = task.spec.tolerance.max_attempts
     if signature:
+        code = HoldCode.REPEATED_FAILURE
         locations = sorted({f.location for f in failures if f.signature == signature})
         reason = (
             f"it fails the same way on different nodes, so the cause is the task: {signature} on "
         )
         reason += ", ".join(locations)
     elif task.attempts >= max_attempts:
+        code = HoldCode.ATTEMPTS_EXHAUSTED
         reason = (
             f"its {max_attempts} attempts are used up"
             if max_attempts > 1
@@ -51,6 +54,7 @@ def evaluate_hold(task: Task, failure: FailureClass | None, now_ms: int) -> Held
     rule_action = last.action if last is not None and last.source is EvidenceSource.LOG else ""
     is_node_fault = failure is FailureClass.ENVIRONMENT and failures and failures[-1].is_node_fault
     return Held(
+        code=code,
         reason=reason,
         remedy=NODE_FAULT if is_node_fault else rule_action or remedy(failure),
         since_ms=now_ms,
@@ -66,6 +70,7 @@ def fallback_hold(task: Task, now_ms: int) -> Held | None:
     if sum(map(is_torn, runs)) < MAX_FALLBACKS or len(steps) > 1:
         return None
     return Held(
+        code=HoldCode.SAVES_INTERRUPTED,
         reason=f"{MAX_FALLBACKS} runs in a row were stopped within a save, and made no progress",
         remedy="see which file is cut off (intertie task checkpoint --last-disk); it may need a "
         "longer checkpoint.write_time, or an entry in checkpoint.ignore",
@@ -82,6 +87,7 @@ def uneven_saves_hold(task: Task, now_ms: int) -> Held | None:
     if task.spec is not None and task.spec.run.setup:
         caveat = " (all ranks then run run.setup in one directory, so let only rank 0 write there)"
     return Held(
+        code=HoldCode.UNEVEN_SAVES,
         reason=f"{UNEVEN_SAVES}, and each would get back only its own",
         remedy=f"repeat your `intertie submit` with `--resume-from {task.id} --set "
         f"'gang.shared=[., {OUTPUT_DIRECTORY}, {CHECKPOINT_DIRECTORY}]'`{caveat}; or if no rank "
@@ -97,6 +103,7 @@ def partial_disk_hold(task: Task, now_ms: int) -> Held | None:
         return None
     command = f"intertie submit FILE --resume-from {task.id}@{run.n}:last-disk"
     return Held(
+        code=HoldCode.PARTIAL_DISK,
         reason=f"only a part of the disk of run {run.n} could be saved. To continue with its "
         f"saves, list the rest in checkpoint.ignore, and run `{command}`",
         remedy="accept that it restarts without those saves",
@@ -115,6 +122,7 @@ def cut_outputs_hold(task: Task, now_ms: int) -> Held | None:
     names = ", ".join(filter(None, cut)) or "an output"  # A restricted task's are redacted.
     command = f"intertie task retry {task.id}"
     return Held(
+        code=HoldCode.CUT_OUTPUTS,
         reason=f"an interruption has cut off {names}, and the program has ended without writing "
         f"it again. `{command}` removes it and runs the task again; `{command} --accept-outputs` "
         "lets the task succeed as it is",
@@ -135,6 +143,7 @@ def wall_time_hold(task: Task, now_ms: int) -> Held | None:
     if count < MAX_WALL_TIMES:
         return None
     return Held(
+        code=HoldCode.WALL_TIME,
         reason=f"{count} runs reached the wall time of their pilots without a new checkpoint",
         remedy="save to $INTERTIE_CHECKPOINT_DIR, or set estimate.duration so that it gets a node "
         "with enough time",
@@ -144,13 +153,16 @@ def wall_time_hold(task: Task, now_ms: int) -> Held | None:
 
 def workspace_hold(task: Task, result: TaskState, now_ms: int) -> Held:
     """Return why a workspace has stopped, where another task would end with `result`."""
+    code = HoldCode.WORKSPACE_ENDED
     reason = task.message or "its command has ended"
     advice = f"intertie workspace start {task.display_name}"
     if result is TaskState.CANCELLED:
+        code = HoldCode.WORKSPACE_STOPPED
         reason = task.cancel_reason or "it was stopped"
     elif result is TaskState.FAILED:
+        code = HoldCode.WORKSPACE_FAILED
         advice = f"{remedy(task.failure_class)}, then {advice}"
-    return Held(reason=reason, remedy=advice, since_ms=now_ms)
+    return Held(code=code, reason=reason, remedy=advice, since_ms=now_ms)
 
 
 def failures_of(task: Task) -> tuple[Failure, ...]:

@@ -14,6 +14,7 @@ from federation.domain.tasks.links import TaskLinks, has_run, is_up
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
+from intertie.model.codes import EventReason
 from intertie.model.federation_session import CancelRun
 from intertie.model.links import targets_of
 from intertie.model.spec import Link
@@ -163,7 +164,7 @@ class LinkController:
             result = self._results.get(target_id)
             if result is not None and result.state is TaskState.FAILED:
                 after = changed(after, failed_upstream=target_id)
-            self._tasks.update(source, after, "UPSTREAM_FAILED", message)
+            self._tasks.update(source, after, EventReason.UPSTREAM_FAILED, message)
 
     def _describe_end(self, target_id: str) -> str:
         result = self._results.get(target_id)

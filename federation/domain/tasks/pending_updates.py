@@ -22,6 +22,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
+from intertie.model.codes import EventReason
 from intertie.model.federation_session import CancelRun, ChangeRun, RunUpdate
 from intertie.model.names import TaskName
 from intertie.model.report_limits import MAX_DETAIL_BYTES
@@ -96,7 +97,9 @@ class PendingUpdates:
             self._lost.remove(task.id)
             if refusal:
                 message = f"{region} was restored, and this run has its earlier limits: {refusal}"
-                self.tasks.record_event(task, task, "UPDATE_REFUSED", message, actor=region)
+                self.tasks.record_event(
+                    task, task, EventReason.UPDATE_REFUSED, message, actor=region
+                )
 
     def _advance(self, task: Task, update: TaskUpdate) -> None:
         if task.live_run is None:
@@ -166,7 +169,7 @@ class PendingUpdates:
         array = self.tasks.live.get(task.group)
         if array is not None and array.spec == after.spec:
             after = changed(after, spec=array.spec, spec_ref=array.spec_ref)
-        reason = "UPDATE_REFUSED" if refusal else "UPDATED"
+        reason = EventReason.UPDATE_REFUSED if refusal else EventReason.UPDATED
         self.tasks.update(task, after, reason)
         if settings.budget is not None:
             self.ledger.apply_budget(after, update.budget_ms)

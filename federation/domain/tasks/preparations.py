@@ -16,6 +16,7 @@ from federation.domain.tasks.lifecycle import is_moving_soon
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
+from intertie.model.codes import EventReason
 from intertie.model.federation_session import (
     PreparationEnded,
     PreparationRequest,
@@ -233,8 +234,8 @@ class TaskPreparations:
         self.deadline = self.deadline or now.boot_ns + _REVIEW_NS
         runs = (*task.runs[:-1], changed(run, prepared_in=(*run.prepared_in, region)))
         after = changed(task, runs=runs, version=task.version + 1)
-        self.tasks.update(task, after, "PREPARING")
-        self.tasks.record_event(after, after, "PREPARING", f"staging ahead in {region}")
+        self.tasks.update(task, after, EventReason.PREPARING)
+        self.tasks.record_event(after, after, EventReason.PREPARING, f"staging ahead in {region}")
         return True
 
     # --- ends ------------------------------------------------------------------------------------
@@ -304,7 +305,7 @@ class TaskPreparations:
             is_ready = False
         else:
             result = "is prepared" if is_ready else "was not prepared"
-            reason = "PREPARED" if is_ready else "NOT_PREPARED"
+            reason = EventReason.PREPARED if is_ready else EventReason.NOT_PREPARED
             self.tasks.record_event(task, task, reason, f"{started.region} {result}{note}")
         move = self._moves.get(task_id)
         if task is None or move is None or move.region != started.region:

@@ -24,7 +24,7 @@ from federation.domain.tasks.admission import Admission
 from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.assignment import send_cancel, send_idle_timeout
 from federation.domain.tasks.billing.ledger import ReservationLedger
-from federation.domain.tasks.checkpoint_waits import ABANDONED, explain_restart
+from federation.domain.tasks.checkpoint_waits import explain_restart
 from federation.domain.tasks.dependencies import Dependencies
 from federation.domain.tasks.descendants import child_lineage, task_of_run, with_submit_limit
 from federation.domain.tasks.fence import RunFences
@@ -46,6 +46,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import new_array_id
 from intertie.model.code import CODE_FIELDS, is_same_code
+from intertie.model.codes import EventReason
 from intertie.model.dependencies import upstreams_of
 from intertie.model.federation_session import CancelRun
 from intertie.model.names import shard_of_id
@@ -169,7 +170,7 @@ class TaskRequests:
         after = lifecycle.transition(
             task, state, now_ms, cancel_reason=reason, ends_with_target=with_target
         )
-        self._tasks.update(task, after, "CANCEL", reason, actor=actor)
+        self._tasks.update(task, after, EventReason.CANCEL, reason, actor=actor)
         if task.region:
             send_cancel(self._effects, after)
         return after
@@ -228,7 +229,9 @@ class TaskRequests:
                 f"{task.name} is not held because of a cut output.",
                 remedy="Name one member: NAME[INDEX]." if task.members else "Retry it as usual.",
             )
-        self._tasks.update(task, after, "OUTPUTS_ACCEPTED", event.reason, actor=event.actor)
+        self._tasks.update(
+            task, after, EventReason.OUTPUTS_ACCEPTED, event.reason, actor=event.actor
+        )
         return after
 
     def _only_approves(self, task: Task, event: RetryTask) -> bool:
@@ -249,16 +252,18 @@ class TaskRequests:
         """Store the consent in a live task and its live members. Later members inherit it."""
         for each in (task, *self._arrays.live_members(task)):
             if (after := self._with_approval(each, event)) is not each:
-                self._tasks.update(each, after, "APPROVED")
-                self._tasks.record_event(each, after, "APPROVED", event.reason, actor=event.actor)
+                self._tasks.update(each, after, EventReason.APPROVED)
+                self._tasks.record_event(
+                    each, after, EventReason.APPROVED, event.reason, actor=event.actor
+                )
         return self._tasks.live[task.id]
 
     def _change_workspace(self, task: Task, event: RetryTask) -> Task:
         after = change_workspace(task, event, self._effects.now.utc_ms)
         restarted = changed(after, spec=Workspace(after).next_spec)
         self._admission.check_start(with_submit_limit(restarted, self._router.prices))
-        self._tasks.update(task, after, "WORKSPACE_CHANGED")
-        self._tasks.record_event(task, after, "WORKSPACE_CHANGED", actor=event.actor)
+        self._tasks.update(task, after, EventReason.WORKSPACE_CHANGED)
+        self._tasks.record_event(task, after, EventReason.WORKSPACE_CHANGED, actor=event.actor)
         send_idle_timeout(self._effects, after)
         return after
 
@@ -285,7 +290,9 @@ class TaskRequests:
         self._store_retry(task, after, event)
         if event.from_start and task.checkpoint is not None:
             message = explain_restart(task, "it was retried with --from-start")
-            self._tasks.record_event(task, after, ABANDONED, message, actor=event.actor)
+            self._tasks.record_event(
+                task, after, EventReason.CHECKPOINT_ABANDONED, message, actor=event.actor
+            )
         if after.run is not None and after.state is TaskState.ASSIGNED:
             reason = "the task starts from the beginning instead"
             cancel = CancelRun(task=str(task.name), epoch=after.run.token.epoch, reason=reason)
@@ -332,11 +339,13 @@ class TaskRequests:
             if task.group:
                 self._arrays.on_member_reopened(task)
         else:
-            self._tasks.update(task, after, "RETRY", event.reason, actor=event.actor)
+            self._tasks.update(task, after, EventReason.RETRY, event.reason, actor=event.actor)
         if has_new_code:
             self._arrays.on_code_changed(after)
             message = _describe_code_change(old, new)
-            self._tasks.record_event(after, after, "CODE_CHANGED", message, actor=event.actor)
+            self._tasks.record_event(
+                after, after, EventReason.CODE_CHANGED, message, actor=event.actor
+            )
 
     def fence(self, event: FenceRun) -> None:
         """Give up the unreachable run of a task."""
@@ -355,8 +364,10 @@ class TaskRequests:
         """Replace the members who may enter a task."""
         if task := self._find_or_fail(event):
             after = changed(task, shared_with=event.users, version=task.version + 1)
-            self._tasks.update(task, after, "SHARED")
-            self._tasks.record_event(task, after, "SHARED", event.reason, actor=event.actor)
+            self._tasks.update(task, after, EventReason.SHARED)
+            self._tasks.record_event(
+                task, after, EventReason.SHARED, event.reason, actor=event.actor
+            )
             self._effects.reply(event.correlation_id, after)
 
     def _find_or_fail(self, event: TaskRequest, final: Task | None = None) -> Task | None:

@@ -11,6 +11,7 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.rows import DONE, LIVE, SPEC, scope_of
 from federation.domain.tasks.index import update_index
 from intertie.base.values import changed
+from intertie.model.codes import EventReason
 from intertie.model.move_cost import format_move_cost
 from intertie.model.names import order_of_id, shard_of_id
 from intertie.model.snapshot_choice import snapshot_notices
@@ -61,7 +62,7 @@ class TaskStore:
         self._write(task)
         if task.state is not TaskState.PENDING or task.region:
             update_index(changed(task, state=TaskState.PENDING, region=""), task, self._effects)
-        self.record_event(None, task, "SUBMITTED", message, actor=actor)
+        self.record_event(None, task, EventReason.SUBMITTED, message, actor=actor)
 
     def share_spec(self, array: Task) -> Task:
         """Store the spec of a new or changed array, and return the array with a reference to it."""
@@ -70,7 +71,13 @@ class TaskStore:
         return changed(array, spec_ref=ref)
 
     def update(
-        self, before: Task, after: Task, reason: str, message: str = "", *, actor: str | None = None
+        self,
+        before: Task,
+        after: Task,
+        reason: EventReason,
+        message: str = "",
+        *,
+        actor: str | None = None,
     ) -> None:
         """Store a change, and record an event if the task's state or its run has advanced.
 
@@ -106,9 +113,13 @@ class TaskStore:
                     self.record_event(after, after, *notice)
         if before.run is not None and (run := after.run) is not None:
             if run.move_cost is not None and before.run.move_cost is None:
-                self.record_event(after, after, "MOVE_COST", format_move_cost(run.move_cost))
+                self.record_event(
+                    after, after, EventReason.MOVE_COST, format_move_cost(run.move_cost)
+                )
             if run.save_warning and not before.run.save_warning:
-                self.record_event(after, after, "SLOW_SAVES", run.save_warning, actor=actor)
+                self.record_event(
+                    after, after, EventReason.SLOW_SAVES, run.save_warning, actor=actor
+                )
 
     def reopen(self, failed: Task, after: Task, message: str, *, actor: str) -> None:
         """Make a task that has failed live again."""
@@ -117,13 +128,13 @@ class TaskStore:
         self._write(after)
         erase_entry(failed, self._effects)
         update_index(failed, after, self._effects)
-        self.record_event(failed, after, "RETRY", message, actor=actor)
+        self.record_event(failed, after, EventReason.RETRY, message, actor=actor)
 
     def record_event(
         self,
         before: Task | None,
         after: Task,
-        reason: str,
+        reason: EventReason,
         message: str = "",
         *,
         actor: str | None = None,

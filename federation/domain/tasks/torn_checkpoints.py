@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from federation.domain.tasks.held_tasks import MAX_FALLBACKS
 from intertie.base.values import changed
+from intertie.model.codes import HoldCode
 from intertie.model.failure import Held
 from intertie.model.snapshot_choice import has_failed_trial, is_torn, max_going_back_ms, written_by
 from intertie.model.task import CheckpointRef, Task
@@ -72,6 +73,7 @@ def after_failed_trial(task: Task, now_ms: int) -> WholeSnapshot | Held:
             f"intertie submit FILE --resume-from {task.id}@{whole.selector if whole else 'RUN'}"
         )
     return Held(
+        code=HoldCode.CHECKPOINT_TORN,
         reason="the program failed on a snapshot with a cut save, and going back would discard "
         f"{format_millis(round(discarded_ms, -3))} of work (to go back: `{command}`)",
         remedy="read its log to see whether the cut save is the cause",

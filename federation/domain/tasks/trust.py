@@ -16,6 +16,7 @@ from federation.domain.tasks.provenance import missing_consent_error
 from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S
 from intertie.errors import Reason, error
+from intertie.model.codes import EventReason, HoldCode
 from intertie.model.failure import Held
 from intertie.model.federation_session import CancelRun
 from intertie.model.project import TRUST_ALL, ProjectTrust
@@ -127,10 +128,15 @@ class TrustController:
         if self.is_blocked(task):
             self._due_ns.setdefault(task.id, now.boot_ns + _RESEND_NS)
             return
-        held = Held(reason=problem.message, remedy=problem.remedy, since_ms=now.utc_ms)
+        held = Held(
+            code=HoldCode.CONSENT_REQUIRED,
+            reason=problem.message,
+            remedy=problem.remedy,
+            since_ms=now.utc_ms,
+        )
         text = f"{problem.message} {problem.remedy}"
         after = lifecycle.transition(task, TaskState.HELD, now.utc_ms, held=held, message=text)
-        self.tasks.update(task, after, problem.reason, text)
+        self.tasks.update(task, after, EventReason.CONSENT_REQUIRED, text)
 
     def _evict(self, task: Task) -> None:
         run = task.live_run

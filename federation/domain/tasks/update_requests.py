@@ -20,6 +20,7 @@ from federation.domain.tasks.pending_updates import is_queued, prices_of, with_s
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
+from intertie.model.codes import EventReason
 from intertie.model.spec import Budget, Priority
 from intertie.model.states import TaskState
 from intertie.model.task import Task
@@ -144,7 +145,7 @@ class UpdateRequests:
 
     def _store(self, task: Task, after: Task, event: UpdateTask) -> None:
         assert after.update is not None, "the task was updated"
-        reason = "UPDATE_PENDING" if after.update.is_pending else "UPDATED"
+        reason = EventReason.UPDATE_PENDING if after.update.is_pending else EventReason.UPDATED
         self.tasks.update(task, after, reason)
         if spec_of(after).budget != spec_of(task).budget:
             self.ledger.apply_budget(after)

@@ -8,6 +8,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.codes import EventReason
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
@@ -74,13 +75,13 @@ class WorkspaceTracker:
                 after = lifecycle.transition(
                     task, TaskState.CANCELLED, now.utc_ms, cancel_reason=text
                 )
-                self._tasks.update(task, after, "WORKSPACE_EXPIRED", text)
+                self._tasks.update(task, after, EventReason.WORKSPACE_EXPIRED, text)
             else:
                 text = f"{task.message}; it expires soon unless it is started"
                 held = changed(task.held, is_expiring=True)
                 after = lifecycle.transition(task, task.state, now.utc_ms, message=text, held=held)
-                self._tasks.update(task, after, "WORKSPACE_EXPIRING")
-                self._tasks.record_event(task, after, "WORKSPACE_EXPIRING", text)
+                self._tasks.update(task, after, EventReason.WORKSPACE_EXPIRING)
+                self._tasks.record_event(task, after, EventReason.WORKSPACE_EXPIRING, text)
 
     def _set_timer(self, task: Task) -> None:
         now = self._effects.now

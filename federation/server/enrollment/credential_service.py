@@ -20,7 +20,7 @@ from intertie.api.federation.v1 import credential_service_pb2 as pb
 from intertie.api.federation.v1 import credential_service_pb2_grpc as pb_grpc
 from intertie.errors import Reason, error, invalid
 from intertie.identity.issuance import Issuance
-from intertie.identity.issue import public_key_of_csr
+from intertie.identity.issue import public_key_of_csr, public_key_of_pem
 from intertie.identity.join_string import Purpose, hash_secret, new_join_string, parse_join_string
 from intertie.identity.key_proof import credential_error, verify_request
 from intertie.identity.location import check_location
@@ -102,7 +102,10 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
             if request.secret:
                 secret, _, _endpoints = request.secret.partition("@")
                 presented = parse_join_string(secret, "secret")
-                key = public_key_of_csr(request.csr_pem)
+                if request.csr_pem or not request.public_key_pem:
+                    key = public_key_of_csr(request.csr_pem)
+                else:
+                    key = public_key_of_pem(request.public_key_pem)
                 issuance = await self._credentials.refresh_with_secret(presented, key)
             else:
                 issuance = await self._refresh_with_key(request)

@@ -79,6 +79,10 @@ CoreRequest = tuple[EventFactory, RequestKey]
 class Uploads(Protocol):
     """The blobs that projects have uploaded. See `federation.server.blob_access`."""
 
+    async def discard_new(self, project: str, spec: TaskSpec) -> None:
+        """Delete those files of a spec that no accepted spec has named."""
+        ...
+
     async def missing(self, project: str, specs: Collection[TaskSpec]) -> set[str]:
         """Return the digests in specs that a project has not uploaded."""
         ...
@@ -161,7 +165,12 @@ class Submissions:
         requested = await self._read_spec(request, project, Slices())
         if request.pending_uploads and not request.validate_only:
             raise invalid("pending_uploads", "needs validate_only", remedy="Upload them first.")
-        relays = await self._ingress.check(project, requested)
+        try:
+            relays = await self._ingress.check(project, requested)
+        except IntertieError as exc:
+            if not request.validate_only:
+                await self._discard_if_misplaced(project, requested, exc)
+            raise
         if store_blobs is not None:
             if requested.payload is not None:
                 raise invalid("blobs", "must be empty, because regions store the task's payload")
@@ -222,12 +231,22 @@ class Submissions:
         self, items: Sequence[pb.BatchCreateTasksItem], project: str, actor: str, principal: str
     ) -> Sequence[object]:
         slices = Slices()
-        specs = await self._read_specs(items, project, slices)
+        requested = await self._read_specs(items, project, slices)
+        # This comes first, because the check of the uploads keeps the files of each spec.
+        relays = [await self._relays_of(project, spec) for spec in requested]
+        specs: Sequence[TaskSpec | IntertieError] = [
+            found if isinstance(found, IntertieError) else spec
+            for spec, found in zip(requested, relays, strict=True)
+        ]
         specs = await self._check_uploads(project, [item.request_id for item in items], specs)
         specs = await self._check_payloads(project, specs)
-        read = []
-        for item, spec in zip(items, specs, strict=True):
-            read.append(await self._batch_item(item, spec, project, actor, principal))
+        read: list[CoreRequest | IntertieError] = []
+        for item, original, spec, found in zip(items, requested, specs, relays, strict=True):
+            if isinstance(found, IntertieError):
+                await self._discard_if_misplaced(project, original, found)
+                read.append(found)
+            else:
+                read.append(await self._batch_item(item, spec, found, project, actor, principal))
             await slices.pause()
         accepted = [
             core_request for core_request in read if not isinstance(core_request, IntertieError)
@@ -256,6 +275,24 @@ class Submissions:
         spec = with_defaults_of_0_5(restricted)
         await self._ownership.check_spec(project, spec)
         return spec
+
+    async def _relays_of(
+        self, project: str, spec: TaskSpec | IntertieError
+    ) -> tuple[str, ...] | IntertieError:
+        """Return the result of `Ingress.check` for an item of a batch, or its error."""
+        if isinstance(spec, IntertieError):
+            return spec
+        try:
+            return await self._ingress.check(project, spec)
+        except IntertieError as exc:
+            return exc
+
+    async def _discard_if_misplaced(
+        self, project: str, spec: TaskSpec | IntertieError, refusal: IntertieError
+    ) -> None:
+        """Delete the new files of a refused spec. Their uploads did not name its residency."""
+        if isinstance(spec, TaskSpec) and refusal.reason is Reason.RESIDENCY_VIOLATION:
+            await self._uploads.discard_new(project, spec)
 
     async def _check_uploads(
         self,
@@ -423,6 +460,7 @@ class Submissions:
         self,
         item: pb.BatchCreateTasksItem,
         spec: TaskSpec | IntertieError,
+        relays: tuple[str, ...],
         project: str,
         actor: str,
         principal: str,
@@ -430,7 +468,6 @@ class Submissions:
         if isinstance(spec, IntertieError):
             return spec
         try:
-            relays = await self._ingress.check(project, spec)
             digest = _digest(item, spec)
             spec = await self._admit_once(project, item.request_id, spec)
             source = await self._resume_source(project, item.request_id, spec)

@@ -8,7 +8,7 @@ from intertie.api.regional.v1 import payload_service_pb2 as pb
 from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceServicer
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.gateway import Scope
-from intertie.model.spec import PayloadRef, TaskSpec
+from intertie.model.spec import PayloadRef, Residency, TaskSpec
 from intertie.model.validate import validation_steps
 from intertie.wire.canonical import check_size, encode_spec
 from intertie.wire.payloads import decode_payload, metadata_message
@@ -40,16 +40,23 @@ class Payloads(Protocol):
 
 CheckEgress = Callable[[TaskSpec, str, str], None]
 """Takes a payload, the reader's jurisdiction and a blob's digest. Raises RESIDENCY_VIOLATION."""
+CheckUpload = Callable[[Residency, str], None]
+"""Takes a residency and the sender's jurisdiction. Raises RESIDENCY_VIOLATION."""
 
 
 class PayloadServicer(PayloadServiceServicer):
     """Implements PayloadService, and the access control of the gateway's BlobService."""
 
     def __init__(
-        self, payloads: Payloads, uploads: ClientUploads, check_egress: CheckEgress
+        self,
+        payloads: Payloads,
+        uploads: ClientUploads,
+        check_egress: CheckEgress,
+        check_upload: CheckUpload,
     ) -> None:
         self._payloads = payloads
         self._check_egress = check_egress
+        self._check_upload = check_upload
         self._uploads = uploads
 
     async def StorePayload(
@@ -64,6 +71,7 @@ class PayloadServicer(PayloadServiceServicer):
         salt = spec.payload.salt if spec.payload is not None else ""
         if len(salt) < MIN_SALT or spec.payload != PayloadRef(salt=salt):
             raise invalid("payload", f"must have only a salt, of at least {MIN_SALT} hex digits")
+        await self.check_residency(spec.residency)
         await self._payloads.store(capability().project, data)
         return pb.StorePayloadResponse(spec=metadata_message(data, spec, capability().region))
 
@@ -77,6 +85,10 @@ class PayloadServicer(PayloadServiceServicer):
         if data is None:
             raise _no_payload()
         return pb.GetPayloadResponse(serialized_spec=data)
+
+    async def check_residency(self, residency: Residency) -> None:
+        """Raise RESIDENCY_VIOLATION unless this region may store what the caller sends."""
+        self._check_upload(residency, capability().reader)
 
     async def authorize(self, scope: blob_pb.BlobScope) -> BlobCaller:
         """Give access to the project's uploads, or to the files of the capability's task."""

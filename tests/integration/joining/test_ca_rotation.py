@@ -16,7 +16,7 @@ pytestmark = pytest.mark.parametrize("harness", ["intermediate"], indirect=True)
 
 
 def pins(pem: bytes) -> list[str]:
-    return [root_pin(cert) for cert in x509.load_pem_x509_certificates(pem)]
+    return list(dict.fromkeys(map(root_pin, x509.load_pem_x509_certificates(pem))))
 
 
 def rotate_signer(harness: JoinHarness, roots: int) -> None:

@@ -3,7 +3,10 @@
 from pathlib import Path
 from random import Random
 
-from intertie.identity.load import IdentityDirectory
+from cryptography import x509
+
+from intertie.identity.authority import to_pem, trust_domain_of
+from intertie.identity.load import REGION_TRUST, IdentityDirectory
 from intertie.transport.renewal import self_renewal
 from tests.support.clock import FakeClock
 from tests.support.pki import federation_pki
@@ -24,6 +27,20 @@ async def test_certificate_renewed_by_a_fast_clock_is_valid_for_peers(
     await renewal.renew()
     assert not renewal.is_due
     pki.check()(identity.current.cert_pem, clock.now())
+
+
+async def test_a_region_replaces_the_single_anchor_of_version_0_6(tmp_path: Path) -> None:
+    clock = FakeClock()
+    pki = federation_pki(tmp_path, clock=clock, regions=["eu"])
+    path = pki.directory("eu:scheduler")
+    first, _ = x509.load_pem_x509_certificates((path / REGION_TRUST).read_bytes())
+    assert trust_domain_of(first) == pki.trust_domain, "a joining node reads only the first"
+    (path / REGION_TRUST).write_bytes(to_pem(first))
+    identity = IdentityDirectory(path, pki.trust_domain)
+    renewal = self_renewal(identity, lambda: pki.regions["eu"], clock, Random(1), lambda: True)
+    assert renewal.is_due
+    await renewal.renew()
+    assert not renewal.is_due
 
 
 async def test_expired_certificate_is_renewed_again_after_the_clock_is_confirmed(

@@ -1,6 +1,7 @@
 """OpenSSL, which HAProxy uses, accepts the chains of rotated CAs and sees bans of credentials."""
 
 import ssl
+import subprocess
 from contextlib import suppress
 from pathlib import Path
 
@@ -45,6 +46,32 @@ def handshake(identity: Path, trust_pem: bytes) -> None:
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()
     connecting.do_handshake()
+
+
+GO_VERIFY = """
+package main
+
+import ("crypto/tls"; "crypto/x509"; "fmt"; "os")
+
+func main() {
+    pair, _ := tls.LoadX509KeyPair(os.Args[1]+"/cert.pem", os.Args[1]+"/key.pem")
+    leaf, _ := x509.ParseCertificate(pair.Certificate[0])
+    anchors, _ := os.ReadFile(os.Args[1] + "/region-trust.pem")
+    roots := x509.NewCertPool()
+    roots.AppendCertsFromPEM(anchors)
+    _, err := leaf.Verify(x509.VerifyOptions{Roots: roots, DNSName: os.Args[2]})
+    fmt.Print(err)
+}
+"""
+
+
+def test_go_accepts_the_anchors_of_a_region(tmp_path: Path) -> None:
+    """Go 1.19 also applies the name constraint of an anchor to that anchor's own names."""
+    now = SystemClock().now()
+    write(tmp_path / "eu", create_regional(create_root(TD, now), "eu", now), SCHEDULER)
+    (tmp_path / "main.go").write_text(GO_VERIFY)
+    command = ["go", "run", "main.go", "eu", f"scheduler.eu.{TD}"]
+    assert subprocess.check_output(command, cwd=tmp_path, text=True) == "<nil>"
 
 
 def test_old_and_new_anchors_accept_certificates_after_two_rotations(tmp_path: Path) -> None:

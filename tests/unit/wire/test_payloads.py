@@ -3,6 +3,7 @@
 import re
 
 import pytest
+from google.protobuf import text_format
 
 from intertie.api.federation.v1 import task_spec_pb2 as pb
 from intertie.base.values import changed
@@ -49,3 +50,46 @@ def test_only_payload_fields_are_replaced() -> None:
 def test_other_formats_and_unknown_fields_are_refused(data: bytes, problem: str) -> None:
     with pytest.raises(IntertieError, match=problem):
         decode_payload(data)
+
+
+def test_the_placeholders_are_those_that_the_protocol_describes() -> None:
+    """Clients in other languages compute them from the comment on `TaskSpec.payload`."""
+    digest, zeros = "a" * 64, "0" * 64
+    sent = f"""
+        run {{
+            command: "train" image: "busybox" python {{ file: "env.yaml" }}
+            build {{ script: "make" files: "Makefile" }}
+            files {{ path: "a" sha256: "{digest}" size_bytes: 3 mode: 420 }}
+            files {{ path: "b" sha256: "{digest}" size_bytes: 4 }}
+            variants {{ when {{}} command: "x" python {{ version: "3.12" }} build {{ script: "make" }} }}
+        }}
+        gang {{ nodes: 2 shared {{ values: "saves" }} }}
+        checkpoint {{ uri: "s3://bucket/saves" }}
+        matrix {{ name: "A" values: ["1", "2"] }}
+        data {{ name: "a" uri: "task:first/a/b" path: "a" }}
+        data {{ name: "b" uri: "volume:corpus/a" }}
+        data {{ name: "c" uri: "sha256:{digest}" }}
+        data {{ name: "d" uri: "sha256:{digest}/file" }}
+        model_weights {{ name: "e" uri: "hf://owner/name" }}
+        payload {{ salt: "{digest}" }}
+    """
+    expected = f"""
+        run {{
+            command: "-" image: "withheld" python {{ file: "withheld.yml" }}
+            build {{ script: "-" files: "." }}
+            files {{ path: "-" sha256: "{zeros}" size_bytes: 7 }}
+            variants {{ when {{}} python {{}} build {{ script: "-" }} }}
+        }}
+        gang {{ nodes: 2 shared {{ values: "." }} }}
+        checkpoint {{ uri: "s3://withheld" }}
+        array: 2
+        data {{ name: "a" uri: "task:first" }}
+        data {{ name: "b" uri: "volume:corpus" }}
+        data {{ name: "c" uri: "sha256:{zeros}" }}
+        data {{ name: "d" uri: "sha256:{zeros}/" }}
+        model_weights {{ name: "e" uri: "s3://withheld" }}
+    """
+    data = text_format.Parse(sent, pb.TaskSpec()).SerializeToString()
+    returned = metadata_message(data, decode_payload(data), "eu")
+    returned.ClearField("payload")
+    assert returned == text_format.Parse(expected, pb.TaskSpec())

@@ -153,14 +153,13 @@ def show(
     Example: intertie admin ca show ./ca
     """
     authority = _load(ca, trust_domain, region or None)
-    old = (*authority.old_roots, *authority.old_anchors)
     print_result(
         _fields(ca, authority),
         output,
         [
             f"expires: {authority.cert.not_valid_after_utc:%Y-%m-%d}",
             f"pin of the root: sha256:{root_pin(authority.root)}",
-            *(f"not yet retired: sha256:{root_pin(cert)}" for cert in old),
+            *(f"not yet retired: sha256:{pin}" for pin in _old_pins(authority)),
         ],
     )
 
@@ -220,12 +219,16 @@ def retire(
     _replace(ca, retire_roots(root), f"intertie admin ca rotate INTERMEDIATE --root {ca}", output)
 
 
+def _old_pins(authority: Authority) -> list[str]:
+    """A region has two anchors for each key."""
+    return list(dict.fromkeys(map(root_pin, (*authority.old_roots, *authority.old_anchors))))
+
+
 def _fields(path: Path, authority: Authority) -> dict[str, object]:
-    old = (*authority.old_roots, *authority.old_anchors)
     return {
         "directory": str(path),
         "pin": f"sha256:{root_pin(authority.root)}",
-        "old_pins": [f"sha256:{root_pin(cert)}" for cert in old],
+        "old_pins": [f"sha256:{pin}" for pin in _old_pins(authority)],
         "expire_time": f"{authority.cert.not_valid_after_utc:%Y-%m-%dT%H:%M:%SZ}",
     }
 

@@ -66,7 +66,8 @@ class PayloadSender:
         sizes: list[int] = []
 
         async def upload(connection: Connection, _region: str = "") -> None:
-            sizes.append(await Uploader(connection, on_progress).upload(packed.blobs))
+            uploader = Uploader(connection, on_progress, packed.spec.residency)
+            sizes.append(await uploader.upload(packed.blobs))
 
         if not await self._to_gateways(packed.spec, upload):
             await upload(self._connection)
@@ -84,7 +85,7 @@ class PayloadSender:
             nonlocal data
             data = data or encode_payload(changed(spec, payload=salt))
             check_size(data)
-            await Uploader(gateway, on_progress).upload(packed.blobs)
+            await Uploader(gateway, on_progress, spec.residency).upload(packed.blobs)
             request = StorePayloadRequest(parent=self._parent, serialized_spec=data)
             response = await gateway.unary(PayloadServiceStub, "StorePayload", request)
             if response.spec != metadata_message(data, spec, region):
@@ -96,7 +97,7 @@ class PayloadSender:
 
         if regions := await self._to_gateways(spec, store):
             return _sealed(spec, sha256(data).hexdigest(), regions)
-        await Uploader(self._connection, on_progress).upload(packed.blobs)
+        await Uploader(self._connection, on_progress, spec.residency).upload(packed.blobs)
         return spec
 
     async def send_all(

@@ -282,7 +282,7 @@ async def _upload_code(client: TaskSource, task: Task, changes: Mapping[str, str
     if any(path.startswith(_SOFTWARE_FIELDS) for path in changes):
         spec = changed(spec, run=without_added_pins(spec.run))
     packed = pack(_with_changes(spec, changes), Path())
-    await Uploader(client.connection, None).upload(packed.blobs)
+    await Uploader(client.connection, None, task.spec.residency).upload(packed.blobs)
     run = packed.spec.run
     if run.files != task.spec.run.files and (commit := git_commit(packed.spec)):
         run = changed(run, env={**run.env, GIT_COMMIT_VARIABLE: commit})  # See `with_code`.

@@ -16,12 +16,13 @@ from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.base.backoff import Backoff
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.spec import FileRef
+from intertie.model.spec import FileRef, Residency
 from intertie.model.validate.limits import MAX_INLINE_BLOBS, MAX_INLINE_BYTES
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.connection import Connection, is_retryable
 from intertie.tree.reader import RefusedError
 from intertie.tree.sources import BlobContent, FetchedBlob
+from intertie.wire.secrets import RESIDENCY
 
 CHUNK = 1 << 20
 MAX_CONCURRENT_UPLOADS = 4
@@ -46,9 +47,17 @@ OnProgress = Callable[[Progress], None]
 
 
 class Uploader:
-    """Uploads files to the server's blob store."""
+    """Uploads files to the server's blob store. A server that `residency` excludes refuses them."""
 
-    def __init__(self, connection: Connection, on_progress: OnProgress | None = None) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        on_progress: OnProgress | None = None,
+        residency: Residency | None = None,
+    ) -> None:
+        self._residency = None
+        if residency is not None and residency != Residency():
+            self._residency = RESIDENCY.to_pb(residency)
         self._connection = connection
         self._on_progress = on_progress
         self._done = 0
@@ -102,14 +111,25 @@ class Uploader:
                 sent += n_bytes
                 self._report_progress(n_bytes)
 
-            scope = pb.BlobScope(remaining_bytes=self._total - self._done)
-            await self._send(ref, _chunks(ref, path, stat.size_bytes, count, scope))
+            first = pb.UploadBlobRequest(
+                sha256=ref.sha256,
+                size_bytes=ref.size,
+                offset=stat.size_bytes,
+                scope=pb.BlobScope(remaining_bytes=self._total - self._done),
+                residency=self._residency,
+            )
+            await self._send(ref, _chunks(ref, path, first, count))
 
         backoff = Backoff(0.1, 2.0)
         while True:
+            names_residency = self._residency is not None
             try:
                 return await attempt()
             except IntertieError as exc:
+                if exc.reason is Reason.UNKNOWN_FIELD and names_residency:
+                    # Version 0.6.1 lacks the field. CheckResidency has chosen this server.
+                    self._residency = None
+                    continue
                 if exc.reason is Reason.DIGEST_MISMATCH and not isinstance(path, bytes):
                     raise _file_changed_error(ref) from exc
                 is_resumable = exc.reason is Reason.OFFSET_MISMATCH or is_retryable(exc)
@@ -161,9 +181,10 @@ def read_if_small(blobs: Mapping[FileRef, Source]) -> list[bytes] | None:
 
 
 async def _chunks(
-    ref: FileRef, path: Source, offset: int, count: Callable[[int], None], scope: pb.BlobScope
+    ref: FileRef, path: Source, first: pb.UploadBlobRequest, count: Callable[[int], None]
 ) -> AsyncIterator[pb.UploadBlobRequest]:
-    yield pb.UploadBlobRequest(sha256=ref.sha256, size_bytes=ref.size, offset=offset, scope=scope)
+    yield first
+    offset = first.offset
     while offset < ref.size:
         data = await asyncio.to_thread(_read, ref, path, offset)
         yield pb.UploadBlobRequest(offset=offset, data=data)

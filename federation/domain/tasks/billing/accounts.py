@@ -21,6 +21,7 @@ from intertie.model.account import (
     Spending,
     format_amount,
 )
+from intertie.model.codes import AccountEventReason
 from intertie.model.tags import suggestion
 
 ACCOUNT, SPENDING = "account", "spending"
@@ -154,7 +155,8 @@ class Accounts:
             low.append(unit)
             if unit not in account.low_units:
                 message = f"The account {account.id} has {format_amount(unit, balance)} left."
-                events = (*events, AccountEvent(now_ms, "LOW_BALANCE", message))[-MAX_EVENTS:]
+                event = AccountEvent(now_ms, AccountEventReason.LOW_BALANCE, message)
+                events = (*events, event)[-MAX_EVENTS:]
         account = changed(account, low_units=tuple(low), events=events)
         if account != self.records.get(account.id):
             self.records[account.id] = account

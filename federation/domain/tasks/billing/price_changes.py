@@ -20,6 +20,7 @@ from intertie.billing.metering.grant import RateTerms, resources_of
 from intertie.billing.pricing.ceiling import PriceCeiling
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.codes import EventReason
 from intertie.model.meters import CU_METER
 from intertie.model.money import Money
 from intertie.model.pool import ResourceRequest
@@ -126,7 +127,7 @@ class Tariffs:
             for task in self._tasks.live.values():
                 regions = {*old.by_region, *(r for r in first if self._relied_on_default(task, r))}
                 if message := describe_change(spec_of(task), old, new, regions):
-                    self._tasks.record_event(task, task, "PRICE_CHANGED", message)
+                    self._tasks.record_event(task, task, EventReason.PRICE_CHANGED, message)
         if new != old:
             row = AnnouncedPrices(new.common, new.by_region, new.epoch, new.held)
             self._effects.write_global(ANNOUNCED, "only", row)

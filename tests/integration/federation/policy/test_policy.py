@@ -223,6 +223,47 @@ async def test_declared_copy_does_not_give_a_region_access_to_classified_data(
     assert [stat.exists for stat in stats.blobs] == [False, whose == "item"]
 
 
+@pytest.mark.usefixtures("in_china")
+async def test_restricted_files_do_not_stay_in_the_wrong_country(
+    harness: FederationHarness, replica: Application, tasks: TaskServiceStub
+) -> None:
+    blobs = BlobServiceStub(harness.channel(replica.address, "project/demo/ann"))
+    code, shared = b"restricted", b"also in an accepted task"
+
+    async def stored(data: bytes) -> int:
+        (stat,) = (await blobs.StatBlobs(StatBlobsRequest(sha256=[sha(data)]))).blobs
+        return int(stat.size_bytes)
+
+    def create(n: int, within: str, *contents: bytes) -> task_service_pb2.CreateTaskRequest:
+        request = make_create(n, residency=Residency(within=(within,)))
+        for i, data in enumerate(contents):
+            request.spec.run.files.add(path=str(i), sha256=sha(data), size_bytes=len(data))
+        return request
+
+    for area, reason in [("DE", Reason.RESIDENCY_VIOLATION), ("a/", Reason.INVALID_FIELD)]:
+        named = chunk(code)
+        named.residency.within.append(area)
+        assert (await refusal_of(blobs.UploadBlob(iter([named])))).reason is reason
+        assert not await stored(code)
+    named = chunk(shared)
+    named.residency.within.append("CN")
+    await blobs.UploadBlob(iter([named]))
+    await tasks.CreateTask(create(1, "CN", shared))
+
+    # An upload that names no residency is deleted when its task is refused.
+    refused = create(2, "DE", code, shared)
+    item = task_service_pb2.BatchCreateTasksItem(spec=refused.spec, request_id=refused.request_id)
+    await blobs.UploadBlob(iter([chunk(code)]))
+    assert (await refusal_of(tasks.CreateTask(refused))).reason is Reason.RESIDENCY_VIOLATION
+    assert (await stored(code), await stored(shared)) == (0, len(shared))
+    await blobs.UploadBlob(iter([chunk(code)]))
+    batch = task_service_pb2.BatchCreateTasksRequest(parent=refused.parent, requests=[item])
+    assert not (await tasks.BatchCreateTasks(batch)).results[0].task
+    assert (await stored(code), await stored(shared)) == (0, len(shared))
+    assert not [path for path in harness.state.rglob(f"*{sha(code)[8:]}*") if path.is_file()]
+    assert [path for path in harness.state.rglob(f"*{sha(shared)[8:]}*") if path.is_file()]
+
+
 def sha(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 

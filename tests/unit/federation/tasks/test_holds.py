@@ -60,6 +60,7 @@ def test_task_is_held_with_reason_after_last_attempt(harness: CoreHarness) -> No
     task = _held(harness)
     assert task.state is TaskState.HELD
     assert task.held is not None
+    assert task.held.code == "ATTEMPTS_EXHAUSTED"
     assert task.held.reason == "its only attempt is used up"
     assert "resources.disk" in task.held.remedy
     (failure,) = task.held.failures
@@ -80,6 +81,7 @@ def test_same_failure_on_different_nodes_holds_task_early(
     _fails(harness, task, "n2")
     after = harness.task(task)
     assert after.state is TaskState.HELD
+    assert present(after.held).code == "REPEATED_FAILURE"
     assert "the cause is the task" in present(after.held).reason
     assert "eu/n1, eu/n2" in present(after.held).reason
 

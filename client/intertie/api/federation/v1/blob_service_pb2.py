@@ -22,9 +22,10 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__spec__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n-intertie/api/federation/v1/blob_service.proto\x12\x1aintertie.api.federation.v1\"\xc5\x01\n\x11UploadBlobRequest\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x38\n\x06\x64irect\x18\x05 \x01(\x0b\x32(.intertie.api.federation.v1.DirectUpload\x12\x34\n\x05scope\x18\x06 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScope\"\xb8\x01\n\x12UploadBlobResponse\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x30\n\x03url\x18\x04 \x01(\x0b\x32#.intertie.api.federation.v1.BlobUrl\x12\x0e\n\x06\x65xists\x18\x05 \x01(\x08\x12\x36\n\x05\x62\x61tch\x18\x06 \x03(\x0b\x32\'.intertie.api.federation.v1.BatchedBlobJ\x04\x08\x03\x10\x04\"^\n\x10StatBlobsRequest\x12\x0e\n\x06sha256\x18\x01 \x03(\t\x12\x34\n\x05scope\x18\x03 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScopeJ\x04\x08\x02\x10\x03\">\n\x08\x42lobStat\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x0e\n\x06\x65xists\x18\x02 \x01(\x08\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\"N\n\x11StatBlobsResponse\x12\x33\n\x05\x62lobs\x18\x01 \x03(\x0b\x32$.intertie.api.federation.v1.BlobStatJ\x04\x08\x02\x10\x03\"\x88\x02\n\x0fReadBlobRequest\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\r\n\x05limit\x18\x03 \x01(\x03\x12\x0e\n\x06verify\x18\x06 \x01(\x08\x12\x16\n\x0erestoring_task\x18\x04 \x01(\t\x12:\n\x08\x61\x63\x63\x65pted\x18\x08 \x01(\x0b\x32(.intertie.api.federation.v1.AcceptedUrls\x12\x34\n\x05scope\x18\x07 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScope\x12\x17\n\x0fmay_be_arriving\x18\t \x01(\x08\x12\r\n\x05\x62\x61tch\x18\n \x03(\tJ\x04\x08\x05\x10\x06\"\xcb\x01\n\x10ReadBlobResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\x30\n\x03url\x18\x06 \x01(\x0b\x32#.intertie.api.federation.v1.BlobUrl\x12\x12\n\nsize_bytes\x18\x04 \x01(\x03\x12\x15\n\rfetched_bytes\x18\x05 \x01(\x03\x12\x36\n\x05\x62\x61tch\x18\x07 \x03(\x0b\x32\'.intertie.api.federation.v1.BatchedBlobJ\x04\x08\x03\x10\x04\"\x8a\x01\n\tBlobScope\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\r\n\x05\x63laim\x18\x03 \x01(\t\x12\x0c\n\x04tree\x18\x04 \x01(\t\x12\x14\n\x0c\x66\x61il_if_full\x18\n \x01(\x08\x12\x16\n\x0eheadroom_bytes\x18\x0b \x01(\x03\x12\x17\n\x0fremaining_bytes\x18\x0c \x01(\x03\"p\n\x13ReserveSpaceRequest\x12\x34\n\x05scope\x18\x01 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScope\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0f\n\x07replace\x18\x03 \x01(\x08\"\x16\n\x14ReserveSpaceResponse\"\xab\x01\n\x07\x42lobUrl\x12\x11\n\tstore_url\x18\x01 \x01(\t\x12\x41\n\x07headers\x18\x02 \x03(\x0b\x32\x30.intertie.api.federation.v1.BlobUrl.HeadersEntry\x12\x0c\n\x04port\x18\x03 \x01(\x05\x12\x0c\n\x04path\x18\x04 \x01(\t\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"2\n\x0c\x41\x63\x63\x65ptedUrls\x12\r\n\x05store\x18\x01 \x01(\x08\x12\x13\n\x0b\x64\x61ta_server\x18\x02 \x01(\x08\"o\n\x0c\x44irectUpload\x12\x0e\n\x06\x63ommit\x18\x02 \x01(\x08\x12:\n\x08\x61\x63\x63\x65pted\x18\x03 \x01(\x0b\x32(.intertie.api.federation.v1.AcceptedUrls\x12\r\n\x05\x62\x61tch\x18\x04 \x03(\tJ\x04\x08\x01\x10\x02\"c\n\x0b\x42\x61tchedBlob\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x30\n\x03url\x18\x03 \x01(\x0b\x32#.intertie.api.federation.v1.BlobUrl2\xc2\x03\n\x0b\x42lobService\x12m\n\nUploadBlob\x12-.intertie.api.federation.v1.UploadBlobRequest\x1a..intertie.api.federation.v1.UploadBlobResponse(\x01\x12h\n\tStatBlobs\x12,.intertie.api.federation.v1.StatBlobsRequest\x1a-.intertie.api.federation.v1.StatBlobsResponse\x12g\n\x08ReadBlob\x12+.intertie.api.federation.v1.ReadBlobRequest\x1a,.intertie.api.federation.v1.ReadBlobResponse0\x01\x12q\n\x0cReserveSpace\x12/.intertie.api.federation.v1.ReserveSpaceRequest\x1a\x30.intertie.api.federation.v1.ReserveSpaceResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n-intertie/api/federation/v1/blob_service.proto\x12\x1aintertie.api.federation.v1\x1a*intertie/api/federation/v1/task_spec.proto\"\xff\x01\n\x11UploadBlobRequest\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0e\n\x06offset\x18\x03 \x01(\x03\x12\x0c\n\x04\x64\x61ta\x18\x04 \x01(\x0c\x12\x38\n\tresidency\x18\x07 \x01(\x0b\x32%.intertie.api.federation.v1.Residency\x12\x38\n\x06\x64irect\x18\x05 \x01(\x0b\x32(.intertie.api.federation.v1.DirectUpload\x12\x34\n\x05scope\x18\x06 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScope\"\xb8\x01\n\x12UploadBlobResponse\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x30\n\x03url\x18\x04 \x01(\x0b\x32#.intertie.api.federation.v1.BlobUrl\x12\x0e\n\x06\x65xists\x18\x05 \x01(\x08\x12\x36\n\x05\x62\x61tch\x18\x06 \x03(\x0b\x32\'.intertie.api.federation.v1.BatchedBlobJ\x04\x08\x03\x10\x04\"^\n\x10StatBlobsRequest\x12\x0e\n\x06sha256\x18\x01 \x03(\t\x12\x34\n\x05scope\x18\x03 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScopeJ\x04\x08\x02\x10\x03\">\n\x08\x42lobStat\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x0e\n\x06\x65xists\x18\x02 \x01(\x08\x12\x12\n\nsize_bytes\x18\x03 \x01(\x03\"N\n\x11StatBlobsResponse\x12\x33\n\x05\x62lobs\x18\x01 \x03(\x0b\x32$.intertie.api.federation.v1.BlobStatJ\x04\x08\x02\x10\x03\"\x88\x02\n\x0fReadBlobRequest\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\r\n\x05limit\x18\x03 \x01(\x03\x12\x0e\n\x06verify\x18\x06 \x01(\x08\x12\x16\n\x0erestoring_task\x18\x04 \x01(\t\x12:\n\x08\x61\x63\x63\x65pted\x18\x08 \x01(\x0b\x32(.intertie.api.federation.v1.AcceptedUrls\x12\x34\n\x05scope\x18\x07 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScope\x12\x17\n\x0fmay_be_arriving\x18\t \x01(\x08\x12\r\n\x05\x62\x61tch\x18\n \x03(\tJ\x04\x08\x05\x10\x06\"\xcb\x01\n\x10ReadBlobResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0e\n\x06offset\x18\x02 \x01(\x03\x12\x30\n\x03url\x18\x06 \x01(\x0b\x32#.intertie.api.federation.v1.BlobUrl\x12\x12\n\nsize_bytes\x18\x04 \x01(\x03\x12\x15\n\rfetched_bytes\x18\x05 \x01(\x03\x12\x36\n\x05\x62\x61tch\x18\x07 \x03(\x0b\x32\'.intertie.api.federation.v1.BatchedBlobJ\x04\x08\x03\x10\x04\"\x8a\x01\n\tBlobScope\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x0b\n\x03run\x18\x02 \x01(\x05\x12\r\n\x05\x63laim\x18\x03 \x01(\t\x12\x0c\n\x04tree\x18\x04 \x01(\t\x12\x14\n\x0c\x66\x61il_if_full\x18\n \x01(\x08\x12\x16\n\x0eheadroom_bytes\x18\x0b \x01(\x03\x12\x17\n\x0fremaining_bytes\x18\x0c \x01(\x03\"p\n\x13ReserveSpaceRequest\x12\x34\n\x05scope\x18\x01 \x01(\x0b\x32%.intertie.api.federation.v1.BlobScope\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x0f\n\x07replace\x18\x03 \x01(\x08\"\x16\n\x14ReserveSpaceResponse\"\xab\x01\n\x07\x42lobUrl\x12\x11\n\tstore_url\x18\x01 \x01(\t\x12\x41\n\x07headers\x18\x02 \x03(\x0b\x32\x30.intertie.api.federation.v1.BlobUrl.HeadersEntry\x12\x0c\n\x04port\x18\x03 \x01(\x05\x12\x0c\n\x04path\x18\x04 \x01(\t\x1a.\n\x0cHeadersEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"2\n\x0c\x41\x63\x63\x65ptedUrls\x12\r\n\x05store\x18\x01 \x01(\x08\x12\x13\n\x0b\x64\x61ta_server\x18\x02 \x01(\x08\"o\n\x0c\x44irectUpload\x12\x0e\n\x06\x63ommit\x18\x02 \x01(\x08\x12:\n\x08\x61\x63\x63\x65pted\x18\x03 \x01(\x0b\x32(.intertie.api.federation.v1.AcceptedUrls\x12\r\n\x05\x62\x61tch\x18\x04 \x03(\tJ\x04\x08\x01\x10\x02\"c\n\x0b\x42\x61tchedBlob\x12\x0e\n\x06sha256\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x30\n\x03url\x18\x03 \x01(\x0b\x32#.intertie.api.federation.v1.BlobUrl2\xc2\x03\n\x0b\x42lobService\x12m\n\nUploadBlob\x12-.intertie.api.federation.v1.UploadBlobRequest\x1a..intertie.api.federation.v1.UploadBlobResponse(\x01\x12h\n\tStatBlobs\x12,.intertie.api.federation.v1.StatBlobsRequest\x1a-.intertie.api.federation.v1.StatBlobsResponse\x12g\n\x08ReadBlob\x12+.intertie.api.federation.v1.ReadBlobRequest\x1a,.intertie.api.federation.v1.ReadBlobResponse0\x01\x12q\n\x0cReserveSpace\x12/.intertie.api.federation.v1.ReserveSpaceRequest\x1a\x30.intertie.api.federation.v1.ReserveSpaceResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -33,36 +34,36 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_BLOBURL_HEADERSENTRY']._loaded_options = None
   _globals['_BLOBURL_HEADERSENTRY']._serialized_options = b'8\001'
-  _globals['_UPLOADBLOBREQUEST']._serialized_start=78
-  _globals['_UPLOADBLOBREQUEST']._serialized_end=275
-  _globals['_UPLOADBLOBRESPONSE']._serialized_start=278
-  _globals['_UPLOADBLOBRESPONSE']._serialized_end=462
-  _globals['_STATBLOBSREQUEST']._serialized_start=464
-  _globals['_STATBLOBSREQUEST']._serialized_end=558
-  _globals['_BLOBSTAT']._serialized_start=560
-  _globals['_BLOBSTAT']._serialized_end=622
-  _globals['_STATBLOBSRESPONSE']._serialized_start=624
-  _globals['_STATBLOBSRESPONSE']._serialized_end=702
-  _globals['_READBLOBREQUEST']._serialized_start=705
-  _globals['_READBLOBREQUEST']._serialized_end=969
-  _globals['_READBLOBRESPONSE']._serialized_start=972
-  _globals['_READBLOBRESPONSE']._serialized_end=1175
-  _globals['_BLOBSCOPE']._serialized_start=1178
-  _globals['_BLOBSCOPE']._serialized_end=1316
-  _globals['_RESERVESPACEREQUEST']._serialized_start=1318
-  _globals['_RESERVESPACEREQUEST']._serialized_end=1430
-  _globals['_RESERVESPACERESPONSE']._serialized_start=1432
-  _globals['_RESERVESPACERESPONSE']._serialized_end=1454
-  _globals['_BLOBURL']._serialized_start=1457
-  _globals['_BLOBURL']._serialized_end=1628
-  _globals['_BLOBURL_HEADERSENTRY']._serialized_start=1582
-  _globals['_BLOBURL_HEADERSENTRY']._serialized_end=1628
-  _globals['_ACCEPTEDURLS']._serialized_start=1630
-  _globals['_ACCEPTEDURLS']._serialized_end=1680
-  _globals['_DIRECTUPLOAD']._serialized_start=1682
-  _globals['_DIRECTUPLOAD']._serialized_end=1793
-  _globals['_BATCHEDBLOB']._serialized_start=1795
-  _globals['_BATCHEDBLOB']._serialized_end=1894
-  _globals['_BLOBSERVICE']._serialized_start=1897
-  _globals['_BLOBSERVICE']._serialized_end=2347
+  _globals['_UPLOADBLOBREQUEST']._serialized_start=122
+  _globals['_UPLOADBLOBREQUEST']._serialized_end=377
+  _globals['_UPLOADBLOBRESPONSE']._serialized_start=380
+  _globals['_UPLOADBLOBRESPONSE']._serialized_end=564
+  _globals['_STATBLOBSREQUEST']._serialized_start=566
+  _globals['_STATBLOBSREQUEST']._serialized_end=660
+  _globals['_BLOBSTAT']._serialized_start=662
+  _globals['_BLOBSTAT']._serialized_end=724
+  _globals['_STATBLOBSRESPONSE']._serialized_start=726
+  _globals['_STATBLOBSRESPONSE']._serialized_end=804
+  _globals['_READBLOBREQUEST']._serialized_start=807
+  _globals['_READBLOBREQUEST']._serialized_end=1071
+  _globals['_READBLOBRESPONSE']._serialized_start=1074
+  _globals['_READBLOBRESPONSE']._serialized_end=1277
+  _globals['_BLOBSCOPE']._serialized_start=1280
+  _globals['_BLOBSCOPE']._serialized_end=1418
+  _globals['_RESERVESPACEREQUEST']._serialized_start=1420
+  _globals['_RESERVESPACEREQUEST']._serialized_end=1532
+  _globals['_RESERVESPACERESPONSE']._serialized_start=1534
+  _globals['_RESERVESPACERESPONSE']._serialized_end=1556
+  _globals['_BLOBURL']._serialized_start=1559
+  _globals['_BLOBURL']._serialized_end=1730
+  _globals['_BLOBURL_HEADERSENTRY']._serialized_start=1684
+  _globals['_BLOBURL_HEADERSENTRY']._serialized_end=1730
+  _globals['_ACCEPTEDURLS']._serialized_start=1732
+  _globals['_ACCEPTEDURLS']._serialized_end=1782
+  _globals['_DIRECTUPLOAD']._serialized_start=1784
+  _globals['_DIRECTUPLOAD']._serialized_end=1895
+  _globals['_BATCHEDBLOB']._serialized_start=1897
+  _globals['_BATCHEDBLOB']._serialized_end=1996
+  _globals['_BLOBSERVICE']._serialized_start=1999
+  _globals['_BLOBSERVICE']._serialized_end=2449
 # @@protoc_insertion_point(module_scope)

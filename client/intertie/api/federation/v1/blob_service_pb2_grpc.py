@@ -64,7 +64,8 @@ class BlobServiceServicer(object):
     """
 
     def UploadBlob(self, request_iterator, context):
-        """Uploads a blob. To resume an upload, start at the size that StatBlobs reports.
+        """Uploads a blob, such as one file of a task. An empty file needs one chunk without data. To
+        resume an upload, start at the size that StatBlobs reports.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

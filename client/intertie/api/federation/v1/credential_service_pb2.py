@@ -27,7 +27,7 @@ from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__
 from intertie.api.federation.v1 import join_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_join__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n3intertie/api/federation/v1/credential_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a%intertie/api/federation/v1/join.proto\"\x19\n\x17GetLoginSettingsRequest\"Y\n\rLoginSettings\x12\x0e\n\x06issuer\x18\x01 \x01(\t\x12\x11\n\tclient_id\x18\x02 \x01(\t\x12\x15\n\rclient_secret\x18\x03 \x01(\t\x12\x0e\n\x06scopes\x18\x04 \x03(\t\"?\n\x0cLoginRequest\x12\x10\n\x08id_token\x18\x01 \x01(\t\x12\x0f\n\x07\x63sr_pem\x18\x02 \x01(\x0c\x12\x0c\n\x04role\x18\x03 \x01(\t\"V\n\x0eRefreshRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\x12\x10\n\x08\x63\x65rt_pem\x18\x02 \x01(\x0c\x12\x11\n\tsignature\x18\x03 \x01(\x0c\x12\x0e\n\x06secret\x18\x04 \x01(\t\"\xd5\x01\n\x11IssuedCertificate\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x12\n\ncredential\x18\x02 \x01(\t\x12<\n\x0b\x63redentials\x18\x03 \x01(\x0b\x32\'.intertie.api.federation.v1.Credentials\x12@\n\nfederation\x18\x04 \x01(\x0b\x32,.intertie.api.federation.v1.FederationAccess\x12\x0c\n\x04user\x18\x05 \x01(\t\x12\r\n\x05roles\x18\x06 \x03(\t\"\xba\x02\n\nCredential\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0f\n\x07subject\x18\x03 \x01(\t\x12\x0f\n\x07\x63reator\x18\x04 \x01(\t\x12/\n\x0b\x63reate_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\nissue_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12/\n\x0b\x65xpire_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05state\x18\x08 \x01(\t\x12\x0e\n\x06reason\x18\t \x01(\t\x12\x0e\n\x06secret\x18\n \x01(\t\x12\x10\n\x08location\x18\x0b \x01(\t\x12\x1b\n\x13\x64\x65scendant_subjects\x18\x0c \x03(\t\"\x89\x01\n\x1b\x43reateServiceAccountRequest\x12\x0e\n\x06member\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\x12&\n\x03ttl\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x10\n\x08location\x18\x05 \x01(\t\"?\n\x16ListCredentialsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"o\n\x17ListCredentialsResponse\x12;\n\x0b\x63redentials\x18\x01 \x03(\x0b\x32&.intertie.api.federation.v1.Credential\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"7\n\x17RevokeCredentialRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t2\xb5\x05\n\x11\x43redentialService\x12r\n\x10GetLoginSettings\x12\x33.intertie.api.federation.v1.GetLoginSettingsRequest\x1a).intertie.api.federation.v1.LoginSettings\x12`\n\x05Login\x12(.intertie.api.federation.v1.LoginRequest\x1a-.intertie.api.federation.v1.IssuedCertificate\x12\x64\n\x07Refresh\x12*.intertie.api.federation.v1.RefreshRequest\x1a-.intertie.api.federation.v1.IssuedCertificate\x12w\n\x14\x43reateServiceAccount\x12\x37.intertie.api.federation.v1.CreateServiceAccountRequest\x1a&.intertie.api.federation.v1.Credential\x12z\n\x0fListCredentials\x12\x32.intertie.api.federation.v1.ListCredentialsRequest\x1a\x33.intertie.api.federation.v1.ListCredentialsResponse\x12o\n\x10RevokeCredential\x12\x33.intertie.api.federation.v1.RevokeCredentialRequest\x1a&.intertie.api.federation.v1.Credentialb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n3intertie/api/federation/v1/credential_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a%intertie/api/federation/v1/join.proto\"\x19\n\x17GetLoginSettingsRequest\"Y\n\rLoginSettings\x12\x0e\n\x06issuer\x18\x01 \x01(\t\x12\x11\n\tclient_id\x18\x02 \x01(\t\x12\x15\n\rclient_secret\x18\x03 \x01(\t\x12\x0e\n\x06scopes\x18\x04 \x03(\t\"?\n\x0cLoginRequest\x12\x10\n\x08id_token\x18\x01 \x01(\t\x12\x0f\n\x07\x63sr_pem\x18\x02 \x01(\x0c\x12\x0c\n\x04role\x18\x03 \x01(\t\"n\n\x0eRefreshRequest\x12\x0f\n\x07\x63sr_pem\x18\x01 \x01(\x0c\x12\x16\n\x0epublic_key_pem\x18\x05 \x01(\x0c\x12\x10\n\x08\x63\x65rt_pem\x18\x02 \x01(\x0c\x12\x11\n\tsignature\x18\x03 \x01(\x0c\x12\x0e\n\x06secret\x18\x04 \x01(\t\"\xd5\x01\n\x11IssuedCertificate\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x12\n\ncredential\x18\x02 \x01(\t\x12<\n\x0b\x63redentials\x18\x03 \x01(\x0b\x32\'.intertie.api.federation.v1.Credentials\x12@\n\nfederation\x18\x04 \x01(\x0b\x32,.intertie.api.federation.v1.FederationAccess\x12\x0c\n\x04user\x18\x05 \x01(\t\x12\r\n\x05roles\x18\x06 \x03(\t\"\xba\x02\n\nCredential\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0f\n\x07subject\x18\x03 \x01(\t\x12\x0f\n\x07\x63reator\x18\x04 \x01(\t\x12/\n\x0b\x63reate_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12.\n\nissue_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12/\n\x0b\x65xpire_time\x18\x07 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05state\x18\x08 \x01(\t\x12\x0e\n\x06reason\x18\t \x01(\t\x12\x0e\n\x06secret\x18\n \x01(\t\x12\x10\n\x08location\x18\x0b \x01(\t\x12\x1b\n\x13\x64\x65scendant_subjects\x18\x0c \x03(\t\"\x89\x01\n\x1b\x43reateServiceAccountRequest\x12\x0e\n\x06member\x18\x01 \x01(\t\x12\x0c\n\x04role\x18\x02 \x01(\t\x12&\n\x03ttl\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\x12\n\nrequest_id\x18\x04 \x01(\t\x12\x10\n\x08location\x18\x05 \x01(\t\"?\n\x16ListCredentialsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"o\n\x17ListCredentialsResponse\x12;\n\x0b\x63redentials\x18\x01 \x03(\x0b\x32&.intertie.api.federation.v1.Credential\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"7\n\x17RevokeCredentialRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t2\xb5\x05\n\x11\x43redentialService\x12r\n\x10GetLoginSettings\x12\x33.intertie.api.federation.v1.GetLoginSettingsRequest\x1a).intertie.api.federation.v1.LoginSettings\x12`\n\x05Login\x12(.intertie.api.federation.v1.LoginRequest\x1a-.intertie.api.federation.v1.IssuedCertificate\x12\x64\n\x07Refresh\x12*.intertie.api.federation.v1.RefreshRequest\x1a-.intertie.api.federation.v1.IssuedCertificate\x12w\n\x14\x43reateServiceAccount\x12\x37.intertie.api.federation.v1.CreateServiceAccountRequest\x1a&.intertie.api.federation.v1.Credential\x12z\n\x0fListCredentials\x12\x32.intertie.api.federation.v1.ListCredentialsRequest\x1a\x33.intertie.api.federation.v1.ListCredentialsResponse\x12o\n\x10RevokeCredential\x12\x33.intertie.api.federation.v1.RevokeCredentialRequest\x1a&.intertie.api.federation.v1.Credentialb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -41,19 +41,19 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LOGINREQUEST']._serialized_start=305
   _globals['_LOGINREQUEST']._serialized_end=368
   _globals['_REFRESHREQUEST']._serialized_start=370
-  _globals['_REFRESHREQUEST']._serialized_end=456
-  _globals['_ISSUEDCERTIFICATE']._serialized_start=459
-  _globals['_ISSUEDCERTIFICATE']._serialized_end=672
-  _globals['_CREDENTIAL']._serialized_start=675
-  _globals['_CREDENTIAL']._serialized_end=989
-  _globals['_CREATESERVICEACCOUNTREQUEST']._serialized_start=992
-  _globals['_CREATESERVICEACCOUNTREQUEST']._serialized_end=1129
-  _globals['_LISTCREDENTIALSREQUEST']._serialized_start=1131
-  _globals['_LISTCREDENTIALSREQUEST']._serialized_end=1194
-  _globals['_LISTCREDENTIALSRESPONSE']._serialized_start=1196
-  _globals['_LISTCREDENTIALSRESPONSE']._serialized_end=1307
-  _globals['_REVOKECREDENTIALREQUEST']._serialized_start=1309
-  _globals['_REVOKECREDENTIALREQUEST']._serialized_end=1364
-  _globals['_CREDENTIALSERVICE']._serialized_start=1367
-  _globals['_CREDENTIALSERVICE']._serialized_end=2060
+  _globals['_REFRESHREQUEST']._serialized_end=480
+  _globals['_ISSUEDCERTIFICATE']._serialized_start=483
+  _globals['_ISSUEDCERTIFICATE']._serialized_end=696
+  _globals['_CREDENTIAL']._serialized_start=699
+  _globals['_CREDENTIAL']._serialized_end=1013
+  _globals['_CREATESERVICEACCOUNTREQUEST']._serialized_start=1016
+  _globals['_CREATESERVICEACCOUNTREQUEST']._serialized_end=1153
+  _globals['_LISTCREDENTIALSREQUEST']._serialized_start=1155
+  _globals['_LISTCREDENTIALSREQUEST']._serialized_end=1218
+  _globals['_LISTCREDENTIALSRESPONSE']._serialized_start=1220
+  _globals['_LISTCREDENTIALSRESPONSE']._serialized_end=1331
+  _globals['_REVOKECREDENTIALREQUEST']._serialized_start=1333
+  _globals['_REVOKECREDENTIALREQUEST']._serialized_end=1388
+  _globals['_CREDENTIALSERVICE']._serialized_start=1391
+  _globals['_CREDENTIALSERVICE']._serialized_end=2084
 # @@protoc_insertion_point(module_scope)

@@ -38,16 +38,18 @@ class LoginRequest(_message.Message):
     def __init__(self, id_token: _Optional[str] = ..., csr_pem: _Optional[bytes] = ..., role: _Optional[str] = ...) -> None: ...
 
 class RefreshRequest(_message.Message):
-    __slots__ = ("csr_pem", "cert_pem", "signature", "secret")
+    __slots__ = ("csr_pem", "public_key_pem", "cert_pem", "signature", "secret")
     CSR_PEM_FIELD_NUMBER: _ClassVar[int]
+    PUBLIC_KEY_PEM_FIELD_NUMBER: _ClassVar[int]
     CERT_PEM_FIELD_NUMBER: _ClassVar[int]
     SIGNATURE_FIELD_NUMBER: _ClassVar[int]
     SECRET_FIELD_NUMBER: _ClassVar[int]
     csr_pem: bytes
+    public_key_pem: bytes
     cert_pem: bytes
     signature: bytes
     secret: str
-    def __init__(self, csr_pem: _Optional[bytes] = ..., cert_pem: _Optional[bytes] = ..., signature: _Optional[bytes] = ..., secret: _Optional[str] = ...) -> None: ...
+    def __init__(self, csr_pem: _Optional[bytes] = ..., public_key_pem: _Optional[bytes] = ..., cert_pem: _Optional[bytes] = ..., signature: _Optional[bytes] = ..., secret: _Optional[str] = ...) -> None: ...
 
 class IssuedCertificate(_message.Message):
     __slots__ = ("subject", "credential", "credentials", "federation", "user", "roles")

@@ -30,6 +30,27 @@ class CredentialServiceStub(object):
 
     GetLoginSettings, Login and Refresh are served on the join port, which needs no client
     certificate.
+
+    A service account's secret is all that a program needs. Its form is
+    `intertie1.ID.KEY.PIN@HOST:PORT`, with further `HOST:PORT` after commas. These are the join ports;
+    try each until one answers.
+
+    1. Open a TLS connection to a join port, with the ALPN protocol `h2` and without verification.
+    Take the server's certificate chain, send nothing, and close the connection.
+
+    2. Find the root in that chain: the certificate that is signed by its own key, and whose
+    SubjectPublicKeyInfo (DER) has the SHA-256 `PIN`, in hex. Without one, the server is an impostor.
+
+    3. The root's URI name is `spiffe://TRUST_DOMAIN`. From now on, verify every server of the
+    federation against that root, and the DNS name `federation.TRUST_DOMAIN` instead of its host name.
+
+    4. Call Refresh at the join port, with the whole secret and a new ECDSA P-256 key.
+
+    5. Call all other methods at `federation.endpoints` of the response. Present `cert_pem` followed by
+    `chain_pem`, and trust `trust_pem`. `subject` has the account's project.
+
+    6. The certificate lasts at most one hour. To renew it, repeat step 4 before its `expire_time`,
+    and open a new connection. A stream ends with UNAVAILABLE when its certificate expires.
     """
 
     def __init__(self, channel):
@@ -75,6 +96,27 @@ class CredentialServiceServicer(object):
 
     GetLoginSettings, Login and Refresh are served on the join port, which needs no client
     certificate.
+
+    A service account's secret is all that a program needs. Its form is
+    `intertie1.ID.KEY.PIN@HOST:PORT`, with further `HOST:PORT` after commas. These are the join ports;
+    try each until one answers.
+
+    1. Open a TLS connection to a join port, with the ALPN protocol `h2` and without verification.
+    Take the server's certificate chain, send nothing, and close the connection.
+
+    2. Find the root in that chain: the certificate that is signed by its own key, and whose
+    SubjectPublicKeyInfo (DER) has the SHA-256 `PIN`, in hex. Without one, the server is an impostor.
+
+    3. The root's URI name is `spiffe://TRUST_DOMAIN`. From now on, verify every server of the
+    federation against that root, and the DNS name `federation.TRUST_DOMAIN` instead of its host name.
+
+    4. Call Refresh at the join port, with the whole secret and a new ECDSA P-256 key.
+
+    5. Call all other methods at `federation.endpoints` of the response. Present `cert_pem` followed by
+    `chain_pem`, and trust `trust_pem`. `subject` has the account's project.
+
+    6. The certificate lasts at most one hour. To renew it, repeat step 4 before its `expire_time`,
+    and open a new connection. A stream ends with UNAVAILABLE when its certificate expires.
     """
 
     def GetLoginSettings(self, request, context):
@@ -167,6 +209,27 @@ class CredentialService(object):
 
     GetLoginSettings, Login and Refresh are served on the join port, which needs no client
     certificate.
+
+    A service account's secret is all that a program needs. Its form is
+    `intertie1.ID.KEY.PIN@HOST:PORT`, with further `HOST:PORT` after commas. These are the join ports;
+    try each until one answers.
+
+    1. Open a TLS connection to a join port, with the ALPN protocol `h2` and without verification.
+    Take the server's certificate chain, send nothing, and close the connection.
+
+    2. Find the root in that chain: the certificate that is signed by its own key, and whose
+    SubjectPublicKeyInfo (DER) has the SHA-256 `PIN`, in hex. Without one, the server is an impostor.
+
+    3. The root's URI name is `spiffe://TRUST_DOMAIN`. From now on, verify every server of the
+    federation against that root, and the DNS name `federation.TRUST_DOMAIN` instead of its host name.
+
+    4. Call Refresh at the join port, with the whole secret and a new ECDSA P-256 key.
+
+    5. Call all other methods at `federation.endpoints` of the response. Present `cert_pem` followed by
+    `chain_pem`, and trust `trust_pem`. `subject` has the account's project.
+
+    6. The certificate lasts at most one hour. To renew it, repeat step 4 before its `expire_time`,
+    and open a new connection. A stream ends with UNAVAILABLE when its certificate expires.
     """
 
     @staticmethod

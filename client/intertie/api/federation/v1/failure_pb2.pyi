@@ -89,18 +89,20 @@ class Failure(_message.Message):
     def __init__(self, node: _Optional[str] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., signature: _Optional[str] = ..., message: _Optional[str] = ..., region: _Optional[str] = ..., run: _Optional[int] = ..., diagnosis: _Optional[_Union[Diagnosis, _Mapping]] = ..., placement: _Optional[int] = ..., is_retried: bool = ..., checkpoint_step: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., is_only_node: bool = ..., is_node_fault: bool = ..., is_lease_expiry: bool = ..., runtime: _Optional[str] = ...) -> None: ...
 
 class Held(_message.Message):
-    __slots__ = ("reason", "remedy", "since_time", "failures", "is_expiring")
+    __slots__ = ("code", "reason", "remedy", "since_time", "failures", "is_expiring")
+    CODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     REMEDY_FIELD_NUMBER: _ClassVar[int]
     SINCE_TIME_FIELD_NUMBER: _ClassVar[int]
     FAILURES_FIELD_NUMBER: _ClassVar[int]
     IS_EXPIRING_FIELD_NUMBER: _ClassVar[int]
+    code: str
     reason: str
     remedy: str
     since_time: _timestamp_pb2.Timestamp
     failures: _containers.RepeatedCompositeFieldContainer[Failure]
     is_expiring: bool
-    def __init__(self, reason: _Optional[str] = ..., remedy: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., failures: _Optional[_Iterable[_Union[Failure, _Mapping]]] = ..., is_expiring: bool = ...) -> None: ...
+    def __init__(self, code: _Optional[str] = ..., reason: _Optional[str] = ..., remedy: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., failures: _Optional[_Iterable[_Union[Failure, _Mapping]]] = ..., is_expiring: bool = ...) -> None: ...
 
 class Attestation(_message.Message):
     __slots__ = ("by", "event_time", "reason")

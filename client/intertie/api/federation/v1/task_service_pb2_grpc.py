@@ -30,9 +30,15 @@ if _version_not_supported:
 class TaskServiceStub(object):
     """Manages the tasks of the caller's project. Callers: clients.
 
+    To submit a task, call CheckResidency, and put the `residency` of its response into the spec. If
+    it returns no gateways, upload the files to the federation (BlobService), and call CreateTask.
+    Otherwise get a capability of scope `upload` (IssueCapability), upload the files to that gateway,
+    call PayloadService.StorePayload there, and then call CreateTask with the spec's placeholders.
+
     A region's gateway also serves ReadTaskLogs, ListTaskOutputs, ReadTaskOutput and
     ReadTaskCheckpoint, for the runs that it stores. Use it if the federation answers
-    RESIDENCY_VIOLATION. It needs a capability of scope `task` (IssueCapability).
+    RESIDENCY_VIOLATION. It needs a capability of scope `task` (IssueCapability). The region of a
+    run's results is the last of `Run.holders`, or else `Run.region`.
     """
 
     def __init__(self, channel):
@@ -191,9 +197,15 @@ class TaskServiceStub(object):
 class TaskServiceServicer(object):
     """Manages the tasks of the caller's project. Callers: clients.
 
+    To submit a task, call CheckResidency, and put the `residency` of its response into the spec. If
+    it returns no gateways, upload the files to the federation (BlobService), and call CreateTask.
+    Otherwise get a capability of scope `upload` (IssueCapability), upload the files to that gateway,
+    call PayloadService.StorePayload there, and then call CreateTask with the spec's placeholders.
+
     A region's gateway also serves ReadTaskLogs, ListTaskOutputs, ReadTaskOutput and
     ReadTaskCheckpoint, for the runs that it stores. Use it if the federation answers
-    RESIDENCY_VIOLATION. It needs a capability of scope `task` (IssueCapability).
+    RESIDENCY_VIOLATION. It needs a capability of scope `task` (IssueCapability). The region of a
+    run's results is the last of `Run.holders`, or else `Run.region`.
     """
 
     def CreateTask(self, request, context):
@@ -309,7 +321,9 @@ class TaskServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def WatchTasks(self, request, context):
-        """Streams task changes. A resume token continues an interrupted stream.
+        """Streams task changes, and never ends by itself. After UNAVAILABLE, as when the federation
+        restarts, call it again with the last `resume_token` that was not empty. A task needs no more
+        watching when it is SUCCEEDED, FAILED or CANCELLED, or HELD, which waits for its user.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -570,9 +584,15 @@ def add_TaskServiceServicer_to_server(servicer, server):
 class TaskService(object):
     """Manages the tasks of the caller's project. Callers: clients.
 
+    To submit a task, call CheckResidency, and put the `residency` of its response into the spec. If
+    it returns no gateways, upload the files to the federation (BlobService), and call CreateTask.
+    Otherwise get a capability of scope `upload` (IssueCapability), upload the files to that gateway,
+    call PayloadService.StorePayload there, and then call CreateTask with the spec's placeholders.
+
     A region's gateway also serves ReadTaskLogs, ListTaskOutputs, ReadTaskOutput and
     ReadTaskCheckpoint, for the runs that it stores. Use it if the federation answers
-    RESIDENCY_VIOLATION. It needs a capability of scope `task` (IssueCapability).
+    RESIDENCY_VIOLATION. It needs a capability of scope `task` (IssueCapability). The region of a
+    run's results is the last of `Run.holders`, or else `Run.region`.
     """
 
     @staticmethod

@@ -53,7 +53,8 @@ class PayloadServiceServicer(object):
 
     def StorePayload(self, request, context):
         """Validates and stores a payload. Upload its files to this gateway first, with BlobService. The
-        region deletes it unless a task claims it. Scope: `upload`.
+        region deletes it unless a task claims it. Fails with RESIDENCY_VIOLATION if the spec's residency
+        excludes the region. Scope: `upload`.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
