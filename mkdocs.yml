@@ -109,6 +109,7 @@ nav:
           - Stay close to your users: tasks/latency.md
           - Limit the cost of a task: tasks/budgets.md
           - Call the API from other languages: tasks/other-languages.md
+          - Submit a task from Go: tasks/go.md
           - Submit a task from Node.js: tasks/node.md
       - Concepts:
           - The runtime environment: tasks/runtime-environment.md

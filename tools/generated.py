@@ -30,6 +30,8 @@ GENERATED = (
     Document("docs/reference/cli", "tools.docs.cli", is_directory=True),
     Document("proto/schemas", "tools.docs.schemas", is_directory=True),
     Document("docs/reference/errors.md", "tools.docs.errors"),
+    Document("docs/reference/api.md", "tools.docs.api"),
+    Document("docs/reference/protocol.md", "tools.docs.protocol"),
     Document("docs/reference/codes.md", "tools.docs.codes"),
     Document("docs/reference/task-file.md", "tools.docs.tasks"),
     Document("docs/reference/metrics.md", "tools.docs.metrics"),

@@ -92,7 +92,7 @@ func storePayload(ctx context.Context, s *session, gateways []string, spec *pb.T
 
 	placeholders := &pb.RunSpec{Command: []string{"-"}}
 	if len(spec.Run.Files) > 0 {
-		total := &pb.FileRef{Path: "-", Sha256: strings.Repeat("0", 64)}
+		total := &pb.FileRef{Path: "-", Sha256: strings.Repeat("0", 64), Mode: 0o644}
 		for _, file := range spec.Run.Files {
 			total.SizeBytes += file.SizeBytes
 		}

@@ -64,7 +64,7 @@ async function storePayload(server, region, spec) {
   const returned = (await server.StorePayload({ parent, serializedSpec })).spec;
   // This spec has two payload fields. The comment on TaskSpec.payload has their placeholders.
   const sizeBytes = spec.run.files.reduce((sum, file) => sum + (file.sizeBytes ?? 0), 0);
-  const files = spec.run.files.length > 0 ? [{ path: "-", sha256: "0".repeat(64), sizeBytes }] : [];
+  const files = spec.run.files.length > 0 ? [{ path: "-", sha256: "0".repeat(64), mode: 0o644, sizeBytes }] : [];
   const run = { ...spec.run, command: ["-"], files };
   const expected = { ...spec, run, payload: { sha256: digest(serializedSpec), regions: [region] } };
   if (!isDeepStrictEqual(returned, TaskSpec.deserialize(TaskSpec.serialize(expected)))) {

@@ -14,7 +14,7 @@ from google.protobuf.descriptor import Descriptor
 from intertie.api.federation.v1 import task_spec_pb2
 from intertie.model.spec import TaskSpec
 from intertie.wire.matching import FieldKind, match_fields
-from tools.docs.api import Definition, definitions
+from tools.docs.definitions import Definition, definitions
 
 _FIELDS = 2
 """The number of `DescriptorProto.field`, which is part of the location of a field's comment."""

@@ -4,12 +4,12 @@ Only the text between `<!-- begin NAME -->` and `<!-- end NAME -->` is generated
 page is written by hand.
 """
 
-import re
 from collections.abc import Callable, Iterator, Mapping
 
 from tests.simulation.mutants.all import MUTANTS
 from tests.simulation.mutants.recorded import DETECTIONS, SEEDS
 from tests.simulator.checkers.all import all_checkers
+from tools.docs.parts import with_parts
 from tools.environment import ROOT
 
 PAGE = ROOT / "docs" / "internals" / "guarantees.md"
@@ -17,10 +17,7 @@ PAGE = ROOT / "docs" / "internals" / "guarantees.md"
 
 def main() -> None:
     """Print the page."""
-    text = PAGE.read_text(encoding="utf-8")
-    for name, lines in PARTS.items():
-        text = _with_part(text, name, "\n".join(lines()))
-    print(text, end="")
+    print(with_parts(PAGE, PARTS), end="")
 
 
 def checkers() -> Iterator[str]:
@@ -53,13 +50,6 @@ def mutants() -> Iterator[str]:
 
 
 PARTS: Mapping[str, Callable[[], Iterator[str]]] = {"checkers": checkers, "mutants": mutants}
-
-
-def _with_part(text: str, name: str, part: str) -> str:
-    begin, end = f"<!-- begin {name} -->", f"<!-- end {name} -->"
-    pattern = re.compile(f"{re.escape(begin)}.*?{re.escape(end)}", re.DOTALL)
-    assert pattern.search(text), f"{PAGE.name} has no part {name}"
-    return pattern.sub(lambda _: f"{begin}\n{part}\n{end}", text)
 
 
 if __name__ == "__main__":

@@ -1,14 +1,12 @@
 """MkDocs hooks that turn docs/ into a site that needs no other server. See mkdocs.yml.
 
 The pages are written for a Git host. The hooks supply what such a host does by itself: they show
-the files outside docs/ that pages link to, and supply Mermaid. They also add api.md.
+the files outside docs/ that pages link to, and supply Mermaid.
 """
 
 import os
 import posixpath
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 from mkdocs.config.defaults import MkDocsConfig
@@ -31,10 +29,7 @@ _CODE_OR_TAG = re.compile(r"(`[^`\n]+`)|<(?!br>|https?:)")
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Add the API reference, and every file outside docs/ that links lead to."""
-    command = (sys.executable, "-m", "tools.docs.api")
-    done = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True)
-    files.append(File.generated(config, "reference/api.md", content=done.stdout))
+    """Add Mermaid, and every file outside docs/ that links lead to."""
     mermaid = ROOT / ".tools" / "mermaid" / "mermaid.min.js"  # from tools/environment.py
     files.append(File.generated(config, _MERMAID_URI, abs_src_path=str(mermaid)))
     linked: list[Path] = []

@@ -61,7 +61,9 @@ def test_the_placeholders_are_those_that_the_protocol_describes() -> None:
             build {{ script: "make" files: "Makefile" }}
             files {{ path: "a" sha256: "{digest}" size_bytes: 3 mode: 420 }}
             files {{ path: "b" sha256: "{digest}" size_bytes: 4 }}
-            variants {{ when {{}} command: "x" python {{ version: "3.12" }} build {{ script: "make" }} }}
+            variants {{
+                when {{}} command: "x" python {{ version: "3.12" }} build {{ script: "make" }}
+            }}
         }}
         gang {{ nodes: 2 shared {{ values: "saves" }} }}
         checkpoint {{ uri: "s3://bucket/saves" }}
@@ -77,7 +79,7 @@ def test_the_placeholders_are_those_that_the_protocol_describes() -> None:
         run {{
             command: "-" image: "withheld" python {{ file: "withheld.yml" }}
             build {{ script: "-" files: "." }}
-            files {{ path: "-" sha256: "{zeros}" size_bytes: 7 }}
+            files {{ path: "-" sha256: "{zeros}" size_bytes: 7 mode: 420 }}
             variants {{ when {{}} python {{}} build {{ script: "-" }} }}
         }}
         gang {{ nodes: 2 shared {{ values: "." }} }}

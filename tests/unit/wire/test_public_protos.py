@@ -7,7 +7,8 @@ from google.protobuf.descriptor_pb2 import ServiceDescriptorProto
 
 from intertie.identity.spiffe import Role
 from serverlib.rpc.methods import METHODS
-from tools.docs.api import Definition, definitions, page
+from tools.docs.api import anchor, page
+from tools.docs.definitions import Definition, definitions
 from tools.proto_tree import PART_SUFFIX, PROTO, all_files, public_files
 
 INTERNAL_ROLES = {Role.SCHEDULER, Role.NODE}
@@ -54,7 +55,12 @@ def test_a_public_method_uses_each_public_definition(public: list[Definition]) -
     unused = [
         found.name
         for found in public
-        if f"{{#{found.name[1:]}}}" not in reference
+        if f"]({anchor(found)})" not in reference
+        and not isinstance(found.proto, ServiceDescriptorProto)
         and not getattr(found.proto.options, "map_entry", False)
     ]
     assert not unused, "move them to the file's internal part (proto/README.md)"
+
+
+def test_each_definition_has_its_own_anchor_in_the_reference(public: list[Definition]) -> None:
+    assert len(set(map(anchor, public))) == len(public)
