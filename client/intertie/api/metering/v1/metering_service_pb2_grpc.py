@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class MeteringServiceStub(object):
-    """Mirrors and witnesses the metering logs of regions. Callers: billing systems read, and each
-    region pushes its own log.
+    """Mirrors and witnesses the metering logs of regions. Callers: billing systems, and the parties
+    to the usage.
     """
 
     def __init__(self, channel):
@@ -119,8 +119,8 @@ class MeteringServiceStub(object):
 
 
 class MeteringServiceServicer(object):
-    """Mirrors and witnesses the metering logs of regions. Callers: billing systems read, and each
-    region pushes its own log.
+    """Mirrors and witnesses the metering logs of regions. Callers: billing systems, and the parties
+    to the usage.
     """
 
     def PullEntries(self, request, context):
@@ -329,8 +329,8 @@ def add_MeteringServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class MeteringService(object):
-    """Mirrors and witnesses the metering logs of regions. Callers: billing systems read, and each
-    region pushes its own log.
+    """Mirrors and witnesses the metering logs of regions. Callers: billing systems, and the parties
+    to the usage.
     """
 
     @staticmethod
