@@ -59,7 +59,7 @@ from edge_agent.fingerprint.machine_id import machine_id
 from edge_agent.fingerprint.runner import apply_declarations, apply_limits, probe
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
-from edge_agent.run_files.directories import PAUSE_FILE, Directories, RunDirectories
+from edge_agent.run_files.directories import PAUSE_FILE, Directories
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.trees import RunTrees
@@ -106,6 +106,7 @@ from intertie.identity.load import IdentityDirectory
 from intertie.model.agent_session import AgentHello, AgentRun, PurgeCache, StartRun, UsageSample
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.requires import LINKS
+from intertie.model.sharing import unfinished_gangs_error
 from intertie.model.telemetry import NodeTelemetry
 from intertie.rules.capability.simulated import Simulation
 from intertie.rules.residency.cache_keys import largest
@@ -289,6 +290,7 @@ class Application:
         await asyncio.to_thread(read_with_ballast, directories, settings.disk_reserve)
         await asyncio.to_thread(directories.prepare)
         self._store = await asyncio.to_thread(JournalStore, directories.journal)
+        await _refuse_merged_gangs(self._store)
         await asyncio.to_thread(self.directory_cache.load)
         await self._paths.start()
         self._capability = await self._inspect_node()
@@ -888,9 +890,6 @@ class Application:
         capability = self._paths.advertise(self._site.advertise(self._capability))
         if not self.support.sandbox:
             tags = {**capability.sandbox_tags, LINKS: "true"}
-            if self.supervisor.predates_sharing:
-                tags["gang_directories"] = "own"  # It has outlived the upgrade of the agent.
-                tags["build_layers"] = "false"  # It would refuse a log that a build has begun.
             capability = changed(capability, sandbox_tags=tags)
         return AgentHello(
             node=self.settings.node,
@@ -905,8 +904,6 @@ class Application:
             supervisor_incarnation=self.supervisor.incarnation,
             address=self._advertised_address,
             service_port=self._proxy.port,
-            has_home_lease=True,
-            changes_time_limits=self.supervisor.changes_timeouts,
             machine=machine_id(self.supervisor.journal),
         )
 
@@ -965,11 +962,11 @@ class Application:
             return run, command
         return None
 
-    def _find_logs(self, task: str, n: int) -> tuple[StartRun, RunDirectories, bool] | None:
+    def _find_logs(self, task: str, n: int) -> tuple[StartRun, bool] | None:
         if (found := self._find_run(task, n)) is None:
             return None
         run, command = found
-        return command, self.directories.for_run(run.key), run.is_live
+        return command, run.is_live
 
     def _commands(self) -> list[StartRun]:
         named = filter(None, (self._run_named(str(run.key)) for run in self._runs()))
@@ -995,3 +992,11 @@ class Application:
             if self._commit_loop is not None
             else 0.0
         )
+
+
+async def _refuse_merged_gangs(store: JournalStore) -> None:
+    """Raise WRONG_STATE if the node has a run that only the agent of 0.6.1 can finish."""
+    decode = decoder(StartRun)
+    commands = [decode(row.body) async for row in store.scan(SHARD, COMMAND)]
+    if tasks := {command.task for command in commands if command.is_merged_gang}:
+        raise unfinished_gangs_error(tasks)

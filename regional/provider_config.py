@@ -121,7 +121,7 @@ class ProviderSection(Section):
             software=self.software,
             features=declared_features(),
             # Until a pilot has reported otherwise.
-            sandbox_tags={"gang_directories": "shared", "build_layers": "true"},
+            sandbox_tags={"build_layers": "true"},
         )
         return ProviderPolicy(
             name=name,

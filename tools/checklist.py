@@ -293,7 +293,7 @@ _HEAVY_PARTS: Parts = {
     ),
     "heavy-copies": (
         "lost, leaving and untrusted regions",
-        _files("e2e", "catalog_upgrade checkpoint_waits copies handover trusted_regions"),
+        _files("e2e", "checkpoint_waits copies handover store_upgrade trusted_regions"),
     ),
     "heavy-data": (
         "inputs, outputs and software",

@@ -425,8 +425,8 @@ def older_state_error(location: str) -> IntertieError:
         Reason.STATE_DIR_OLDER,
         f"{location} was written by an older version of Intertie and cannot be migrated.",
         remedy=(
-            "It is unchanged. Use the version that wrote it to finish its tasks and stop it. Then "
-            "start this version with an empty directory or database (docs/operate/upgrade.md)."
+            "It is unchanged. If it is from 0.5, run 0.6.1 with it first, and then this version. "
+            "If it is older, start with an empty directory or database (docs/operate/upgrade.md)."
         ),
         metadata={"path": location},
     )

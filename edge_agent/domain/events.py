@@ -14,7 +14,7 @@ from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
 from intertie.model.run_record import InstalledSoftware
-from intertie.model.task import OutputTree, StoredFile
+from intertie.model.task import OutputTree
 from intertie.model.telemetry import DiskProblem, NodeTelemetry
 from intertie.model.token import Token
 from serverlib.runtime.effects import Erase, Write
@@ -336,7 +336,6 @@ class Collected(Value, frozen=True, kw_only=True):
     key: RunKey
     outputs: tuple[OutputTree, ...] = ()
     unmatched_outputs: tuple[int, ...] = ()
-    logs: tuple[StoredFile, ...] = ()
     saved: SavedCheckpoint | None = None
     conditions: tuple[RunCondition, ...] = ()
     software: InstalledSoftware | None = None

@@ -262,7 +262,7 @@ class RunLifecycle:
             evidence[Evidence.OUTPUT_WARNING] = event.warning
         if event.tail and not end.succeeded:
             evidence[Evidence.TAIL] = event.tail
-        end = changed(end, outputs=event.outputs, logs=event.logs, evidence=evidence)
+        end = changed(end, outputs=event.outputs, evidence=evidence)
         end = changed(end, unmatched_outputs=event.unmatched_outputs, diagnosis=event.diagnosis)
         self.update(with_end(transition(run, Phase.ENDED), end))
 

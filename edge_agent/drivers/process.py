@@ -221,7 +221,6 @@ class ProcessDriver(TaskDriver):
 
     async def _shorten_deadlines(self, request: ShortenDeadlines, client: SupervisorClient) -> None:
         deadlines = {translate.run_name(*run): ns for run, ns in request.deadlines_ns.items()}
-        # A supervisor of 0.5 refuses this, so the region keeps counting on the extension.
         if deadlines:
             await client.request("shorten", deadlines_boot_ns=deadlines)
         self._post(DeadlinesShortened(request.session))

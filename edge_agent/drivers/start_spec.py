@@ -330,7 +330,7 @@ def disk_limit_bytes(command: StartRun, directories: RunDirectories) -> int:
         restored = Restored.read(directories)
         # A full home gets some more space, so that its user can log in and delete files.
         for_home = min(restored.home_bytes, 4 * disk) + disk // 4
-        disk = max(disk + restored.borrowed_bytes, for_home)
+        disk = max(disk, for_home)
     return disk
 
 

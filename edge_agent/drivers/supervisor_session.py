@@ -19,7 +19,7 @@ from edge_agent.drivers.supervisor_client import SupervisorClient
 from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.run_files.directories import Directories
 from edge_agent.supervisor import protocol
-from edge_agent.supervisor.protocol import SHARING_VERSION, TIMEOUT_VERSION, Hello, ProtocolError
+from edge_agent.supervisor.protocol import Hello, ProtocolError
 from edge_agent.supervisor.report import RunView
 from intertie import errors
 from intertie.base.background import cancel_and_wait
@@ -27,6 +27,7 @@ from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.base.values import changed
+from intertie.transport.versions import old_supervisor_error
 
 _MIN_BACKOFF_S = 0.02
 _MAX_BACKOFF_S = 1.0
@@ -71,16 +72,6 @@ class SupervisorSession:
     def journal(self) -> str:
         """The ID of that supervisor's journal."""
         return self.hello.journal if self.hello else ""
-
-    @property
-    def predates_sharing(self) -> bool:
-        """Compatibility with 0.5: whether the supervisor cannot share a gang's directories."""
-        return self.hello is not None and self.hello.version < SHARING_VERSION
-
-    @property
-    def changes_timeouts(self) -> bool:
-        """Compatibility with 0.5: whether the supervisor can change the timeout of a run."""
-        return self.hello is not None and self.hello.version >= TIMEOUT_VERSION
 
     def start(self) -> None:
         """Start connecting in the background."""
@@ -162,6 +153,8 @@ class SupervisorSession:
             except (OSError, TimeoutError):
                 self._process.ensure_running()
             except ProtocolError as error:
+                if error.reason == protocol.UNSUPPORTED_VERSION and self.hello is None:
+                    raise old_supervisor_error("this node") from None
                 _log.error("cannot use the supervisor", reason=error.reason, error=error.message)
                 await asyncio.sleep(_MAX_BACKOFF_S)
             await backoff.wait()

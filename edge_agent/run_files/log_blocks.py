@@ -88,7 +88,7 @@ class LogBlockReader:
         self, position: LogPosition, on_disk: LogPosition, now_ms: int
     ) -> Iterator[tuple[int, int, int]]:
         """Yield a time, the number of a stream, and the length that it had reached by then."""
-        # The index lacks entries if the disk was full, or the supervisor is of version 0.5.
+        # The index lacks entries if the disk was full.
         unindexed = (now_ms, on_disk.stdout, on_disk.stderr)
         for time_ms, stdout, stderr in chain(self._entries(position), [unindexed]):
             yield time_ms, 0, min(stdout, on_disk.stdout)

@@ -97,7 +97,6 @@ class DiskScanner:
     Args:
         disk: What to scan.
         started_ns: Entries with an earlier change time were staged or restored.
-        borrowed: The paths that belong to other ranks, unless this one changes them.
         clock: The time source.
         cut: The paths that were restored cut.
     """
@@ -106,7 +105,6 @@ class DiskScanner:
         self,
         disk: TaskDisk,
         started_ns: int,
-        borrowed: Container[str],
         clock: Clock,
         cut: Container[str] = (),
     ) -> None:
@@ -114,7 +112,6 @@ class DiskScanner:
         self._disk = disk
         self._started_ns = started_ns
         self._since_ns = started_ns
-        self._borrowed = borrowed
         self._clock = clock
         self._files: Mapping[str, ChangedFile] = {}
         self._lock = threading.Lock()
@@ -154,8 +151,6 @@ class DiskScanner:
         for found in self._disk.walk(scan.problems):
             pace()
             entry, status = found.entry, found.status
-            if status.st_ctime_ns < self._started_ns and entry.path in self._borrowed:
-                continue
             if self._disk.withholds_credentials and has_tool_credential(
                 found.entry, found.parent, found.name
             ):

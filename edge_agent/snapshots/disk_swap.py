@@ -19,8 +19,7 @@ from edge_agent.run_files.results import WorkDirectory, mark_staged, mark_time
 from edge_agent.run_files.shared import shared_entries, snapshot_prefix
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.snapshots.disk import DiskEntry, TaskDisk
-from edge_agent.snapshots.disk_rules import started_ns
-from edge_agent.snapshots.snapshot_restore import Restored, RestorePlan, is_within, store
+from edge_agent.snapshots.snapshot_restore import RestorePlan, is_within, store
 from edge_agent.supervisor.container.layers import status_of
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from intertie.base.values import changed
@@ -114,9 +113,6 @@ class DiskSwap:
         plan: RestorePlan = msgspec.json.decode(Path(path).read_bytes(), type=RestorePlan)
         if plan.unless_fresh:
             dropped = fresh.intersection(plan.unless_fresh)
-            restored = Restored.read(self._directories)
-            borrowed = tuple(entry for entry in restored.borrowed if entry.path not in dropped)
-            changed(restored, borrowed=borrowed).write(self._directories)
             files = tuple(entry for entry in plan.files if entry.path not in dropped)
             plan = changed(plan, files=files, unless_fresh=())
             store(path, plan)
@@ -243,21 +239,6 @@ def _size_and_head(parent: int, name: str) -> tuple[int, bytes]:
         return os.fstat(fd).st_size, os.pread(fd, _ELF_HEAD_BYTES, 0)
     finally:
         os.close(fd)
-
-
-def remove_borrowed(command: StartRun, disk: TaskDisk) -> None:
-    """Remove the unchanged files of other ranks from an ended run, as they are not its results."""
-    reader = disk.reader
-    since_ns = started_ns(command, disk.directories) or 0
-    unchanged = []
-    for entry in map(reader.on_disk, Restored.read(disk.directories).borrowed):
-        with suppress(OSError), open_parent(reader.root, entry.path) as (parent, name):
-            if os.lstat(name, dir_fd=parent).st_ctime_ns < since_ns:
-                unchanged.append(entry)
-    for entry in reversed(unchanged):
-        with suppress(OSError), open_parent(reader.root, entry.path) as (parent, name):
-            remove = os.rmdir if entry.directory else os.unlink
-            remove(name, dir_fd=parent)
 
 
 @contextmanager

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import msgspec
 
-from edge_agent.domain import compatibility
 from edge_agent.domain.snapshot import quoted
 from edge_agent.domain.snapshot_paths import moved, prefix_of
 from edge_agent.run_files.directories import RunDirectories
@@ -15,7 +14,6 @@ from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.shared import is_shared, shared_entries, snapshot_prefix
 from edge_agent.snapshots.disk_rules import exceptions, fingerprint
 from edge_agent.snapshots.restore_use import files_to_watch
-from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error
 from intertie.model import inputs
@@ -24,9 +22,7 @@ from intertie.model.manifest import (
     OUTPUTS_PREFIX,
     WORK_PREFIX,
     Manifest,
-    count_directories,
     merge_trees,
-    tree_size,
 )
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.sharing import OUTPUT_DIRECTORY, UNEVEN_SAVES
@@ -36,14 +32,9 @@ from intertie.model.texts import with_parents
 
 
 class Restored(Value, frozen=True, kw_only=True):
-    """The snapshot that a run restored. It survives a restart of the agent.
-
-    `borrowed` are files of other ranks (0.5 only). They stay out of its snapshots and outputs
-    unless it changes them, or its stale copies would hide the owner's newer versions.
-    """
+    """The snapshot that a run restored. It survives a restart of the agent."""
 
     step: int = 0
-    borrowed: tuple[FileRef, ...] = ()
     cut: tuple[str, ...] = ()
     """The restored files whose end is missing."""
     warnings: tuple[str, ...] = ()
@@ -54,12 +45,6 @@ class Restored(Value, frozen=True, kw_only=True):
     home_bytes: int = 0
     """The disk usage of a workspace's home, as the supervisor counts it."""
     bytes_per_s: int = 0
-
-    @property
-    def borrowed_bytes(self) -> int:
-        """The most space that `borrowed` take. It does not count towards `resources.disk`."""
-        entries = len(self.borrowed) + count_directories(self.borrowed)
-        return tree_size(self.borrowed) + entries * ENTRY_BYTES
 
     def write(self, directories: RunDirectories) -> None:
         """Store it where the task cannot change it."""
@@ -149,14 +134,10 @@ def plan_restore(
         elsewhere = {entry.path for tree in shared for entry in tree if not entry.directory}
         written = [[f for f in tree if f.path not in elsewhere] for tree in written]
         own_disk = tuple(f for f in own_disk if f.path not in elsewhere)
-    if compatibility.is_merged(start, snapshot, ranks[0]):
-        own, others = compatibility.merged_files(start, written, owned)
-    else:
-        own = _own_files(start, written[:owned], warnings)
-        others = []
+    own = _own_files(start, written[:owned], warnings)
     if collects_shared(start, ranks[0]):
         own = _with_shared(own, shared, warnings)
-    files = merge_trees([[entry for entry in own_disk if entry.directory], own, *others, own_disk])
+    files = merge_trees([[entry for entry in own_disk if entry.directory], own, own_disk])
     kept = set[str]()
     if start.checkpoint is not None and start.checkpoint.is_inherited:
         files, kept, replaced = _with_new_upload(files, upload, old_upload)
@@ -183,11 +164,9 @@ def plan_restore(
         uploaded=tuple(f.path for f in files if f.mtime_ns <= uploaded_ns.get(fingerprint(f), -1)),
         unless_fresh=tuple(entry.path for entry in files if entry.path not in known),
     )
-    own_versions = set(map(fingerprint, (*own, *own_disk, *upload)))
-    borrowed = tuple(entry for entry in files if fingerprint(entry) not in own_versions)
     doubts = tuple(doubt for rank in ranks[:owned] for doubt in rank.disk.doubts)
     warnings += [f"in an earlier run, {doubt}" for doubt in doubts]
-    restored = Restored(borrowed=borrowed, cut=cut, warnings=tuple(warnings), doubts=doubts)
+    restored = Restored(cut=cut, warnings=tuple(warnings), doubts=doubts)
     return plan, changed(restored, watched=_watched(start, plan))
 
 
@@ -273,11 +252,11 @@ def _with_shared(
 
 def _gang_warnings(start: StartRun, snapshot: Snapshot, saved: Manifest) -> list[str]:
     """Say where a rank's files may not be what its program expects."""
-    if compatibility.is_merged(start, snapshot, saved):
-        return [compatibility.merge_warning(start)]
     if start.sharing is None:
         return []
     warnings = []
+    if len(snapshot.manifests) > 1 and saved.disk.shared is None:
+        warnings.append("the snapshot is of a merged gang, but now only gang.shared is shared")
     is_work_shared = "." in start.sharing.directories
     for entry in sorted(set(saved.disk.shared or ()) - set(start.sharing.directories)):
         is_in_work = snapshot_prefix(entry).startswith(WORK_PREFIX)

@@ -53,7 +53,6 @@ from edge_agent.run_files.snapshot_tree import (
 from edge_agent.snapshots.disk import TaskDisk, TooManyFilesError
 from edge_agent.snapshots.disk_rules import started_ns
 from edge_agent.snapshots.disk_scan import MAX_FOLLOWED, DiskScan, DiskScanner
-from edge_agent.snapshots.disk_swap import remove_borrowed
 from edge_agent.snapshots.pinned_disks import PinnedDisks
 from edge_agent.snapshots.pins import PinnedFiles, Spool
 from edge_agent.snapshots.restore_use import RestoreObserver
@@ -254,10 +253,6 @@ class Snapshotter:
         self._stored_digest: bytes | None = None
         self._stored_names: set[str] = set()
 
-    def remove_borrowed(self) -> None:
-        """Remove what an ended rank has received and not changed, as it is no result. Blocks."""
-        remove_borrowed(self._command, self._disk)
-
     def has_checkpoint(self) -> bool:
         """Return whether the task gets its disk back. Blocks."""
         return self._disk.has_checkpoint()
@@ -292,10 +287,7 @@ class Snapshotter:
             self._restore_use = RestoreObserver(
                 self._disk.reader, restored.watched, since_ns, has_quota=has_quota
             )
-            borrowed = {entry.path for entry in restored.borrowed}
-            self._scanner = DiskScanner(
-                self._disk, since_ns, borrowed, self._clock, set(restored.cut)
-            )
+            self._scanner = DiskScanner(self._disk, since_ns, self._clock, set(restored.cut))
             self._capture = DiskCapture(
                 self._key,
                 self._scanner,
@@ -604,7 +596,7 @@ class Snapshotter:
 
         def look() -> tuple[DiskScan, bool, list[str]]:
             scanner = self._open_scanner()
-            scan = self._scan_what_fits(scanner or DiskScanner(self._disk, 0, (), self._clock))
+            scan = self._scan_what_fits(scanner or DiskScanner(self._disk, 0, self._clock))
             is_restorable = scanner is not None and self._disk.has_checkpoint()
             self._check_restore_use(scan, has_ended=True)
             restored = Restored.read(self._disk.directories)

@@ -27,7 +27,6 @@ from edge_agent.run_files.blobs import RegionBlobs, fail_if_full
 from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories, has_entries
 from edge_agent.run_files.image_users import run_tree
 from edge_agent.run_files.log_blocks import LogBlockReader
-from edge_agent.run_files.log_compatibility import upload_whole_logs
 from edge_agent.run_files.lost_models import MODEL_SUFFIXES, temporary_models
 from edge_agent.run_files.outputs import (
     Outputs,
@@ -54,7 +53,6 @@ from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.run_record import InstalledSoftware
 from intertie.model.spec import FileRef
-from intertie.model.task import StoredFile
 from intertie.model.task_logs import STREAMS
 from intertie.model.texts import abbreviated
 from intertie.rules.failure.signature import TAIL_BYTES, digest_of_tail
@@ -115,7 +113,7 @@ class Collector:
             async with asyncio.timeout(_BUILD_LOG_TIMEOUT_S):
                 await self._shipper.finish(command)
 
-    async def _collect(self, request: Collect, shipping: Awaitable[bool]) -> Collected:
+    async def _collect(self, request: Collect, shipping: Awaitable[None]) -> Collected:
         key, directories = request.key, self._directories.for_run(request.key)
         tree = run_tree(
             directories.out, self._directories.uid(request.slot, request.command), INSIDE.out
@@ -141,7 +139,6 @@ class Collector:
                 sharing = await asyncio.to_thread(sharing_status, directories)
                 warnings += _sharing_warnings(request, sharing)
                 result = _with_lock_condition(result, request.command, sharing)
-                await asyncio.to_thread(self._checkpoints.for_run(request.snapshot).remove_borrowed)
             found = await self._link_results(request, directories, tree.uid)
             if cut := (result.saved or self._checkpoints.for_run(request.snapshot)).cut_outputs:
                 condition = RunCondition(kind=ConditionKind.CUT_OUTPUTS, detail=quoted(cut))
@@ -161,7 +158,7 @@ class Collector:
             outputs.errors += found.errors
             outputs.warnings += found.warnings
         with self._bulkhead.catch(key, "logs", internal_errors.append):
-            result = changed(result, logs=await self._logs(request, shipping, outputs.warnings))
+            await _wait_for_log(key, shipping, outputs.warnings)
             result = changed(result, tail=await asyncio.to_thread(_tail_digest, directories))
             warnings += await asyncio.to_thread(lost_log_ends, directories, request.log_bytes)
         with self._bulkhead.catch(key, "caches", outputs.warnings.append):
@@ -327,17 +324,13 @@ class Collector:
             outputs.errors.clear()  # The task asked for nothing, so the warning is enough.
         return outputs
 
-    async def _logs(
-        self, request: Collect, shipping: Awaitable[bool], warnings: list[str]
-    ) -> tuple[StoredFile, ...]:
-        """Wait for the rest of the log. The list of files is for compatibility with 0.5."""
-        try:
-            if not await shipping:
-                return await upload_whole_logs(self._blobs, self._directories.for_run(request.key))
-        except (IntertieError, OSError) as exc:
-            _log.warning("log upload failed", run=str(request.key), why=str(exc))
-            warnings.append(f"the end of the log was not kept: {exc}")
-        return ()
+
+async def _wait_for_log(key: RunKey, shipping: Awaitable[None], warnings: list[str]) -> None:
+    try:
+        await shipping
+    except (IntertieError, OSError) as exc:
+        _log.warning("log upload failed", run=str(key), why=str(exc))
+        warnings.append(f"the end of the log was not kept: {exc}")
 
 
 def _with_lock_condition(result: Collected, command: StartRun, status: SharingStatus) -> Collected:

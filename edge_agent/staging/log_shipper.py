@@ -105,11 +105,8 @@ class LogShipper:
             raise error(Reason.NODE_UNREACHABLE, message)
         return True
 
-    async def finish(self, command: StartRun) -> bool:
+    async def finish(self, command: StartRun) -> None:
         """Send the rest of an ended run's output, and wait while the region is down or full.
-
-        Returns:
-            False if the region is of version 0.5, and so has not taken it.
 
         Raises:
             IntertieError: NOT_FOUND if the placement was replaced. QUOTA_EXCEEDED if the region is
@@ -118,24 +115,21 @@ class LogShipper:
         """
         shipment = self._shipment(command)
         async with shipment.finishing:
-            return await self._send_rest(shipment)
+            await self._send_rest(shipment)
 
-    async def _send_rest(self, shipment: _Shipment) -> bool:
+    async def _send_rest(self, shipment: _Shipment) -> None:
         end = await asyncio.to_thread(shipment.reader.end)
         backoff = Backoff(rng=self._rng)
         while end.offset() and not shipment.is_complete:
             try:
                 await self._send_block(shipment, end)
             except grpc.aio.AioRpcError as failure:
-                if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
-                    return False
                 exc = error_from_rpc(failure)
                 if not (isinstance(exc, InfrastructureError) or exc.reason in _TRANSIENT):
                     raise exc from None
                 if exc.reason is Reason.STORE_UNAVAILABLE and backoff.retries:
                     report_blocked(exc.message)
                 await backoff.wait()
-        return True
 
     def unsent_bytes(self, key: RunKey) -> int:
         """Return about how much space the rest of a run's log needs in the region. Blocks."""

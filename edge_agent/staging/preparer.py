@@ -8,7 +8,7 @@ import asyncio
 import shutil
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from edge_agent.domain.events import RunKey
@@ -47,7 +47,6 @@ class _Job:
     request: PrepareRun
     preparation: Preparation
     send: SendUpdate
-    final_command: asyncio.Future[StartRun] = field(default_factory=asyncio.Future)
     is_snapshot_stale: asyncio.Event = field(default_factory=asyncio.Event)
     is_ready: bool = False
 
@@ -88,8 +87,7 @@ class Preparer:
                 job.preparation.cancelled.set()
             return
         key = RunKey(message.command.task, message.command.token)
-        job = self._jobs.get(key)
-        if job is None:
+        if key not in self._jobs:
             directory = Path(self._directories.for_run(key).root).name
             job = _Job(message, Preparation(directory, self._reserved_bytes), send)
             if len(self._jobs) >= MAX_ACTIVE or any(each.task == key.task for each in self._jobs):
@@ -97,8 +95,6 @@ class Preparer:
                 return
             self._jobs[key] = job
             self.active[key] = asyncio.create_task(self._run(key, job))
-        if not message.awaits_checkpoint and not job.final_command.done():
-            job.final_command.set_result(message.command)
 
     def on_staging(self, command: StartRun) -> None:
         """Stop fetching a task's snapshot if its real run now restores another one."""
@@ -164,11 +160,8 @@ class Preparer:
             del self._cache.preparations[key.task]
 
     async def _fill(self, job: _Job, run: StagingContext) -> None:
-        async def fetch_snapshot() -> None:
-            command = changed(run.command, checkpoint=(await job.final_command).checkpoint)
-            await self._stager.prefetch_snapshot(replace(run, command=command))
-
-        snapshot = asyncio.create_task(wait_first(fetch_snapshot(), job.is_snapshot_stale.wait()))
+        fetch = self._stager.prefetch_snapshot(run)
+        snapshot = asyncio.create_task(wait_first(fetch, job.is_snapshot_stale.wait()))
         try:
             # Another node would not do better, for example if a step needs another secret.
             with suppress(CallerError):

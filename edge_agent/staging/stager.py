@@ -16,7 +16,6 @@ from weakref import WeakValueDictionary
 
 from edge_agent.data.transfers import Transfers
 from edge_agent.data.uploads import write_uploads
-from edge_agent.domain.compatibility import is_merged, without_shards
 from edge_agent.domain.events import (
     EventSink,
     ImageResolved,
@@ -328,7 +327,7 @@ class Stager:
         await asyncio.to_thread(remove_tree, str(incoming))  # Another snapshot was damaged.
         await asyncio.to_thread(incoming.mkdir, PRIVATE)
         cached = self._cache.used_bytes
-        max_bytes = await asyncio.to_thread(_space_for, run, restored, size, len(ranks), cached)
+        max_bytes = await asyncio.to_thread(_space_for, run, size, cached)
         await self._cache.trim(free_bytes=min(size, max_bytes))
         # Directories get their modes later, because files cannot leave a read-only one.
         entries = [changed(f, mtime_ns=0) if f.directory else f for f in plan.files]
@@ -383,10 +382,9 @@ async def _fetch_manifests(
     """Return the rank's own manifests, followed by those from which it gets any files."""
     first = own_manifests(snapshot, start) or snapshot.manifests[:1]
     ranks = list(await files.manifests(first))
-    if not (is_merged(start, snapshot, ranks[0]) or collects_shared(start, ranks[0])):
+    if not collects_shared(start, ranks[0]):
         return ranks
-    others = snapshot.manifests[:1] if start.restores_own else snapshot.manifests
-    missing = [digest for digest in dict.fromkeys(others) if digest not in first]
+    missing = [digest for digest in dict.fromkeys(snapshot.manifests) if digest not in first]
     return [*ranks, *await files.manifests(missing)] if missing else ranks
 
 
@@ -397,30 +395,23 @@ def _blobs_to_restore(
     own = len(own_manifests(snapshot, start))
     sizes: dict[str, int] = {}
     for number, rank in enumerate(ranks):
-        if number >= own and not (is_merged(start, snapshot, rank) or collects_shared(start, rank)):
-            continue
-        files = rank.files if number < own else without_shards(rank.files, start)
-        sizes |= changed(rank, files=tuple(files)).blobs
+        if number < own or collects_shared(start, rank):
+            sizes |= rank.blobs
     return sizes
 
 
-def _space_for(
-    run: StagingContext, restored: Restored, size: int, ranks: int, evictable_bytes: int
-) -> int:
+def _space_for(run: StagingContext, size: int, evictable_bytes: int) -> int:
     """Return the most bytes that a restore of about `size` bytes may write. Blocks.
 
     Raises:
         IntertieError: CACHE_FULL if the node cannot hold the files. Filling its disk would also
             harm its other runs.
     """
-    borrowed = min(restored.borrowed_bytes, run.command.disk * ranks)
-    needed = min(size, borrowed + run.command.disk)
+    needed = min(size, run.command.disk)
     if (free := shutil.disk_usage(run.directories.root).free + evictable_bytes) < needed:
         message = (
             f"checkpoint: the node's disk has {format_size(free)} free, and the files need "
             f"{format_size(needed)}."
         )
-        if borrowed and not run.command.restores_own:
-            message += f" They are those of {ranks} ranks; `gang.shared` needs less."
         raise error(Reason.CACHE_FULL, message)
-    return run.command.disk + borrowed
+    return run.command.disk

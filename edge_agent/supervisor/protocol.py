@@ -13,11 +13,7 @@ A request has `id` and `op`, and gets one reply with the same `id`. A notificati
 import json
 from typing import Any, Final, NamedTuple
 
-VERSION_OLDEST: Final = 3
-SHARING_VERSION: Final = 4
-"""The first version with the shared directories of gangs."""
-TIMEOUT_VERSION: Final = 4
-"""The first version that can change the timeout of a run."""
+VERSION_OLDEST: Final = 4
 VERSION_NEWEST: Final = 4
 FREEZE: Final = "freeze"
 """A request: start to freeze a run. The result is a `FreezerState`, or empty if it cannot be."""

@@ -87,15 +87,11 @@ class StartSpec(NamedTuple):
     groups: tuple[int, ...] = ()
     """Supplementary groups, through which a run without a sandbox opens its devices."""
     sharing: SharingSpec | None = None
-    """Needs `protocol.SHARING_VERSION`."""
 
     def to_body(self) -> Body:
         """Convert to request fields."""
-        fields = self._asdict()
-        if self.sharing is None:  # Compatibility with 0.5, whose supervisor refuses the field.
-            del fields["sharing"]
         return {
-            **fields,
+            **self._asdict(),
             "container": self.container._asdict() if self.container else None,
             "token": list(self.token),
             "argv": list(self.argv),

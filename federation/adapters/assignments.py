@@ -9,11 +9,11 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from federation.domain.effects import SendAssignment
+from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.grant import SignedGrant, sign_grants
-from intertie.model.compatibility import spec_for_regions
 from intertie.model.federation_session import Assign
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import Gang, GangDirectories, TaskSpec
 from intertie.wire.canonical import encode_spec
 
 MAX_CACHED_SPECS = 1_024
@@ -59,6 +59,28 @@ class SpecCache:
         if len(self._entries) > MAX_CACHED_SPECS:
             self._entries.popitem(last=False)
         return entry
+
+
+def spec_for_regions(spec: TaskSpec) -> TaskSpec:
+    """Return a spec without the fields that only the federation reads.
+
+    A grant cites the digest of the result, and outlives an upgrade. So the result for a spec
+    of 0.6.1 must never change.
+    """
+    if spec.annotations:
+        spec = changed(spec, annotations={})
+    if spec.tolerance.reclaimable is not None:  # The assignment has the federation's decision.
+        spec = changed(spec, tolerance=changed(spec.tolerance, reclaimable=None))
+    if spec.gang is None and not spec.run.variants:
+        return spec
+    variants = tuple(changed(each, gang=_unmarked(each.gang)) for each in spec.run.variants)
+    return changed(spec, gang=_unmarked(spec.gang), run=changed(spec.run, variants=variants))
+
+
+def _unmarked(gang: Gang | None) -> Gang | None:
+    if gang is not None and gang.directories is GangDirectories.MERGED:
+        return changed(gang, directories=None)
+    return gang
 
 
 def build_assignments(

@@ -21,7 +21,6 @@ from itertools import count
 from typing import assert_never
 
 from federation.domain import events
-from federation.domain.compatibility import CopyingTask
 from federation.domain.components import Component, ComponentList, TickPhase
 from federation.domain.copies.controller import CopyController
 from federation.domain.copies.queues import CopyQueue
@@ -635,9 +634,7 @@ class FederationCore:
             rows={
                 StoredSecret: copies.departures.secrets.on_change,
                 CopyQueue: copies.queues.load,
-                CopyingTask: copies.backfill.load,
             },
-            on_start=copies.backfill.on_start,
             timer=copies,
             tick=(TickPhase.REGIONS, copies.tick),
             on_task=copies.on_task_change,

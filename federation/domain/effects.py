@@ -146,7 +146,7 @@ class ReadCatalog(Value, frozen=True, kw_only=True):
 
     Attributes:
         kind: The kind of the rows that list the tasks.
-        scope: Their scope. Without one, the tasks that have no entry are read.
+        scope: Their scope.
         after: The `next_after` of the previous page.
         before: If set, only rows with a smaller sort key are read.
         task: The ID of one more task to read.
@@ -155,7 +155,7 @@ class ReadCatalog(Value, frozen=True, kw_only=True):
 
     id: int = 0
     kind: str
-    scope: str = ""
+    scope: str
     after: str = ""
     before: str = ""
     limit: int = 0

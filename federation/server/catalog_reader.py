@@ -1,11 +1,9 @@
 """Read final tasks with their catalog entries, for the core and for requests."""
 
 import asyncio
-from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 
-from federation.domain.compatibility import with_items_of_0_5
 from federation.domain.copies.entries import CatalogEntry, with_entry
 from federation.domain.effects import ReadCatalog
 from federation.domain.events import CatalogRead
@@ -15,7 +13,7 @@ from intertie.base.codec import decoder
 from intertie.base.interfaces import Store, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.model.names import SHARDS, shard_of_id
+from intertie.model.names import shard_of_id
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from serverlib.runtime.commit_loop import CommitLoop
@@ -23,14 +21,10 @@ from serverlib.runtime.commit_loop import CommitLoop
 RETRY_S = 2.0
 _MAX_KEYS = 512
 
-_decode_task = decoder(Task)
+decode_task = decoder(Task)
+"""Decodes the row of a task. A final one also needs `with_entries`."""
 _decode_entry = decoder(CatalogEntry)
 _log = logger(__name__)
-
-
-def decode_task(body: bytes) -> Task:
-    """Decode the row of a task. A final one also needs `with_entries`."""
-    return with_items_of_0_5(_decode_task(body))
 
 
 async def with_entries(store: Store, tasks: Sequence[Task]) -> list[Task]:
@@ -60,8 +54,6 @@ class CatalogReader:
         self._commit_loop = commit_loop
         self._reads: deque[ReadCatalog] = deque()
         self._task: asyncio.Task[None] | None = None
-        self._unlisted: tuple[int, list[str]] | None = None
-        """A shard, and the IDs of its final tasks that had no entry, sorted."""
 
     def start(self, read: ReadCatalog) -> None:
         """Start a read in the background."""
@@ -87,8 +79,7 @@ class CatalogReader:
 
     async def _read(self, read: ReadCatalog) -> CatalogRead:
         store, view = self._commit_loop().store, self._commit_loop().runtime.view
-        find = self._listed if read.scope else self._without_entry
-        ids, page = await find(store, read)
+        ids, page = await self._listed(store, read)
         bodies = await _read_rows(store, DONE, ids)
         tasks = []
         for task in (decode_task(bodies[id_]) for id_ in ids if id_ in bodies):
@@ -109,18 +100,3 @@ class CatalogReader:
             page = changed(page, total=await store.count_rows((read.kind, CATALOG), read.scope))
         ids = (read.task, *(row.key.partition("/")[0] for row in due))
         return list(dict.fromkeys(filter(None, ids))), page
-
-    async def _without_entry(
-        self, store: Store, read: ReadCatalog
-    ) -> tuple[list[str], CatalogRead]:
-        """A position is the ID of the last task, which begins with its shard."""
-        for shard in range(shard_of_id(read.after) if read.after else 0, SHARDS):
-            if self._unlisted is None or self._unlisted[0] != shard:
-                listed = {row.key async for row in store.scan(shard, CATALOG)}
-                ended = {row.key async for row in store.scan(shard, DONE)}
-                self._unlisted = shard, sorted(ended - listed)
-            start = bisect_right(self._unlisted[1], read.after)
-            if ids := self._unlisted[1][start : start + read.limit]:
-                return ids, CatalogRead(id=read.id, next_after=ids[-1])
-        self._unlisted = None
-        return [], CatalogRead(id=read.id)

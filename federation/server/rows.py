@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Mapping
 
-from federation.domain.compatibility import COPYING, CopyingTask
 from federation.domain.copies.queues import COPY_QUEUE, CopyQueue
 from federation.domain.deletions import DELETION, SECRET, Deletion
 from federation.domain.members import MEMBER
@@ -45,13 +44,12 @@ from intertie.model.secrets import StoredSecret
 from intertie.model.services import Service
 
 UNCACHED_KINDS = frozenset(
-    {CATALOG, COPY_QUEUE, COPYING}
+    {CATALOG, COPY_QUEUE}
     | {DONE, INDEX, GRANT, SECRET, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT}
 )
 """Row kinds that are written to the store but not cached in memory."""
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
     LIVE: decode_task,
-    COPYING: decoder(CopyingTask),
     COPY_QUEUE: decoder(CopyQueue),
     SPEC: decode_spec,
     REGION: decoder(RegionRecord),

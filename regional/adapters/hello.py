@@ -34,8 +34,6 @@ def region_hello(
         high_water=high_water(commit_loop),
         coordinates=config.coordinates,
         copy_bytes=config.max_copy_bytes(),
-        changes_runs=True,
-        takes_last_disks=True,
         max_project_bytes=config.project_space(),
         features=declared_features(),
     )

@@ -25,5 +25,5 @@ async def extend_home_leases(commit_loop: CommitLoop) -> None:
                     return
                 await asyncio.sleep(_REPEAT_S)
     except (TimeoutError, IntertieError) as exc:
-        reason = str(exc) or "unreachable, or an agent older than 0.6"
+        reason = str(exc) or "unreachable"
         _log.warning("leases not extended: runs at home may pause", nodes=nodes, error=reason)

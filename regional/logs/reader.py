@@ -22,14 +22,12 @@ from intertie.model.task_logs import (
     COMBINED,
     MAX_BLOCK_BYTES,
     LogBlock,
-    LogPosition,
     join_blocks,
-    single_span,
 )
 from regional.domain.runs.run import RegionRank
-from regional.logs.compatibility import fetch_from_old_agent, read_untimed, untimed_segments
 from regional.logs.segments import LogSegment, LogSlice, StreamView, find_segment, listed_segments
 from regional.logs.store import RunLogs
+from regional.logs.untimed import read_untimed, untimed_segments
 
 _POLL_MS = 250
 """How long a follower waits if no node can notify it."""
@@ -97,7 +95,7 @@ class RunLogReader:
 
         async def load() -> list[LogSegment]:
             listed = await files()
-            return list(listed_segments(listed)) or list(untimed_segments(listed, LogPosition()))
+            return list(listed_segments(listed)) or list(untimed_segments(listed))
 
         segments = await self._segments.get(key, load)
         end = segments[-1].end.offset(request.stream) if segments else 0
@@ -111,9 +109,7 @@ class RunLogReader:
         head = await self._logs.head(rank.key)
         if not head.placement:
             return await self.read_files(rank.result.logs, uploaded, request)
-        if rank.result.logs:
-            await self._logs.seal(rank)
-        elif not head.is_complete:
+        if not head.is_complete:
             with suppress(StoreUnavailableError):  # A full disk must not prevent reads.
                 await self._logs.seal(rank)
         return _as_final(await self._read_stored(rank, request))
@@ -171,7 +167,8 @@ class RunLogReader:
         """Have the node send its new output. If it has none, wait up to `wait_ms` for some."""
         received = (await self._logs.head(rank.key)).received_from(rank)
         try:
-            if rank.node and await self._ask_to_send(rank, received, wait_ms):
+            if rank.node:
+                await self._ask_node(rank, received.offset(), wait_ms)
                 return
         except IntertieError as exc:
             # With NOT_FOUND, the node has purged the run, or has not received it yet.
@@ -179,34 +176,12 @@ class RunLogReader:
                 raise
         await asyncio.sleep(min(wait_ms, _POLL_MS) / 1000)
 
-    async def _ask_to_send(self, rank: RegionRank, received: LogPosition, wait_ms: int) -> bool:
-        """Return False if the node cannot wait for output, because it is of version 0.5."""
-        try:
-            await self._ask_node(rank, COMBINED, received.offset(), wait_ms)
-        except IntertieError as exc:
-            if exc.reason is not Reason.INVALID_FIELD:
-                raise
-            await fetch_from_old_agent(
-                partial(self._ask_node, rank, wait_ms=0), partial(self._append_now, rank), received
-            )
-            return False
-        return True
-
-    async def _append_now(
-        self, rank: RegionRank, received: LogPosition, stream: str, chunk: AgentByteChunk
-    ) -> LogPosition:
-        start = changed(received, **{stream: chunk.offset})
-        block = single_span(start, stream, chunk.data, self._logs.references.clock.now().utc_ms)
-        return (await self._logs.append(rank, received, block)).received_from(rank)
-
-    async def _ask_node(
-        self, rank: RegionRank, stream: str, offset: int, wait_ms: int
-    ) -> AgentByteChunk:
+    async def _ask_node(self, rank: RegionRank, offset: int, wait_ms: int) -> None:
         request = AgentRead(
             id=0,
             task=rank.task,
             run=rank.token.epoch.n,
-            stream=stream,
+            stream=COMBINED,
             offset=offset,
             limit=512 << 10,
             wait_ms=wait_ms,
@@ -215,7 +190,6 @@ class RunLogReader:
         if response.error:
             reason = Reason.__members__.get(response.error, Reason.INTERNAL)
             raise error(reason, response.error_message)
-        return response
 
 
 def _start(request: ReadBytes, end: int) -> int:

@@ -26,7 +26,7 @@ class LogSegment(Value, frozen=True, kw_only=True):
     """A block in the blob store.
 
     Attributes:
-        last_ms: The UTC time of its last span, or 0 if version 0.5 has stored it.
+        last_ms: The UTC time of its last span, or 0 if it has no times (`untimed`).
         files: The blobs of its streams, and then that of its index. Empty streams have none.
     """
 

@@ -7,7 +7,6 @@ blobs have a reference below `TASK/results/N/`, so they are counted, copied and 
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import suppress
 from functools import partial
 from weakref import WeakValueDictionary
 
@@ -27,7 +26,6 @@ from intertie.model.task_logs import (
 from intertie.model.token import Token
 from regional.domain.rows import DONE, RUN, SHARD
 from regional.domain.runs.run import RegionRank
-from regional.logs.compatibility import uploaded_blocks
 from regional.logs.segments import (
     MAX_SEGMENTS,
     LogSegment,
@@ -309,8 +307,6 @@ class RunLogs:
             head = await self.head(rank.key)
             if head.is_sealed or not head.placement:
                 return head
-            if rank.result.logs:
-                head = await self._append_uploaded(rank, head)
             if not head.is_complete:
                 text = f"the last output of run {rank.token.epoch.n} may be missing: "
                 text += "its node was lost, or the region was full"
@@ -323,16 +319,6 @@ class RunLogs:
             return await self._write_segment(rank, changed(head, is_sealed=True))
 
         return await self._locked(rank.key, store)
-
-    async def _append_uploaded(self, rank: RegionRank, head: RankLogHead) -> RankLogHead:
-        """Compatibility with 0.5: add the rest of what its agent has uploaded at the end."""
-        time_ms = max(head.last_ms, rank.result.ended_ms)
-        blocks = uploaded_blocks(self.references, rank, head.received_from(rank), time_ms)
-        with suppress(IntertieError):  # The log then stays incomplete, which `seal` marks.
-            async for block in blocks:
-                head = await self._append(rank, head, block)
-            return changed(head, is_complete=True)
-        return await self.head(rank.key)
 
     async def seal_ended(self) -> int:
         """Seal the logs of the ranks that have ended. Return 0, because nothing is deleted."""

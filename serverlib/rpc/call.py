@@ -18,7 +18,6 @@ Context = grpc.aio.ServicerContext[Any, Any]
 _caller: ContextVar[Identity] = ContextVar("intertie_caller")
 _forwarder_jurisdiction: ContextVar[str | None] = ContextVar("intertie_passed_by", default=None)
 _ahead_ms: ContextVar[int | None] = ContextVar("intertie_ahead_ms", default=None)
-_protocols: ContextVar[tuple[int, int] | None] = ContextVar("intertie_protocols", default=None)
 
 
 def caller() -> Identity:
@@ -62,16 +61,6 @@ def clock_ahead_ms() -> int | None:
 def set_clock_ahead_ms(ahead_ms: int) -> None:
     """Set the clock difference for the current call's task."""
     _ahead_ms.set(ahead_ms)
-
-
-def caller_protocols() -> tuple[int, int] | None:
-    """Return the lowest and highest protocol version of the caller, or None if it sent none."""
-    return _protocols.get()
-
-
-def set_caller_protocols(lowest: int, highest: int) -> None:
-    """Set the caller's protocol versions for the current call's task."""
-    _protocols.set((lowest, highest))
 
 
 @dataclass(slots=True, eq=False)

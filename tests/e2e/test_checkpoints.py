@@ -19,10 +19,7 @@ from intertie.model.spec import (
     Budget,
     CheckpointSpec,
     Estimate,
-    Gang,
-    GangDirectories,
     Residency,
-    RestoreScope,
 )
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Task
@@ -31,8 +28,6 @@ from tests.support.cluster import LARGE, RealCluster, User
 from tests.support.waiting import eventually
 
 CD = 'cd "$INTERTIE_CHECKPOINT_DIR"\n'
-MERGED = Gang(nodes=2, directories=GangDirectories.MERGED)
-"""A gang as in version 0.5."""
 OFTEN = CheckpointSpec(interval=200, settle=300)
 
 
@@ -136,61 +131,6 @@ async def test_the_largest_number_of_outputs_follows_the_task(
     assert "--run 1 --download" in listed.stderr
 
 
-async def test_every_rank_finds_the_newest_files_of_all_ranks(
-    each_cluster: RealCluster, each_user: User
-) -> None:
-    script = """
-    [ $INTERTIE_RUN = 3 ] && exec cat shard-0 shard-1 same
-    save() { echo $1 > shard-$INTERTIE_NODE_RANK; echo rank$INTERTIE_NODE_RANK > same; }
-    trap 'save final$INTERTIE_RUN; exit 143' TERM
-    save run$INTERTIE_RUN; sleep 600 & wait
-    """
-    task = await each_user.submit(CD + script, gang=MERGED, checkpoint=OFTEN)
-
-    def both_have_saved(found: Task) -> bool:
-        ref = found.checkpoint
-        return ref is not None and (ref.token.epoch.n, ref.size) == (run, 2 * len("run1 rank0 "))
-
-    for run in (1, 2):
-        await each_user.wait_until(task, both_have_saved, f"a snapshot of run {run}")
-        await evict(each_cluster, task)
-    for rank in (0, 1):
-        assert await output(each_user, task, rank) == ["final2", "final2", f"rank{rank}"]
-    assert (await each_user.client.get_checkpoint(str(task.name))).shadowed == ("same",)
-
-
-@pytest.mark.parametrize(
-    ("restore", "shards"),
-    [
-        (RestoreScope.ALL, ()),
-        (RestoreScope.OWN, ()),
-        (RestoreScope.OWN, ("**/shard-*",)),
-    ],
-)
-@pytest.mark.heavy
-async def test_a_gang_restores_more_than_the_disk_of_one_rank(
-    user: User, restore: RestoreScope, shards: tuple[str, ...]
-) -> None:
-    script = """
-    rank=$INTERTIE_NODE_RANK; ls
-    [ -e shard-$rank ] && sleep 1.5  # Lets the node measure the directory while the run is alive.
-    [ -e shard-$rank ] || head -c 12M /dev/urandom > shard-$rank
-    [ $rank = 0 ] && echo $INTERTIE_TASK > index; true
-    """
-    spec = user.spec(
-        CD + script, gang=MERGED, checkpoint=CheckpointSpec(restore=restore, shards=shards)
-    )
-    spec = changed(spec, resources=changed(spec.resources, disk=20 << 20))
-    first = await user.wait(await user.create(spec))
-    second = await user.wait(await user.create(changed(spec, resume_from=first.id)))
-    assert second.state is TaskState.SUCCEEDED, second.message
-    everything = ["index", "shard-0", "shard-1"]
-    assert await output(user, second, 0) == everything[: 2 if restore is RestoreScope.OWN else 3]
-    assert await output(user, second, 1) == (["index", "shard-1"] if shards else everything)
-    saved = await user.client.get_checkpoint(str(second.name))
-    assert ([file.path for file in saved.files], saved.shadowed) == (everything, ())
-
-
 async def test_corrected_code_replaces_that_of_the_snapshot(user: User, tmp_path: Path) -> None:
     spec = user.spec("sh job.sh", checkpoint=CheckpointSpec())
     (tmp_path / "job.sh").write_text("echo old; echo saved > state; exit 1")
@@ -283,19 +223,6 @@ async def test_a_task_that_its_budget_stopped_continues_with_a_higher_one(
     assert await output(user, task) == ["saved"]
 
 
-@pytest.mark.heavy
-async def test_hard_links_to_a_path_that_all_ranks_write_are_restored(user: User) -> None:
-    script = """
-    rank=$INTERTIE_NODE_RANK; [ -e a ] && exec cmp b$((1 - rank)) c$((1 - rank))
-    head -c 12M /dev/urandom > a; ln a b$rank; ln a c$rank
-    """
-    spec = user.spec(CD + script, gang=MERGED)
-    spec = changed(spec, resources=changed(spec.resources, disk=20 << 20))
-    first = await user.wait(await user.create(spec))
-    second = await user.wait(await user.create(changed(spec, resume_from=first.id)))
-    assert second.state is TaskState.SUCCEEDED, second.message
-
-
 PAUSE_IN_SAVE = """
 import itertools, os, time, torch
 calls, save = itertools.count(1), torch.save
@@ -361,40 +288,6 @@ async def test_the_recipe_for_a_script_with_its_own_directory_survives_a_reclaim
     assert (tmp_path / "result/out/ckpt.pt").read_bytes() == (
         tmp_path / "last/work/out/ckpt.pt"
     ).read_bytes()
-
-
-@pytest.mark.heavy
-async def test_a_received_file_follows_its_writer_through_three_moves(
-    cluster: RealCluster, user: User, tmp_path: Path
-) -> None:
-    for name in ("input", "model", "code"):
-        (tmp_path / name).write_text("uploaded")
-    script = """
-    grep -r . | sort
-    case $INTERTIE_NODE_RANK$INTERTIE_RUN in
-        01) echo 1 | tee model old > "$INTERTIE_OUTPUT_DIR/rows";;
-        11) rm input unpacked; echo 1 > shard;;
-        02) rm old;;
-        03) echo 3 > model;;
-        04) echo 4 >> "$INTERTIE_OUTPUT_DIR/rows"; exit;;
-        14) exit;;
-    esac
-    echo ready$INTERTIE_RUN; sleep 600
-    """
-    spec = user.spec(script)
-    run = changed(spec.run, workdir=".", setup="echo setup > unpacked")
-    spec = changed(spec, run=run, gang=MERGED, checkpoint=CheckpointSpec())
-    task = await user.create(spec, base=tmp_path)
-    for number in (1, 2, 3):
-        for rank in (0, 1):
-            await user.wait_for_log(task, b"ready%d" % number, rank=rank)
-        await evict(cluster, task)
-    both = {"code:uploaded", "model:3", "shard:1"}
-    assert set(await output(user, task)) == both | {"input:uploaded", "unpacked:setup"}
-    assert set(await output(user, task, rank=1)) == both
-    await user.client.download_outputs(str(task.name), tmp_path / "out")
-    assert [path.read_text() for path in tmp_path.rglob("rows")] == ["1\n4\n"]
-    assert not list((tmp_path / "out").rglob("code"))
 
 
 @pytest.mark.heavy

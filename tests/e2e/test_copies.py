@@ -38,7 +38,6 @@ from tests.support.cluster import (
     separate_regions,
 )
 from tests.support.federation import present
-from tests.support.upgrade import OLD_COMMIT, MixedFederation
 from tests.support.waiting import eventually
 
 REGION = """
@@ -398,8 +397,6 @@ async def leave_older_copies(cluster: RealCluster, user: User) -> Task:
 async def test_older_copy_never_stands_in_silently(tmp_path: Path) -> None:
     west = WEST.replace("agents = 1", "agents = 2")
     async with federation(west, EAST, east_space="5MB", has_console=True) as (cluster, user):
-        versions = MixedFederation(cluster, tmp_path)
-        await asyncio.to_thread(versions.install, OLD_COMMIT)
         task = await leave_older_copies(cluster, user)
 
         async def refused(*arguments: str | Path) -> str:
@@ -417,21 +414,11 @@ async def test_older_copy_never_stands_in_silently(tmp_path: Path) -> None:
         assert "Only an older copy" in await cli(cluster, "task", "rerun", "next")
         assert "Only an older copy" in await asyncio.to_thread(cluster.console_page, str(task.name))
 
-        async def refused_in_0_5(*arguments: str) -> str:
-            result = await asyncio.to_thread(versions.run, arguments, old=True)
-            assert result.returncode != 0, result.stdout
-            return " ".join(result.stderr.split())
-
-        assert "with a client of 0.6" in await refused_in_0_5(*resume)
-        for name in ("train", "gang", "lab"):
-            refusal = await refused_in_0_5("task", "checkpoint", name, "--download", "saved")
-            assert "with a client of 0.6" in refusal
         assert "Only an older copy" in await refused("submit", file, "--resume-from", "lab")
         code = DataItem(name="code", uri="task:lab/code")
         file.write_text(format_spec(user.spec("true", data=(code,))))
         advice = await refused("submit", file)
         assert "the newest are in west" in advice
-        assert "Only an older copy" in await refused_in_0_5("submit", str(file))
         for view in (("task", "show", "train"), ("task", "show", "gang"), ("workspace", "list")):
             assert "Only an older copy" in " ".join((await cli(cluster, *view)).split())
         assert "west is unreachable" in await refused("task", "checkpoint", "train", "--run", "1")

@@ -1,7 +1,6 @@
 """Runs at home through outages, on real processes (ADR 53). A long lease lasts 16 s here."""
 
 import asyncio
-import os
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -15,19 +14,16 @@ from intertie.identity.load import JOIN_ENDPOINTS, load
 from intertie.model.spec import CheckpointSpec, Placement, Tolerance
 from intertie.model.task import Task
 from intertie.model.units import DAY_MS
-from tests.e2e import test_mixed_versions
 from tests.e2e.test_copies import cli
 from tests.e2e.test_disconnect import TRAIN, checkpointed, finish, runs_elsewhere_than, training
 from tests.e2e.test_trust import REGION, pki_of
 from tests.support.cluster import DEV_LEASES, RealCluster, User, connect, last_run
 from tests.support.process_log import create_process_log
-from tests.support.upgrade import OLD_COMMIT, MixedFederation
 from tests.support.waiting import eventually, let_pass
 
 pytestmark = [pytest.mark.heavy, pytest.mark.alone, pytest.mark.timeout(600)]
 
 BEYOND_LEASES_S = 22
-federation = test_mixed_versions.federation
 
 
 async def make_home(cluster: RealCluster, user: User, region: str) -> None:
@@ -137,41 +133,3 @@ async def test_a_run_at_home_outlives_its_head_and_all_certificates(
         await user.wait_until(task, runs_elsewhere_than(second), "the next run")
         cluster.start(second.node)
         await finish(user, cluster, [task, explicit], liveness_file)
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="the nodes need root for their sandboxes")
-async def test_agents_and_supervisors_of_the_last_release_stay_safe(
-    federation: MixedFederation,
-) -> None:
-    federation.start_old(OLD_COMMIT)
-    cluster = federation.cluster
-    liveness_file = create_process_log(cluster.layout.root)
-    config = cluster.layout.config("east")
-    config.write_text(config.read_text().replace('"90s"', '"10s"').replace('"30s"', '"3s"'))
-    cluster.leases = DEV_LEASES
-    federation.upgrade("federation")
-    federation.upgrade("east")
-    async with connect(cluster) as user:
-        await make_home(cluster, user, "east")
-        task = await train_at_home(user, "east", liveness_file)
-        first = await checkpointed(user, task)
-        cluster.processes.stop("east")
-        await eventually(lambda: not user.processes(task), 120, what="the old agent's deadline")
-
-        for agent in cluster.description.agents:
-            if agent.startswith("east"):
-                cluster.processes.stop(agent)
-                cluster.spawn(agent)
-        cluster.start("east")
-        second = last_run(await user.wait_until(task, runs_elsewhere_than(first), "a restart", 120))
-        pids = user.processes(task)
-        cluster.processes.stop("east")
-        await let_pass(BEYOND_LEASES_S, "the ordinary lease expires")
-        cluster.start("east")
-        await wait_for_new_save(user, task)
-        assert pids & user.processes(task)
-
-        cluster.crash(second.node)  # Its old supervisor has not lowered the deadline.
-        await wait_for_a_day(user, task)
-        cluster.start(second.node)
-        await finish(user, cluster, [task], liveness_file)

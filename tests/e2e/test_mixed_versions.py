@@ -1,25 +1,19 @@
-"""Older versions refuse what they lack. tests/sites/test_upgrade.py has a whole upgrade."""
+"""This version beside the last release. tests/sites/test_upgrade.py has a whole upgrade."""
 
 import json
 import os
-import re
 import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 
 import pytest
 
-from intertie.errors import IntertieError
-from intertie.sdk.client import Client
-from tests.support.cluster import User, make_cluster
+from tests.support.cluster import make_cluster
+from tests.support.sweeps import commit_all
 from tests.support.upgrade import (
     OLD_COMMIT,
-    PREVIOUS_COMMIT,
-    REFUSED_COMMIT,
-    TIMEOUT_S,
     MixedFederation,
 )
 
@@ -41,76 +35,81 @@ def federation() -> Iterator[MixedFederation]:
             cluster.end()
 
 
-def test_version_0_4_is_refused_and_left_unchanged(federation: MixedFederation) -> None:
-    federation.start_old(REFUSED_COMMIT)
-    cluster = federation.cluster
-    listing = federation.run(["task", "list"], old=False)
-    federation.cli("dev", "down", "--state", str(cluster.layout.root), old=True)
-    cluster.layout.description_file.unlink()  # The fixture would refuse to read it.
-    assert "same release" in listing.stderr
-
-    def contents() -> dict[Path, bytes | None]:
-        paths = cluster.layout.root.rglob("*")
-        return {path: path.read_bytes() if path.is_file() else None for path in paths}
-
-    run = partial(subprocess.run, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
-    modules = {"federation": "federation", "east": "regional", "east-1": "edge_agent"}
-    for name, module in modules.items():
-        config = cluster.layout.config(name)
-        command = [sys.executable, "-m", module, "--config", str(config)]
-        for key in re.findall(r"(\w+): was removed", run([*command, "--check"]).stderr):
-            config.write_text(re.sub(rf"(?m)^{key} = .*", "", config.read_text()))
-        before = contents()
-        result = run(command)
-        assert result.returncode, name
-        assert "written by an older version" in result.stderr, result.stderr
-        assert contents() == before, name
+def invent_a_field(source: Path) -> None:
+    """Add `run.invented` to the spec and to its message, and change nothing else."""
+    model = source / "client/intertie/model/spec.py"
+    cwd = '    cwd: str = ""\n'
+    model.write_text(model.read_text().replace(cwd, f'{cwd}    invented: str = ""\n'))
+    proto = source / "proto/intertie/api/federation/v1/task_spec.proto"
+    message = "message RunSpec {"
+    proto.write_text(proto.read_text().replace(message, f"{message} string invented = 999;"))
+    protoc = [sys.executable, "-m", "grpc_tools.protoc", "-Iproto", "--python_out=client"]
+    subprocess.run([*protoc, proto.relative_to(source)], cwd=source, check=True)
 
 
-async def test_a_refusal_names_the_part_that_is_too_old(federation: MixedFederation) -> None:
+def test_a_new_field_needs_no_compatibility_code(federation: MixedFederation) -> None:
     federation.start_old(OLD_COMMIT)
-    spec = "{name: long, run: {command: [sleep, '900']}, placement: {only: [east]}}"
-    (federation.files / "task.yaml").write_text(spec)
-    name = federation.cli("submit", "task.yaml", "-o", "name").strip()
-    # The old servers would ignore the new fields of these requests.
-    for command, remedy in (
-        ("submit task.yaml --set gang.nodes=2", "Update the older side"),
-        ("plan task.yaml --set gang.nodes=2", "same release"),
-        ("task list --since 1d", "same release"),
-        ("bill usage --by user --since 14d", "same release"),
-        ("pool submit-native task.yaml --set gang.nodes=2", "same release"),
-    ):
-        result = federation.run(command.split(), old=False)
-        assert result.returncode, command
-        assert remedy in " ".join(result.stderr.split()), command
-    async with Client.from_context("dev", config=federation.cluster.layout.context_file) as client:
-        node = (await User(client).wait_running(await client.get_task(name), TIMEOUT_S)).node
-        # The last step leaves the old supervisor under a new agent.
-        for upgraded, old in (("federation", "east"), ("east", node), (node, node)):
-            federation.upgrade(upgraded)
-            with pytest.raises(IntertieError, match=f"{old} has version 0.5"):
-                await client.update_task(name, {"run.timeout": "9h"}, wait_s=TIMEOUT_S)
-        await client.cancel_task(name)
-        await User(client).wait(await client.get_task(name), TIMEOUT_S)
-        federation.replace_supervisor(node)
+    newer = federation.beside()
+    newer.install_changed(invent_a_field)
+    (federation.files / "task.yaml").write_text("run: {command: ['true']}")
+    east = ("task.yaml", "--set", "placement.only=[east]")
+    invented = (*east, "--set", "run.invented=yes")
+
+    def printed(*arguments: str) -> str:
+        result = newer.run(arguments, old=True)
+        return " ".join((result.stdout + result.stderr).split())
+
+    assert "federation has version 0.6.1, which lacks `run.invented`" in printed(
+        "submit", *invented
+    )
+    federation.upgrade("federation", to=newer)
+    newer.cli("submit", *invented, "--name", "new", old=True)
+    newer.cli("submit", *east, "--wait", old=True)
+    for command in (("plan", *invented), ("task", "explain", "new")):
+        assert "east has version 0.6.1, which lacks `run.invented`" in printed(*command)
+
+    federation.upgrade("east", to=newer)
+    newer.cli("submit", *east, "--wait", old=True)
+    # Only regions see the `run` section of a restricted task.
+    restricted = (*invented, "--set", "residency.within=[DE]")
+    newer.cli("submit", *restricted, "--name", "restricted", old=True)
+    for name in ("new", "restricted"):
+        lacks = "The agent of the closest node lacks `run.invented`"
+        assert lacks in printed("task", "explain", name)
+
+    federation.upgrade("east-2", to=newer)
+    newer.cli("task", "wait", "new", "restricted", old=True)
+    for name in ("new", "restricted"):
+        task = json.loads(newer.cli("task", "show", name, "-o", "json", old=True))
+        assert [run["node"] for run in task["runs"]] == ["east-2"]
+        assert task["runs"][0]["placements"] == 1
+    assert "invented: " in newer.cli("task", "show", "new", "--spec", old=True)
 
 
-def test_version_0_6_0_works_beside_this_one(federation: MixedFederation) -> None:
-    federation.start_old(PREVIOUS_COMMIT)
-    spec = "{name: fit, run: {command: [sh, -c, 'exit ${CODE:-1}']}}"
+def test_the_last_release_works_beside_this_one(federation: MixedFederation) -> None:
+    federation.start_old(OLD_COMMIT)
+    code = federation.files / "code"
+    code.mkdir()
+    (code / "fit.sh").write_text("echo $TASK_GIT_COMMIT; exit ${CODE:-1}")
+    commit = commit_all(code)
+    spec = "{name: fit, run: {command: [sh, fit.sh], workdir: code}}"
     (federation.files / "task.yaml").write_text(spec)
     submit = ("submit", "task.yaml", "--wait", "--set")
-    correct = ("task", "rerun", "fit", "--failed", "--wait", "--set", "run.env.CODE=0")
+    succeed = ("--set", "run.env.CODE=0")
 
     federation.upgrade("west")
-    federation.cli(*submit, "placement.only=[west]", "--set", "run.env.CODE=0")
-    assert federation.run([*submit, "placement.only=[east]"], old=False).returncode
-    assert "has version 0.6.0" in federation.run(correct, old=False).stderr
+    federation.cli(*submit, "placement.only=[west]", *succeed, "--name", "old", old=True)
+    federation.cli(*submit, "placement.only=[east]", *succeed, "--name", "annotated")
+    assert federation.run([*submit, "placement.only=[west]"], old=False).returncode
 
     federation.upgrade("federation")
-    federation.cli(*correct)
-    task = json.loads(federation.cli("task", "show", "fit", "-o", "json", old=True))
-    assert len(task["runs"]) == 2  # The refused correction has started nothing.
+    for name in ("old", "annotated", "fit"):
+        assert commit in federation.cli("task", "show", name)
+    (code / "fit.sh").write_text("echo corrected $TASK_GIT_COMMIT")
+    corrected = commit_all(code)
+    federation.cli("task", "rerun", "fit", "--failed", "--wait", "--set", "run.workdir=code")
+    assert federation.cli("task", "logs", "fit", old=True).endswith(f"corrected {corrected}\n")
+    assert f"git-commit: {corrected}" in federation.cli("task", "show", "fit", "--spec")
     federation.cli("task", "rerun", "fit", "--wait", old=True)
 
     # The supervisors stay old. Each rank waits for the file of the other.
@@ -118,7 +117,8 @@ def test_version_0_6_0_works_beside_this_one(federation: MixedFederation) -> Non
     script += "until [ -e 0 -a -e 1 ]; do sleep 1; done"
     gang = {"run": {"command": ["sh", "-c", script]}, "gang": {"nodes": 2}}
     (federation.files / "gang.yaml").write_text(json.dumps(gang))
-    federation.upgrade("east")
-    for agent in ("east-2", "east-1"):
-        federation.upgrade(agent)
-        federation.cli("submit", "gang.yaml", "--wait")
+    merged = federation.run(["submit", "gang.yaml", "--set", "checkpoint.restore=all"], old=True)
+    assert "gang.shared" in merged.stderr
+    for name, is_old_client in (("east-2", False), ("east", True)):
+        federation.upgrade(name)
+        federation.cli("submit", "gang.yaml", "--wait", old=is_old_client)

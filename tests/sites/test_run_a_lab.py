@@ -1,4 +1,4 @@
-"""Follow docs/operate/run-a-lab.md with a lab that release 0.5.0 has set up.
+"""Follow docs/operate/run-a-lab.md with a lab that the last release has set up.
 
 The tests are the life of one lab, so each needs those before it.
 """
@@ -98,15 +98,13 @@ def lab(module_bed: Bed) -> AgingLab:
     return set_up_lab(module_bed)
 
 
-def test_a_lab_of_the_last_release_needs_one_last_visit(lab: AgingLab) -> None:
+def test_a_lab_of_the_last_release_upgrades_from_its_head(lab: AgingLab) -> None:
     task = lab.long_task()
-    archive = built_bundle("x86_64")
-    shutil.copy(archive, lab.head.path(archive.name))  # The old archive is still there.
-    printed = lab.head.run(block("Upgrade a lab from 0.5"), WAIT_S)
-    lab.head.run(f"mv {archive.name} {ARCHIVE}")
-    for worker in lab.workers:
-        assert block("Keep a worker out") in worker.run(line_after("On each worker", printed))
-        assert build_of(worker) == build_of(lab.head)
+    lab.head.run(f"rm {ARCHIVE}")
+    shutil.copy(built_bundle("x86_64"), lab.head.path(ARCHIVE))
+    lab.head.run(upgrade_command(lab.head), WAIT_S)
+    lab.head.run(f"rm -r {STATE}/backups/before-*")  # A later test expects only its own.
+    assert {build_of(each) for each in lab.workers} == {build_of(lab.head)}
     assert lab.long_task() == task
     lab.check_works()
 

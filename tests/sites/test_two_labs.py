@@ -243,7 +243,7 @@ def test_init_gives_an_old_lab_its_home_but_undoes_no_choice(labs: Labs) -> None
     before = head.json("intertie pool lending")
     assert not before.get("home_projects")
 
-    head.run(f"rm {STATE}/home-*")  # Version 0.5 has not written these.
+    head.run(f"rm {STATE}/home-*")  # As after the restore of single servers.
     head.run("intertie server init")
     wait_until_prints(head, "intertie project show", "AGREED")
     after = head.json("intertie pool lending")

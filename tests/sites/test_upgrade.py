@@ -1,4 +1,4 @@
-"""Two working labs upgrade from the archive of 0.5.0, as docs/operate/upgrade.md says.
+"""Two working labs upgrade from the archive of the last release, as docs/operate/upgrade.md says.
 
 `lab` has the federation, and the nodes `head` and `w1`. `east` has one host. Ann keeps the old
 client on her laptop. Only the devices are simulated. Each test needs those before it.
@@ -69,7 +69,6 @@ class Consortium:
     laptop: Host
     pids: dict[str, list[str]] = field(default_factory=dict)
     request: str = ""
-    worker_line: str = ""
 
     @property
     def nodes(self) -> tuple[Host, ...]:
@@ -153,7 +152,7 @@ def install_old_labs(bed: Bed) -> Consortium:
     return Consortium(head, worker, east, laptop)
 
 
-def share_as_in_0_5(labs: Consortium) -> None:
+def share_machines(labs: Consortium) -> None:
     for host, name, other in ((labs.head, "lab", "east"), (labs.east, "east", "lab")):
         host.write("prices.yaml", PRICES.replace("eu-", f"{name}-"))
         host.write("lending.yaml", "projects: [lab-team, east-team]")
@@ -168,7 +167,7 @@ def share_as_in_0_5(labs: Consortium) -> None:
 @pytest.fixture(scope="module")
 def consortium(module_bed: Bed) -> Consortium:
     labs = install_old_labs(module_bed)
-    share_as_in_0_5(labs)
+    share_machines(labs)
     return labs
 
 
@@ -177,12 +176,11 @@ def labs(module_bed: Bed, consortium: Consortium) -> Consortium:
     return consortium
 
 
-def upgrade_head(head: Host) -> str:
-    """Return the line for the workers."""
+def upgrade_lab(head: Host) -> None:
     archive = built_bundle("x86_64")
     shutil.copy(archive, head.path(archive.name))
-    (commands,) = code_blocks("operate/upgrade.md", "Upgrade a consortium from 0.5")
-    return line_after("On each worker", head.run(commands, INSTALL_S))
+    (commands,) = code_blocks("operate/upgrade.md", "Upgrade a consortium")
+    head.run(commands, INSTALL_S)
 
 
 def test_both_labs_work_and_are_invoiced_with_the_old_version(labs: Consortium) -> None:
@@ -217,7 +215,7 @@ def test_both_labs_work_and_are_invoiced_with_the_old_version(labs: Consortium) 
 
 
 def test_the_head_of_the_federation_upgrades_first(labs: Consortium) -> None:
-    labs.worker_line = upgrade_head(labs.head)
+    upgrade_lab(labs.head)
     labs.check_undisturbed()
     wait_until_prints(labs.head, "intertie project show", "AGREED")
     (run,) = labs.head.json("intertie task show training")["runs"]
@@ -228,9 +226,8 @@ def test_old_and_new_parts_work_together(labs: Consortium) -> None:
     labs.move_training(labs.head, labs.east)
     for name in ("queue", "sweep"):
         labs.release(name)
-    # An old client's gang needs nothing new, and an old region ignores `reclaimable` safely.
     submit(labs.laptop, "pair", blocking("pair"), "lab", gang={"nodes": 2})
-    submit(labs.head, "away", blocking("away"), "east", tolerance={"reclaimable": False})
+    submit(labs.head, "away", blocking("away"), "east")
     submit(labs.east, "visitor", blocking("visitor"), "lab")
     labs.release("pair", 2)
     for name, readers in (("away", [labs.head, labs.laptop]), ("visitor", [labs.east])):
@@ -247,30 +244,18 @@ def test_old_and_new_parts_work_together(labs: Consortium) -> None:
 
 
 def test_what_an_old_peer_lacks_is_refused_with_a_reason(labs: Consortium) -> None:
-    head = labs.head
-
-    def plan(arguments: str) -> str:
-        printed = " ".join(head.run(f"intertie plan {arguments}").split())
-        assert "No region can run it" in printed
-        return printed
-
-    build = "away.yaml --set run.image=debian:12 --set run.build=make"
-    assert "east has version 0.5, which lacks `run.build`" in plan(build)
-    assert "which lacks `gang.shared`" in plan("away.yaml --set gang.nodes=2")
-    update = "intertie task update $(intertie task show server -o name) --set run.timeout=9h"
-    assert "east has version 0.5" in refusal(head, update)
-
-    gang = task_file(head, "merged", blocking("merged"), "lab", gang={"nodes": 2})
-    assert "supervisor of 0.6" in plan(gang)
-    assert "set `checkpoint.restore: all`" in plan(f"{gang} --set 'gang.shared=[]'")
-    head.run(f"intertie submit {gang} --set checkpoint.restore=all")
-    labs.release("merged", 2)
+    plan = "intertie plan away.yaml --set objective=latency"
+    assert "east has version 0.6.1, which lacks `objective: latency`" in " ".join(
+        labs.head.run(plan).split()
+    )
+    gang = task_file(labs.laptop, "merged", "true", "lab", gang={"nodes": 2})
+    assert "gang.shared" in refusal(
+        labs.laptop, f"intertie submit {gang} --set checkpoint.restore=all"
+    )
 
 
-def test_the_worker_and_the_second_lab_follow(labs: Consortium) -> None:
-    labs.worker.run(labs.worker_line, INSTALL_S)
-    labs.check_undisturbed()
-    upgrade_head(labs.east)
+def test_the_second_lab_follows(labs: Consortium) -> None:
+    upgrade_lab(labs.east)
     labs.check_undisturbed()
     wait_until_prints(labs.east, "intertie project show", "AGREED")
     assert len({each.path("/opt/intertie/bin").readlink() for each in labs.nodes}) == 1
@@ -285,7 +270,7 @@ def test_all_work_ends_with_exact_results(labs: Consortium) -> None:
     for name in ("queue", "sweep", "guest", "dependent", "queue", "sweep"):
         labs.release(name)
     labs.head.run("kill -USR1 $(pgrep -of '^[/a-z]*bash -ec .*100000[3]')")
-    ann.run("intertie task wait failed linked gang dependent queue training pair away merged")
+    ann.run("intertie task wait failed linked gang dependent queue training pair away")
     labs.east.run("intertie task wait guest sweep visitor")
     assert sorted(re.findall("started|finished", labs.head.run("intertie task logs queue"))) == (
         ["finished"] * 3 + ["started"] * 3
@@ -300,11 +285,11 @@ def test_all_work_ends_with_exact_results(labs: Consortium) -> None:
     ann.run("intertie task cancel server")
 
 
-def test_empty_nodes_get_the_new_features(labs: Consortium) -> None:
+def test_the_old_client_reads_the_new_runs(labs: Consortium) -> None:
     submit(labs.head, "sharing", SHARE + blocking("sharing"), "lab", gang={"nodes": 2})
     labs.wait_for("sharing")
     wait_until_prints(labs.head, "intertie task show sharing -o json", "ONLY_SERVING")
-    assert "RUNNING" in labs.laptop.run("intertie task show sharing")  # It lacks that condition.
+    assert "RUNNING" in labs.laptop.run("intertie task show sharing")
     labs.release("sharing")
     labs.laptop.run("intertie task wait sharing; intertie workspace start")
     assert labs.laptop.run("intertie task exec ann -- cat notes") == "draft\n"
@@ -350,7 +335,7 @@ def check_billed_once(task: Any, ranks_s: list[float]) -> None:
 
 def close_and_check_invoices(labs: Consortium) -> bool:
     labs.head.run(f"{BILL} close --early; {BILL} reconcile")
-    for payer, task_count in ((labs.laptop, 15), (labs.east, 5)):
+    for payer, task_count in ((labs.laptop, 14), (labs.east, 5)):
         invoiced = invoiced_seconds(payer)
         assert len(invoiced) == task_count
         for task_id, seconds in invoiced.items():

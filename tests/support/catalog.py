@@ -28,8 +28,7 @@ def read_catalog(read: ReadCatalog, get: GetRow, listing: Listing) -> CatalogRea
     rows = sorted(
         (order, key.partition("/")[0])
         for (kind, key), (scope, order) in listing.items()
-        if kind == read.kind and order > read.after
-        if (scope == read.scope if read.scope else get(CATALOG, key) is None)
+        if kind == read.kind and scope == read.scope and order > read.after
     )
     due = [row for row in rows[: read.limit] if not read.before or row[0] < read.before]
     ids = dict.fromkeys((read.task, *(task_id for _, task_id in due)))

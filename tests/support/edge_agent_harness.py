@@ -223,11 +223,9 @@ class Site:
         self.region.blobs.stat = blocking_stat  # type: ignore[method-assign] # the fault that is tested
 
     async def output(self, command: StartRun, stream: str = "stdout") -> bytes:
-        """Wait for a run to end and return its log from the region's blob store."""
-        end = await self.region.ended(command)
-        pieces = [file for file in end.logs if file.path == stream]
-        parts = [await self.region.blobs.get(file.sha256, 1 << 30) for file in reversed(pieces)]
-        return b"".join(parts)
+        """Wait for a run to end and return its log."""
+        await self.region.ended(command)
+        return self.region.record(command).output(stream)
 
     async def host_pid(self, command: StartRun) -> int:
         """Wait until a run is running, and return the host's PID of its main process."""
@@ -239,8 +237,9 @@ class Site:
         """Wait until a live run has printed `text`, and return its output."""
 
         async def printed() -> bytes:
-            chunk = await self.region.read(node, command, "stdout")
-            return chunk.data if text in chunk.data else b""
+            await self.region.read(node, command)
+            output = self.region.record(command).output()
+            return output if text in output else b""
 
         return await eventually(printed, every_s=0.05, what=f"{text!r} is printed")
 

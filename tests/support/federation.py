@@ -306,8 +306,6 @@ class CoreHarness:
             protocol_max=PROTOCOL_MAX,
             max_project_bytes=self.max_project_bytes,
             copy_bytes=self.copy_bytes,
-            changes_runs=True,
-            takes_last_disks=True,
             gateway=Gateway(
                 address=f"{region}:1",
                 trust_pem="-",

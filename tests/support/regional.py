@@ -227,7 +227,6 @@ class Region:
                 for o in runs
             ),
             supervisor_incarnation=supervisor,
-            changes_time_limits=True,
         )
         return self.handle(NodeConnected(session_id=session_id, hello=hello))
 

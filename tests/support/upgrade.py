@@ -1,28 +1,24 @@
 """Install an earlier commit beside the working tree, and replace its processes one by one."""
 
 import os
-import signal
+import shutil
 import subprocess
 import sys
 import sysconfig
 import tomllib
 import venv
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
 
-from devcluster.processes import wait_exited
 from tests.support.cluster import RealCluster
-from tests.support.waiting import eventually_sync
 from tools.environment import ROOT
 
-REFUSED_COMMIT = "eab07173de55745aa07223ffea13d9142972355d"
-"""Release 0.4.0, whose state and peers are refused (ADR 47)."""
-OLD_COMMIT = "6dd758804c6f138317aa6f9a7a94ee275551d477"
-"""Release 0.5.0, from which an upgrade is tested."""
-PREVIOUS_COMMIT = "d0c5bd1754895f67adcc035fd581940635e02c19"
-"""Release 0.6.0, which has the same protocol version as the working tree."""
+REFUSED_COMMIT = "6dd758804c6f138317aa6f9a7a94ee275551d477"
+"""Release 0.5.0, whose peers are refused, and whose state must first pass through `OLD_COMMIT`."""
+OLD_COMMIT = "eca36288f203bd1a370880ef49c7a85b7251cc65"
+"""Release 0.6.1, from which an upgrade is tested."""
 
 TIMEOUT_S = 120
 PLAN = """
@@ -99,6 +95,22 @@ class MixedFederation:
             )
         self._source.mkdir()
         subprocess.run(["tar", "-x"], cwd=self._source, input=archive.stdout, check=True)
+        self._install_source()
+
+    def install_changed(self, change: Callable[[Path], None]) -> None:
+        """Install a copy of the working tree instead, after `change` has edited it."""
+        ignore = shutil.ignore_patterns("__pycache__", "*.egg-info", "build")
+        for name in (*PACKAGES, "proto"):
+            shutil.copytree(ROOT / name, self._source / name, ignore=ignore)
+        change(self._source)
+        self._install_source()
+
+    def beside(self) -> "MixedFederation":
+        """Return the same federation, with a directory in which to install a third version."""
+        (self._directory / "beside").mkdir()
+        return MixedFederation(self.cluster, self._directory / "beside")
+
+    def _install_source(self) -> None:
         venv.create(self._directory / "venv", symlinks=True)
         (site,) = self._directory.glob("venv/lib/*/site-packages")
         # Without its own metadata, the old code would report the version of the working tree.
@@ -115,29 +127,30 @@ class MixedFederation:
         (site / "old.pth").write_text("\n".join([*map(str, paths), "import record_imports"]))
         compile_all = [self._old_python, "-m", "compileall", "-q", str(self._source)]
         subprocess.run(compile_all, check=True)
-        self.files.mkdir()
+        self.files.mkdir(exist_ok=True)
         self.files.chmod(0o777)
 
-    def upgrade(self, name: str) -> None:
-        """Check that a service has run only old code, and restart it with the new code."""
+    def upgrade(self, name: str, to: "MixedFederation | None" = None) -> None:
+        """Check that a service has run only old code, and restart it with the new code.
+
+        That is the working tree, or else the version that `to` has installed.
+        """
         processes = self.cluster.processes
         old = processes.alive()[name]
         executed = (self._imports / str(old.pid)).read_text().splitlines()
         assert len(executed) > 100
         assert all(Path(path).is_relative_to(self._source) for path in executed)
-        module = _command_line(old.pid)[2]
-        command = [sys.executable, "-m", module, "--config", str(self.cluster.layout.config(name))]
+        arguments = _command_line(old.pid)
+        module = arguments[arguments.index("-m") + 1]
         processes.stop(name)
+        command = self.command(name, module) if to is None else to.command(name, module, old=True)
         processes.wait_healthy(processes.start(name, command, old.health))
 
-    def replace_supervisor(self, agent: str) -> None:
-        """Stop the old supervisor of an empty node. Its agent starts a new one."""
-        (pid,) = self.cluster.supervisors(agent)
-        assert str(self._source / "edge_agent/supervisor/__main__.py") in _command_line(pid)
-        os.kill(pid, signal.SIGTERM)
-        wait_exited([pid])
-        (pid,) = eventually_sync(lambda: self.cluster.supervisors(agent), what="a new supervisor")
-        assert str(ROOT / "edge_agent/supervisor/__main__.py") in _command_line(pid)
+    def command(self, name: str, module: str, *, old: bool = False) -> list[str]:
+        """Return the command that runs a service with the old or the new code."""
+        python = self._old_python if old else sys.executable
+        # Without -P, the working directory would provide the code of the working tree.
+        return [python, "-P", "-m", module, "--config", str(self.cluster.layout.config(name))]
 
     def cli(self, *arguments: str, old: bool = False) -> str:
         """Run the old or the new `intertie` command, which must succeed, and return its output."""

@@ -1,13 +1,11 @@
 """The waiting reads of one project must not block the reads of another."""
 
 import asyncio
-from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from edge_agent.adapters.region import logs
-from edge_agent.run_files.directories import RunDirectories
 from intertie.model.agent_session import AgentByteChunk, AgentRead
 from intertie.model.federation_session import ReadBytes
 from regional.adapters import run_reader
@@ -17,15 +15,15 @@ from tests.support.waiting import eventually
 OTHER = "projects/other/tasks/" + TASK.rpartition("/")[2]
 
 
-async def test_on_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_on_a_node(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logs, "MAX_READS", 4)
     replies: list[AgentByteChunk] = []
     reads = logs.LogReads(
-        lambda *_: (Mock(), RunDirectories(str(tmp_path)), True), Mock(), replies.append, Mock()
+        lambda *_: (Mock(), True), Mock(flush=AsyncMock(return_value=False)), replies.append, Mock()
     )
     for n, (task, wait_ms) in enumerate([*[(TASK, 30_000)] * 4, (OTHER, 0)]):
         reads.read(
-            AgentRead(id=n, task=task, run=1, stream="stdout", offset=0, limit=1, wait_ms=wait_ms)
+            AgentRead(id=n, task=task, run=1, stream="combined", offset=0, limit=1, wait_ms=wait_ms)
         )
     await eventually(lambda: any(reply.id == 4 for reply in replies))
     reads.stop()

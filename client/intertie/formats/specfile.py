@@ -33,7 +33,17 @@ from intertie.model import money
 from intertie.model.arrays import indexes_of
 from intertie.model.retry import RetryLimits
 from intertie.model.secrets import exposed_credentials
-from intertie.model.spec import Accelerators, Budget, Bytes, Millis, RunSpec, TaskSpec, Unit
+from intertie.model.sharing import MERGE_REMOVED
+from intertie.model.spec import (
+    REMOVED_FIELDS,
+    Accelerators,
+    Budget,
+    Bytes,
+    Millis,
+    RunSpec,
+    TaskSpec,
+    Unit,
+)
 from intertie.model.task_updates import SETTING_PATHS, UpdateSettings
 from intertie.model.units import MIB, parse_bytes, parse_milli, parse_millis, parse_task_duration
 from intertie.model.validate import validate
@@ -208,7 +218,6 @@ def _spec(root: YamlNode, source: str) -> TaskSpec:
         _expand_python(root.value.get("run"))
         _expand_build(root.value.get("run"))
         _expand_variants(root)
-        _mark_merged_gangs(root)
     try:
         spec = _Converter(violations).value(TaskSpec, _long_array(root), "")
         violations.raise_if_any()
@@ -320,19 +329,6 @@ def _expand_variants(root: YamlNode) -> None:
                     section,
                     ", ".join(sorted(lost)),
                 )
-
-
-def _mark_merged_gangs(root: YamlNode) -> None:
-    """Compatibility with 0.5: `restore: all` is the field's default, so a spec cannot show it."""
-    task = _fields_of(root)
-    restore = _fields_of(task.get("checkpoint")).get("restore")
-    if restore is None or restore.value != "all":
-        return
-    variants = _fields_of(task.get("run")).get("variants")
-    others = variants.value if variants and isinstance(variants.value, list) else []
-    for owner in (root, *others):
-        gang = _fields_of(_fields_of(owner).get("gang"))
-        gang.setdefault("directories", YamlNode("merged", restore.line))
 
 
 def _expand_python(run: YamlNode | None) -> None:
@@ -541,7 +537,9 @@ class _Converter:
         values = {}
         for name, inner in node.value.items():
             below = f"{path}.{name[:80]}" if path else name[:80]
-            if name in hints:
+            if (model, name) in REMOVED_FIELDS:
+                self._reject(below, MERGE_REMOVED, Reason.UNKNOWN_FIELD)
+            elif name in hints:
                 values[name] = self.value(hints[name], inner, below)
             else:
                 self._unknown(below, name, model)
@@ -558,8 +556,8 @@ class _Converter:
             return self._reject(f"{path}.{first.field}", first.description)
 
     def _unknown(self, path: str, name: str, model: type) -> None:
-        known = _hints(model)
-        matches = difflib.get_close_matches(name[:80], list(known), n=1)
+        known = [each for each in _hints(model) if (model, each) not in REMOVED_FIELDS]
+        matches = difflib.get_close_matches(name[:80], known, n=1)
         hint = f"did you mean {matches[0]}?" if matches else f"valid fields are {', '.join(known)}"
         if not matches and model in (TaskSpec, RunSpec):
             hint = "see docs/reference/task-file.md"

@@ -11,7 +11,7 @@ from intertie.base.partial import check_complete
 from intertie.base.values import changed, fallback, fields, is_value
 from intertie.model.money import Money
 from intertie.model.names import PIPELINE_LABEL, rerun_name
-from intertie.model.sharing import with_stored_directories
+from intertie.model.sharing import without_merge_options
 from intertie.model.spec import TaskSpec, Unit
 from intertie.model.task import Task
 from intertie.model.units import format_bytes, format_milli, format_millis
@@ -43,7 +43,7 @@ def for_new_task(task: Task, spec: TaskSpec) -> TaskSpec:
 
     A member selects itself, and gets another name, so that it does not stand in for its array.
     """
-    spec = with_stored_directories(spec)
+    spec = without_merge_options(spec)
     labels = {key: value for key, value in spec.labels.items() if key != PIPELINE_LABEL}
     if task.group and not task.is_service:
         spec = changed(spec, name=rerun_name(spec.name, task.id), indexes=str(task.index))

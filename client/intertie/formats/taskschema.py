@@ -17,7 +17,7 @@ from msgspec import NODEFAULT
 
 from intertie.base.values import fields, is_value
 from intertie.model import money
-from intertie.model.spec import Accelerators, TaskSpec, Unit
+from intertie.model.spec import REMOVED_FIELDS, Accelerators, TaskSpec, Unit
 from intertie.model.units import SIZES, SLURM_TIME, TIMES, format_bytes, format_milli, format_millis
 
 DRAFT = "https://json-schema.org/draft/2020-12/schema"
@@ -110,6 +110,8 @@ def _object(model: Any, definitions: dict[str, Any]) -> dict[str, Any]:  # noqa:
     properties: dict[str, Any] = {}
     required = []
     for field in fields(model):
+        if (model, field.name) in REMOVED_FIELDS:
+            continue
         hint = hints[field.name]
         properties[field.name] = _schema(hint, definitions)
         if field.default is not NODEFAULT:

@@ -63,8 +63,9 @@ class AgentHello(Value, frozen=True, kw_only=True):
     service_port: int = 0
     telemetry: NodeTelemetry | None = None
     pilot: PilotStatus | None = None
-    has_home_lease: bool = False
-    changes_time_limits: bool = False
+    has_home_lease: bool = True
+    changes_time_limits: bool = True
+    """Both are always set, because a region of 0.6.1 reads them. Add no flags (ADR 71)."""
 
 
 class Heartbeat(Value, frozen=True, kw_only=True):
@@ -317,12 +318,10 @@ class StartRun(Value, frozen=True, kw_only=True):
     has_other_copy: bool = False
     may_idle: bool = False
     sharing: GangSharing | None = None
-    """None for a single node, and for a gang that is merged as in 0.5."""
-    restores_own: bool = False
+    """None for a single node, and if `is_merged_gang`."""
     workspace: WorkspaceSpec | None = None
-    checkpoint_shards: tuple[str, ...] = ()
     checkpoint_ignore: tuple[str, ...] = ()
-    """Both are normalized patterns for `OutputPatterns`. The path `.` is the work directory."""
+    """Normalized patterns for `OutputPatterns`. The path `.` is the work directory."""
     has_checkpoint_section: bool = False
     skips_driver_check: bool = False
     is_guest: bool = False
@@ -335,16 +334,17 @@ class StartRun(Value, frozen=True, kw_only=True):
     announces_snapshot: bool = False
     pinned_token: Token | None = None
 
+    @property
+    def is_merged_gang(self) -> bool:
+        """Whether an older region has sent a gang that this version cannot run."""
+        return self.nodes > 1 and self.sharing is None
+
 
 class PrepareRun(Value, frozen=True, kw_only=True):
-    """Fills the node's caches for a command, for at most `limit_ms`. It never starts the command.
-
-    With `awaits_checkpoint`, which only 0.5 sets, a second message adds the checkpoint, if any.
-    """
+    """Fills the node's caches for a command, for at most `limit_ms`. It starts nothing."""
 
     command: StartRun
     limit_ms: int
-    awaits_checkpoint: bool = False
 
 
 class CancelPreparation(Value, frozen=True, kw_only=True):

@@ -4,20 +4,21 @@ A shared directory lives on rank 0's disk, and the other ranks mount it. All els
 """
 
 import posixpath
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from intertie.base.values import Value, changed
+from intertie.errors import IntertieError, Reason, error
 from intertie.model.spec import Gang, GangDirectories, RestoreScope, TaskSpec
+from intertie.model.texts import abbreviated
 from intertie.model.variants import max_nodes, variant_specs
 
 CHECKPOINT_DIRECTORY = "$INTERTIE_CHECKPOINT_DIR"
 OUTPUT_DIRECTORY = "$INTERTIE_OUTPUT_DIR"
 MAX_SHARED = 8
 UNEVEN_SAVES = "the ranks have differently named saves outside their shared directories"
-MERGE_WARNING = (
-    "a resume gives each rank the others' files, as in version 0.5, which can mix two saves; "
-    "to share a directory instead, submit the gang with a client of 0.6, and without "
-    "checkpoint.restore, checkpoint.shards and gang.directories"
+MERGE_REMOVED = (
+    "was removed with the merge of a gang's files; delete it, and list the directories that the "
+    "ranks share in gang.shared (docs/tasks/gangs.md)"
 )
 
 
@@ -36,7 +37,7 @@ def normalized_directory(entry: str) -> str:
 
 
 def sharing_of(gang: Gang | None) -> GangSharing | None:
-    """Return what an accepted gang shares. None for a single node, and for a merged gang."""
+    """Return what an accepted gang shares. None for a single node, and if `is_merged`."""
     if gang is None or gang.nodes == 1:
         return None
     sharing = GangSharing(ends_with_rank0=gang.end_with_rank0)
@@ -60,31 +61,51 @@ def describe_sharing(spec: TaskSpec) -> Iterator[str]:
         if sharing := sharing_of(each.gang):
             names = ", ".join(sharing.directories) or "no directory"
             yield f"the ranks share {names} (gang.shared)"
-        elif max_nodes(each) > 1:
-            yield f"warning: {MERGE_WARNING}"
 
 
 def with_exact_directories(spec: TaskSpec) -> TaskSpec:
-    """Mark the gangs of a new task, which would otherwise look like those that 0.5 has stored."""
-    return _with_marked_gangs(spec, GangDirectories.EXACT)
+    """Mark the gangs of a new task. A peer of 0.6.1 would merge the files of an unmarked one."""
+    return _with_gangs(spec, _marked)
 
 
-def with_stored_directories(spec: TaskSpec) -> TaskSpec:
-    """Compatibility with 0.5: mark a stored task's gangs, so that a new task behaves the same."""
-    return _with_marked_gangs(spec, GangDirectories.MERGED)
+def is_merged(spec: TaskSpec) -> bool:
+    """Return whether an older version has accepted a gang that this version cannot run.
+
+    Each rank of such a gang expects the files of the other ranks when it resumes.
+    """
+    return any(max_nodes(each) > 1 and not sharing_of(each.gang) for each in variant_specs(spec))
 
 
-def _with_marked_gangs(spec: TaskSpec, default: GangDirectories) -> TaskSpec:
-    if spec.checkpoint is not None and spec.checkpoint.restore is RestoreScope.OWN:
-        return spec
-    variants = tuple(changed(each, gang=_marked(each.gang, default)) for each in spec.run.variants)
-    gang = _marked(spec.gang, default)
+def unfinished_gangs_error(tasks: Iterable[str]) -> IntertieError:
+    """Return the refusal of stored state in which these tasks are unfinished and `is_merged`."""
+    return error(
+        Reason.WRONG_STATE,
+        "This version cannot merge the files of a gang's ranks, which these unfinished tasks "
+        f"need: {abbreviated(sorted(tasks))}.",
+        remedy="The state is unchanged. Start 0.6.1 again, let them finish or cancel them, and "
+        "repeat the upgrade (docs/operate/upgrade.md).",
+    )
+
+
+def without_merge_options(spec: TaskSpec) -> TaskSpec:
+    """Return a stored spec without the options that a new task cannot have."""
+    if spec.checkpoint is not None:
+        checkpoint = changed(spec.checkpoint, restore=RestoreScope.ALL, shards=())
+        spec = changed(spec, checkpoint=checkpoint)
+    return _with_gangs(spec, lambda gang: changed(gang, directories=None))
+
+
+def _with_gangs(spec: TaskSpec, change: Callable[[Gang], Gang]) -> TaskSpec:
+    variants = tuple(
+        changed(each, gang=each.gang and change(each.gang)) for each in spec.run.variants
+    )
+    gang = spec.gang and change(spec.gang)
     if gang == spec.gang and variants == spec.run.variants:
         return spec
     return changed(spec, gang=gang, run=changed(spec.run, variants=variants))
 
 
-def _marked(gang: Gang | None, default: GangDirectories) -> Gang | None:
-    if gang is None or gang.nodes == 1 or gang.directories is not None:
+def _marked(gang: Gang) -> Gang:
+    if gang.nodes == 1 or gang.directories is not None:
         return gang
-    return changed(gang, directories=default if gang.shared is None else GangDirectories.EXACT)
+    return changed(gang, directories=GangDirectories.EXACT)

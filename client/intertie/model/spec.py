@@ -159,7 +159,7 @@ class Topology(Value, frozen=True, kw_only=True):
 
 
 class GangDirectories(StrEnum):
-    """Whether each directory is shared or a rank's own, or a resume merges them as in 0.5."""
+    """A peer of 0.6.1 needs `exact` on each gang. Only stored specs have `merged`."""
 
     EXACT = "exact"
     MERGED = "merged"
@@ -315,7 +315,7 @@ class IfUnavailable(StrEnum):
 
 
 class RestoreScope(StrEnum):
-    """Whose files a rank of a gang restores: those of all ranks, or its own and rank 0's."""
+    """The values of the removed field `checkpoint.restore`."""
 
     ALL = "all"
     OWN = "own"
@@ -338,6 +338,10 @@ class CheckpointSpec(Value, frozen=True, kw_only=True):
     restore: RestoreScope = RestoreScope.ALL
     shards: tuple[str, ...] = ()
     ignore: tuple[str, ...] = ()
+
+
+REMOVED_FIELDS = frozenset({(CheckpointSpec, "restore"), (CheckpointSpec, "shards")})
+"""Fields that a task file cannot have. They stay declared, because signed specs contain them."""
 
 
 class OutputSpec(Value, frozen=True, kw_only=True):

@@ -94,9 +94,9 @@ TAGS: Mapping[str, Tag] = {
         Flag(), "A sandbox can have its own network, as `run.network: none` needs.", default="true"
     ),
     "gang_directories": Tag(
-        Level((("merged",), ("own",), ("shared",))),
+        Level((("own",), ("shared",))),
         "`shared` if a gang can share directories, `own` if it needs `gang.shared: []`.",
-        default="merged",
+        default="shared",
     ),
     "infiniband": Tag(Flag(), "The node has an active InfiniBand port.", default="false"),
     "images": Tag(Flag(), "The node can run container images.", default="true"),

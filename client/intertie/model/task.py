@@ -279,8 +279,6 @@ class Run(Value, frozen=True, kw_only=True):
     """The regions that had written the checkpoint that the run was given."""
     copied_to: tuple[str, ...] = ()
     """Like `holders`, it is derived from `Task.items` for responses, and is not stored."""
-    asked_to_copy: tuple[str, ...] = ()
-    """Set only by 0.5."""
     may_be_alive: bool = False
     """Whether a user has fenced the run. Nobody has then verified that it stopped."""
     seen_ms: int = 0
@@ -508,7 +506,7 @@ class Task(Value, frozen=True, kw_only=True):
     moved_payload: PayloadRef | None = None
     """In responses, where the payload is now. The spec cannot change, because grants cite it."""
     asked_for_payload: tuple[str, ...] = ()
-    """Set only by 0.5."""
+    """Regions that may have an unconfirmed copy of the payload. Only old rows have it."""
     items: tuple[StoredItem, ...] = ()
     """What regions store for it. A live task's row has them only once one has moved."""
     version: int = 0

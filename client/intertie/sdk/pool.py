@@ -239,9 +239,6 @@ class PoolClient(ServiceClient):
         """Replace the lending policy. If `etag` is set, it must match the current revision.
 
         A policy without `home_projects` keeps the current ones, unless `replace_home` is set.
-
-        Raises:
-            IntertieError: VERSION_UNSUPPORTED if the region is too old for `home_projects`.
         """
         request = pb.SetLendingPolicyRequest(
             policy=LENDING.to_pb(policy),
@@ -250,15 +247,7 @@ class PoolClient(ServiceClient):
             request_id=self._ids.uuid7(),
             replace_home=replace_home or bool(policy.home_projects),
         )
-        result = LENDING.from_pb(
-            await gate.call(self, PoolServiceStub, "SetLendingPolicy", request)
-        )
-        for name in ("home_projects", "protect_guests"):
-            if getattr(policy, name) and not getattr(result, name):
-                message = f"The region has accepted the policy without {name}, which needs 0.6."
-                remedy = "Upgrade the region, and set the policy again."
-                raise error(Reason.VERSION_UNSUPPORTED, message, remedy=remedy)
-        return result
+        return LENDING.from_pb(await gate.call(self, PoolServiceStub, "SetLendingPolicy", request))
 
     async def create_reclaim(
         self,

@@ -78,8 +78,7 @@ class ProjectClient(ServiceClient):
         lists the project in `home_projects`. `on_disconnect` is STAY or None.
 
         Raises:
-            IntertieError: INVALID_FIELD for an unknown or untrusted region; VERSION_UNSUPPORTED
-                if the federation is older than 0.6.
+            IntertieError: INVALID_FIELD for an unknown or untrusted region.
         """
         if on_disconnect not in (None, *OnDisconnect):  # The caller has read it from the project.
             raise upgrade_error("The project has an on_disconnect that this client does not know.")

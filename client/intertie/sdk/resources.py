@@ -153,7 +153,7 @@ class LogChunk(Value, frozen=True):
     """Raw log bytes of one run, starting at the absolute `offset`.
 
     If `omitted` is not 0, that many bytes are missing here and `data` is a marker line. `time_ms`
-    is the UTC time of its first write, or 0 if version 0.5 has recorded it.
+    is the UTC time of its first write, or 0 if the log has no times.
     """
 
     run: int

@@ -27,12 +27,11 @@ DEFAULT_DEADLINE_S = scaled(20.0)
 
 def clock_metadata(clock: Clock) -> tuple[tuple[str, str], ...]:
     """Return the metadata that carries the client's time and protocol, for opening a stream."""
-    return ((CLOCK_KEY, clock_value(clock, PROTOCOL_MIN, PROTOCOL_MAX)),)
+    return ((CLOCK_KEY, _clock_value(clock)),)
 
 
-def clock_value(clock: Clock, lowest: int, highest: int) -> str:
-    """Return the value of `CLOCK_KEY`: the current time, and a range of protocol versions."""
-    return f"{clock.now().utc_ms};protocol={lowest}-{highest}"
+def _clock_value(clock: Clock) -> str:
+    return f"{clock.now().utc_ms};protocol={PROTOCOL_MIN}-{PROTOCOL_MAX}"
 
 
 class ClientDefaults(_Interceptor):
@@ -53,7 +52,7 @@ class ClientDefaults(_Interceptor):
         """Add the defaults and make the call."""
         details = client_call_details
         metadata = details.metadata or grpc.aio.Metadata()
-        metadata[CLOCK_KEY] = clock_value(self._clock, PROTOCOL_MIN, PROTOCOL_MAX)
+        metadata[CLOCK_KEY] = _clock_value(self._clock)
         completed = grpc.aio.ClientCallDetails(
             details.method,
             self._deadline_s if details.timeout is None else details.timeout,

@@ -9,8 +9,9 @@ from functools import cache
 
 from intertie.errors import IntertieError, Reason, error
 
-PROTOCOL_MIN = 3
+PROTOCOL_MIN = 4
 PROTOCOL_MAX = 4
+_UPGRADE_PATH = "Upgrade it to 0.6.1 first, and then to this version (docs/operate/upgrade.md)."
 
 
 @cache
@@ -50,13 +51,34 @@ def negotiate(peer: str, lowest: int, highest: int) -> int:
 
 def version_error(peer: str, lowest: int, highest: int) -> IntertieError:
     """Return VERSION_UNSUPPORTED for a peer that supports only this range of protocol versions."""
-    age = "old" if highest < PROTOCOL_MIN else "new"
+    age = "new"
+    remedy = "Install the same release on both sides (docs/operate/upgrade.md)."
+    if highest < PROTOCOL_MIN:
+        age = "old"
+        remedy = _UPGRADE_PATH
     return error(
         Reason.VERSION_UNSUPPORTED,
         f"{peer} is too {age} for Intertie {software()}: it supports protocol {lowest} to "
         f"{highest}, not {PROTOCOL_MIN} to {PROTOCOL_MAX}.",
-        remedy="Install the same release on both sides (docs/operate/upgrade.md).",
+        remedy=remedy,
         metadata={"local": f"{PROTOCOL_MIN}-{PROTOCOL_MAX}", "peer": f"{lowest}-{highest}"},
+    )
+
+
+def check_release(peer: str, version: str) -> None:
+    """Raise VERSION_UNSUPPORTED for 0.6.0, the only older release that has our protocol version."""
+    if version.partition("-")[0] == "0.6.0":
+        message = f"{peer} is too old for Intertie {software()}: it has version 0.6.0."
+        raise error(Reason.VERSION_UNSUPPORTED, message, remedy=_UPGRADE_PATH)
+
+
+def old_supervisor_error(node: str) -> IntertieError:
+    """Return VERSION_UNSUPPORTED for a node whose supervisor has outlived two upgrades."""
+    return error(
+        Reason.VERSION_UNSUPPORTED,
+        f"The supervisor of {node} is too old for Intertie {software()}.",
+        remedy="With the agent of 0.6.1, empty the node and stop the supervisor with SIGTERM "
+        "(docs/operate/upgrade.md).",
     )
 
 

@@ -1,23 +1,12 @@
-"""Compatibility of messages with the peers and clients of 0.5.
+"""Read the run conditions that a peer of 0.6.1 sends.
 
-0.5 refuses a whole message that has an unknown enum value, but ignores unknown fields. So
-`conditions` has only the kinds that it knows. If there are others, `all_conditions` has the list.
+Its field `conditions` has only the older kinds. If there are others, `all_conditions` has the list.
+It also reads a plain `conditions`, so this version writes only that.
 """
 
 from typing import Any
 
-from intertie.wire.generate import Read, Write
-
-_FIRST_NEWER_KIND = 30
-
-
-def split_conditions(message: Any) -> None:  # noqa: ANN401 - any message with both fields
-    """Make the conditions of a message readable for 0.5."""
-    if any(each.kind >= _FIRST_NEWER_KIND for each in message.conditions):
-        message.all_conditions.extend(message.conditions)
-        del message.conditions[:]
-        older = (each for each in message.all_conditions if each.kind < _FIRST_NEWER_KIND)
-        message.conditions.extend(older)
+from intertie.wire.generate import Read
 
 
 def with_all_conditions(read: Read) -> Read:
@@ -33,13 +22,3 @@ def with_all_conditions(read: Read) -> Read:
         return read(joined)
 
     return read_all
-
-
-def with_split_conditions(write: Write) -> Write:
-    """Extend the writer of a message that has both fields."""
-
-    def write_split(value: object, message: Any) -> None:  # noqa: ANN401 - as `Write`
-        write(value, message)
-        split_conditions(message)
-
-    return write_split

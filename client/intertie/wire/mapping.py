@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 
 from intertie.base.partial import upgrade_error
 from intertie.errors import IntertieError, Reason, invalid
-from intertie.wire.compatibility import with_all_conditions, with_split_conditions
+from intertie.wire.compatibility import with_all_conditions
 from intertie.wire.generate import Read, Write, generate_reader, generate_writer
 from intertie.wire.matching import Match, Override, match_fields
 from intertie.wire.scalars import FieldError, UnknownStateError
@@ -58,12 +58,9 @@ class Converters:
     @cached_property
     def write(self) -> Write:
         """Writes a value into a message."""
-        write = generate_writer(
+        return generate_writer(
             self.model, self.matches, self.overrides, lambda match: self.nested(match).write
         )
-        if "all_conditions" in self.message.fields_by_name:
-            return with_split_conditions(write)
-        return write
 
     def nested(self, match: Match) -> "Converters":
         """Return the converters of a field that holds messages."""

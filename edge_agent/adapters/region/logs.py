@@ -1,37 +1,34 @@
 """Serve the region's long-polling reads of live logs.
 
-A read of the combined stream makes the node send its new output at once. Only a region of version
-0.5 reads the bytes themselves from here. A waiting read polls the log files.
+A read makes the node send its new output at once. A waiting read polls the log files.
 """
 
 import asyncio
 from collections.abc import Callable
 
-from edge_agent.run_files.directories import RunDirectories
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.log_shipper import LogShipper
-from edge_agent.supervisor.logs import Chunk, LogReader
+from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import AgentByteChunk, AgentRead, StartRun
 from intertie.model.names import project_of
-from intertie.model.task_logs import COMBINED, STREAMS
+from intertie.model.task_logs import COMBINED
 from serverlib.runtime.fair_limit import FairLimit
 
-MAX_CHUNK_BYTES = 512 << 10
 MAX_WAIT_MS = 30_000
 MAX_READS = 512
 """One project can have half of them."""
 POLL_INTERVAL_S = 0.1
 
-Find = Callable[[str, int], tuple[StartRun, RunDirectories, bool] | None]
-"""Maps a task and run number to the run's command and directories, and whether it is live."""
+Find = Callable[[str, int], tuple[StartRun, bool] | None]
+"""Maps a task and run number to the run's command, and whether it is live."""
 
 
 class LogReads:
     """The log reads in progress. Not thread-safe.
 
     Args:
-        find: Locates the logs of a run.
+        find: Locates a run.
         shipper: Sends logs to the region.
         reply: Sends a chunk to the region.
         bulkhead: Records unexpected exceptions. They fail the read, not the run.
@@ -75,48 +72,26 @@ class LogReads:
             self._reply(error_reply(request, Reason.INTERNAL, message))
 
     async def _wait(self, request: AgentRead) -> AgentByteChunk:
-        if request.stream not in (*STREAMS, COMBINED) or request.limit < 1:
-            return error_reply(request, Reason.INVALID_FIELD, "invalid stream, offset or limit")
+        if request.stream != COMBINED:
+            return error_reply(request, Reason.INVALID_FIELD, "invalid stream")
         remaining_s = min(request.wait_ms, MAX_WAIT_MS) / 1000
         while True:
             location = self._find(request.task, request.run)
             if location is None:
                 return error_reply(request, Reason.NOT_FOUND, "the run is not on this node")
-            command, directories, is_live = location
+            command, is_live = location
             is_due = not is_live or remaining_s <= 0
-            if request.stream == COMBINED:
-                if await self._shipper.flush(command, request.offset) or is_due:
-                    return _chunk_reply(request, Chunk(request.offset, b""), 0, final=False)
-            else:
-                log = LogReader(directories.log(request.stream))
-                end = log.end()
-                offset = request.offset if request.offset >= 0 else max(0, end + request.offset)
-                chunk = log.read(offset, min(request.limit, MAX_CHUNK_BYTES))
-                if chunk.data or is_due:
-                    return _chunk_reply(request, chunk, end, final=not chunk.data and not is_live)
+            if await self._shipper.flush(command, request.offset) or is_due:
+                return _reply(request)
             await asyncio.sleep(min(POLL_INTERVAL_S, remaining_s))
             remaining_s -= POLL_INTERVAL_S
 
 
-def _chunk_reply(request: AgentRead, chunk: Chunk, end: int, *, final: bool) -> AgentByteChunk:
-    return AgentByteChunk(
-        id=request.id,
-        data=chunk.data,
-        offset=chunk.offset,
-        next_offset=chunk.next_offset,
-        final=final,
-        end_offset=end,
-    )
+def _reply(request: AgentRead) -> AgentByteChunk:
+    offset = request.offset
+    return AgentByteChunk(id=request.id, data=b"", offset=offset, next_offset=offset, final=False)
 
 
 def error_reply(request: AgentRead, reason: Reason, message: str) -> AgentByteChunk:
     """Build the reply to a read that cannot be served."""
-    return AgentByteChunk(
-        id=request.id,
-        data=b"",
-        offset=request.offset,
-        next_offset=request.offset,
-        final=False,
-        error=reason.value,
-        error_message=message,
-    )
+    return changed(_reply(request), error=reason.value, error_message=message)

@@ -18,7 +18,6 @@ from intertie.model.stored_items import ItemKind, StoredItem
 from intertie.model.task import Task
 
 _MAX_PROBLEM_CHARS = 400
-_NEEDS_UPGRADE = "no permitted region can take over a last disk; upgrade one of them to 0.6"
 
 
 @dataclass(slots=True)
@@ -123,12 +122,11 @@ class CopyAttempts:
         having = item.intact_regions if item.kind is ItemKind.PAYLOAD else ()
         permitted = self._regions.permitted(task.project, spec, source, item.size, having)
         permitted = [region for region in permitted if region not in skip]
-        permitted = self._regions.without_detours(task, item, permitted)
-        regions = [region for region in permitted if self._regions.supports(region, item.kind)]
+        regions = self._regions.without_detours(task, item, permitted)
         if not regions and is_required:
             # What blocks a handover matters more than the lack of a second copy.
             if not (skip and state.problem and self._regions.leaving):
-                state.problem = _NEEDS_UPGRADE if permitted else NO_DESTINATION
+                state.problem = NO_DESTINATION
             state.lacks_destination = True
         busy = {t.destination for t in self._transfers.of_task(task.id) if t.kind is item.kind}
 

@@ -45,7 +45,6 @@ class DataCatalog:
     Attributes:
         dirty: The IDs of the tasks that the loop must look at, in order.
         active: The IDs of the final tasks that are new in memory, or have or await a transfer.
-        is_complete: False while final tasks may lack their entries, after an upgrade.
     """
 
     def __init__(
@@ -61,7 +60,6 @@ class DataCatalog:
         self._enqueue = enqueue
         self.dirty: dict[str, None] = {}
         self.active: set[str] = set()
-        self.is_complete = True
         self._loaded: dict[str, Task] = {}
         self._recent = OrderedDict[str, tuple[int, Task | None]]()
         """When each final task last changed (boot_ns), and to what. None is a deletion."""
@@ -177,8 +175,6 @@ class DataCatalog:
         for key in old:
             if key not in regions and key not in lacking:
                 effects.erase_with_task(task_id, INDEX, key)
-        if not self.is_complete:
-            old = {}  # This may be the task's first entry.
         for key, region in regions.items():
             if key not in old:
                 scope = region_scope(region)

@@ -7,7 +7,6 @@ soon as nothing can be done for it.
 
 from collections.abc import Callable, Iterable
 
-from federation.domain.compatibility import CatalogBackfill
 from federation.domain.copies.attempts import CopyAttempts
 from federation.domain.copies.catalog import DataCatalog
 from federation.domain.copies.checkpoint_copies import CheckpointCopies
@@ -68,7 +67,6 @@ class CopyController:
             effects, tasks, regions, lambda key, task, item: self.queues.add(key, task, item)
         )
         self.queues: CopyQueues = CopyQueues(effects, catalog, regions)
-        self.backfill = CatalogBackfill(effects, registry, catalog, self._add_ended)
         self.departures = Departures(effects, registry, tasks, catalog, regions, transfers)
         self._restored = RestoredRegions(registry, catalog, regions)
         self.fallback = CopyFallback(effects, timing, fleet, tasks, regions)
@@ -113,9 +111,6 @@ class CopyController:
         if state.bad_snapshot and before is not None and before.checkpoint != after.checkpoint:
             state.bad_snapshot = None
             state.backoff_ns.clear()  # The destinations were not at fault.
-
-    def _add_ended(self, task: Task) -> None:
-        self.on_task_change(task, task)
 
     def _may_have_work(self, task: Task) -> bool:
         if task.checkpoint is not None or task.copies or self.regions.leaving:
@@ -260,7 +255,6 @@ class CopyController:
                 self._reconcile(task_id)
             if not self.catalog.dirty and self._may_read:
                 self._may_read = False
-                self.backfill.advance()
                 self.departures.advance()
                 self._restored.advance()
                 self.queues.advance()

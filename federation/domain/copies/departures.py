@@ -132,8 +132,6 @@ class Departures:
 
     def advance(self) -> None:
         """Start and continue the walks."""
-        if not self._catalog.is_complete:
-            return
         for region, departure in self._departures.items():
             if departure.walk is None or self._must_repeat(departure, departure.walk):
                 request = changed(_read_of(region), with_total=True)
@@ -211,8 +209,6 @@ class Departures:
             problem = problem or self.secrets.problems.get(stored.key, "")
         if (tasks or secrets) and not self._regions.is_connected(region):
             problem = f"{region} is unreachable"
-        if not self._catalog.is_complete:
-            problem = "the federation is still listing the data from before its upgrade"
         return HandoverProgress(tasks, len(secrets), min(size, 1 << 62), problem)
 
     # --- checkpoints ---

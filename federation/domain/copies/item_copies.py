@@ -19,7 +19,7 @@ from federation.domain.copies.items import (
 )
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import DEFAULT_COPIES
-from federation.domain.copies.transfers import BAD_DATA, CopyTransfer, CopyTransfers
+from federation.domain.copies.transfers import CopyTransfer, CopyTransfers
 from federation.domain.effects import EffectBuffer
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.values import changed
@@ -229,15 +229,11 @@ class ItemCopies:
         if is_checked:
             self.on_cancelled(task, transfer)
         # Damage blocks a handover, because the other files are intact.
-        # Compatibility with 0.5: its regions report an expired snapshot as damaged.
-        is_ambiguous = is_checked and not self.regions.supports(transfer.recipient, item.kind)
-        gone = BAD_DATA if is_ambiguous else (Reason.NOT_FOUND,)
+        is_gone = is_checked and status.error == Reason.NOT_FOUND
         is_check = _is_check(transfer)
-        if (is_checked and status.error in gone) or (is_check and status.error == COPY_MISSING):
+        if is_gone or (is_check and status.error == COPY_MISSING):
             lost = item.with_location(transfer.recipient, LocationState.LOST)
             message = f"{transfer.recipient} no longer has {what}"
-            if is_ambiguous:
-                message = f"{what} has expired or is damaged, and is not handed over"
             self._save(task, lost, EventReason.COPY_LOST, message)
             return
         self.attempts.back_off(task, region, item.kind, item.run)

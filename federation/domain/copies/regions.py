@@ -15,7 +15,6 @@ from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.states import RegionState
 from intertie.model.stored_items import (
     PRIMARY_STATES,
-    RUN_SNAPSHOTS,
     ItemKind,
     LocationState,
     StoredItem,
@@ -118,10 +117,6 @@ class CopyRegions:
         trusted = (LocationState.PROVEN,) if item.kind is ItemKind.PAYLOAD else PRIMARY_STATES
         others = (each for each in item.locations if each.is_intact and self.is_safe(each.region))
         return not any(own.is_damaged or each.state in trusted for each in others)
-
-    def supports(self, region: str, kind: ItemKind) -> bool:
-        """Return whether a connected region can copy a kind of item."""
-        return kind not in RUN_SNAPSHOTS or self._fleet.members[region].hello.takes_last_disks
 
     def jurisdiction_of(self, region: str) -> str:
         """Return a region's jurisdiction path, or "" if it is unknown."""

@@ -39,8 +39,6 @@ class RestoredRegions:
 
     def advance(self) -> None:
         """Continue the walks."""
-        if not self._catalog.is_complete:
-            return
         for region, walk in list(self._walks.items()):
             walk.advance()
             if walk.is_done:

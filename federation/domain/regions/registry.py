@@ -32,7 +32,6 @@ class RegionRecord(Value, frozen=True, kw_only=True):
         gates_drains: Whether its operator has made rehearsal mandatory for their own drains.
         coordinates: The `latitude,longitude` that it last declared, if any.
         reported_state_ms: Equals `state_ms` once every task whose data it took along has an event.
-        is_cataloged: Whether the catalog lists all its data. It is False in the records of 0.5.
         restored_ms: When it resynced after a restore, or 0 once the catalog has accounted for that.
     """
 
@@ -55,7 +54,6 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     gates_drains: bool = False
     coordinates: str = ""
     reported_state_ms: int = 0
-    is_cataloged: bool = False
     restored_ms: int = 0
 
 
@@ -144,7 +142,7 @@ def record_after_hello(
 ) -> RegionRecord:
     """Return the new or updated record of a region whose hello was accepted."""
     assert identity_error(before, hello) is None, "the hello was not validated"
-    record = before or RegionRecord(id=hello.region, joined_ms=now_ms, is_cataloged=True)
+    record = before or RegionRecord(id=hello.region, joined_ms=now_ms)
     assert record.id == hello.region, "the record belongs to another region"
     keys = follow_rotations(record.log_vkeys, hello.log_key_rotations)
     if hello.log_vkey and hello.log_vkey not in keys:

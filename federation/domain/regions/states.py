@@ -85,7 +85,6 @@ class RegionStates:
                 admitted_generation=self._generations.current.number,
                 state_actor=event.actor,
                 state_reason="approved",
-                is_cataloged=True,
             )
             self._registry.write(record)
         elif record.state is RegionState.LEFT:

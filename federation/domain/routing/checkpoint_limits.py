@@ -10,8 +10,8 @@ from collections.abc import Iterator, Mapping
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.move_time import UNMEASURED_NODE_BYTES_PER_S, upload_time
 from intertie.model.federation_session import Offer
-from intertie.model.sharing import sharing_of, uploading_nodes
-from intertie.model.spec import CheckpointSpec, RestoreScope, TaskSpec
+from intertie.model.sharing import uploading_nodes
+from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_millis, format_size
 from intertie.model.validate.defaults import MAX_NOTICE_MS
@@ -40,13 +40,6 @@ def _warnings(spec: TaskSpec) -> tuple[str, ...]:
         warnings.append(
             f"resources.disk: {who} saves {format_size(rank_bytes)}, and needs twice that "
             f"while it replaces a checkpoint, but has {format_size(disk)}"
-        )
-    is_merged = nodes > 1 and sharing_of(spec.gang) is None
-    if is_merged and checkpoint.restore is RestoreScope.ALL and checkpoint.size > disk:
-        warnings.append(
-            f"checkpoint.restore: each of the {nodes} nodes restores all "
-            f"{format_size(checkpoint.size)}, and needs that much free space; set it to `own` if "
-            "each rank reads only its own files and those of rank 0"
         )
     if checkpoint.write_time > MAX_NOTICE_MS:
         warnings.append(

@@ -19,7 +19,6 @@ from intertie.model.requires import (
     INTERNET,
     LINKS,
     NETWORK_NAMESPACES,
-    OWN_DIRECTORIES,
     OWN_PORTS,
     PYTHON_BUILDS,
     SANDBOX,
@@ -57,8 +56,6 @@ _BASIC_COMPARISONS = 10
 _DOCTOR = "its operator can run `intertie server agent doctor`."
 _VOLUME_ADVICE = "check the name, or ask its operator to offer that volume to your project."
 _FIGURE_FIELDS = {"device_tflops": "min_tflops", "device_bandwidth": "min_memory_bandwidth"}
-MERGE_ADVICE = "set `checkpoint.restore: all` and no `gang.shared` to run the gang as in 0.5"
-"""Compatibility with 0.5, whose nodes cannot share a directory."""
 _TAG_ADVICE = {
     "long_run": (
         "The closest node has been connected for less than 72 hours, or has failed recently: "
@@ -71,8 +68,7 @@ _TAG_ADVICE = {
         f"{_DOCTOR}"
     ),
     BUILD_LAYERS: (
-        "The closest node cannot keep the layer of `run.build`, which needs images and a "
-        "supervisor of 0.6, which an upgraded node gets when it is empty: "
+        "The closest node cannot keep the layer of `run.build`, which needs images: "
         f"use `run.setup`, or {_DOCTOR}"
     ),
     CONDA_BUILDS: f"The closest node has no micromamba for conda: use an image, or {_DOCTOR}",
@@ -98,13 +94,9 @@ _TAG_ADVICE = {
     ),
     INTERNET: "The closest node gives tasks no internet: remove `run.network`.",
     SHARED_DIRECTORIES: (
-        "The closest node cannot share a directory between ranks, which needs a sandbox, FUSE and "
-        "a supervisor of 0.6, which an upgraded node gets when it is empty: set `gang.shared: []`, "
+        "The closest node cannot share a directory between ranks, which needs a sandbox and FUSE: "
+        "set `gang.shared: []`, "
         f"and save to a volume if the ranks read each other's files, or {_DOCTOR}"
-    ),
-    OWN_DIRECTORIES: (
-        "The closest node has version 0.5, which merges the files of a gang's ranks: ask its "
-        f"operator to upgrade, or {MERGE_ADVICE}."
     ),
     GANG_NETWORK: (
         "The closest node runs no gangs, often because Docker's or another firewall does not "
@@ -150,12 +142,12 @@ def capability_remedy(
 
 
 def _sharing_advice(request: ResourceRequest, classes: Sequence[NodeClass]) -> list[str]:
-    """Explain a node that only a gang's directories exclude, as while a region upgrades."""
-    others = tuple(r for r in request.requires if r not in (OWN_DIRECTORIES, SHARED_DIRECTORIES))
+    """Explain a node that only a gang's directories exclude."""
+    others = tuple(r for r in request.requires if r != SHARED_DIRECTORIES)
     if others != request.requires:
-        merged = changed(request, requires=others)
+        unshared = changed(request, requires=others)
         for c in classes:
-            if fits(merged, c) and not fits(request, c):
+            if fits(unshared, c) and not fits(request, c):
                 return _node_advice(request, c)
     return []
 
@@ -193,11 +185,7 @@ def _hardware_advice(request: ResourceRequest, c: NodeClass) -> Iterator[str]:
             remedy = _VOLUME_ADVICE if condition.startswith(VOLUME) else "add a variant without it."
             yield f"The closest node lacks `{condition}`: {remedy}"
     for condition in request.requires:
-        if condition == SHARED_DIRECTORIES and not satisfies_requirements(
-            (OWN_DIRECTORIES,), c.tags
-        ):
-            yield _TAG_ADVICE[OWN_DIRECTORIES]  # `gang.shared: []` would not help there.
-        elif not satisfies_requirements((condition,), c.tags):
+        if not satisfies_requirements((condition,), c.tags):
             yield _TAG_ADVICE.get(condition) or _requirement_advice(condition, c)
     if missing := missing_features(request.features, c.features):
         yield (

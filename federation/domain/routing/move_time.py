@@ -13,7 +13,7 @@ from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.transfers import bandwidth_of, link_rate
 from intertie.base.values import changed
 from intertie.model.checkpoint_rates import bounded_rate
-from intertie.model.requires import OWN_DIRECTORIES, SHARED_DIRECTORIES
+from intertie.model.requires import SHARED_DIRECTORIES
 from intertie.model.task import Plan
 from intertie.model.units import GIB, format_millis, format_size
 
@@ -47,7 +47,7 @@ def resume_steps(
     if single.saves_to_s3:
         return [_step("restore", size, 0, bandwidth_of(region, facts)[0])]
     request = single.requests[0]
-    is_divided = single.restores_own or OWN_DIRECTORIES in request.requires
+    is_divided = SHARED_DIRECTORIES not in request.requires
     node_bytes = size / request.nodes if is_divided else size
     assumed = bounded_rate(rates.upload) or UNMEASURED_NODE_BYTES_PER_S
     restore = _step("restore", node_bytes, rates.restore, assumed)

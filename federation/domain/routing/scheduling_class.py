@@ -33,7 +33,6 @@ from intertie.model.spec import (
     Placement,
     Priority,
     Resources,
-    RestoreScope,
     RunSpec,
     TaskSpec,
 )
@@ -147,7 +146,6 @@ class SchedulingClass:
     checkpoint_region: str = ""
     """Where a large checkpoint is stored that the next run restores."""
     saves_to_s3: bool = False
-    restores_own: bool = False
     interruptible: bool = False
     deadline_ms: int = 0
     timeout_ms: int = 0
@@ -510,7 +508,6 @@ def _new_class(
         write_ms=checkpoint.write_time,
         checkpoint_bytes=checkpoint.size,
         saves_to_s3=bool(checkpoint.uri),
-        restores_own=checkpoint.restore is RestoreScope.OWN,
         interruptible=spec.tolerance.interruptible,
         reclaimable=is_reclaimable(spec),
         deadline_ms=spec.tolerance.deadline,

@@ -126,7 +126,7 @@ class Dependencies:
         problem, failed = _failure(upstream)
         remedy = f"To continue both: intertie task retry {failed}"
         message = f"{problem}. {remedy if failed else 'Submit both tasks again.'}"
-        # Compatibility with 0.6.0, where a held task could wait for a repeated upstream task.
+        # In an old store, a held task can wait for an upstream task that was repeated.
         is_held = task.state is TaskState.HELD and task.members is None
         pending = lifecycle.retry(task, now_ms) if is_held else task
         after = lifecycle.fail_pending(pending, FailureClass.UPSTREAM, message, now_ms)
@@ -157,7 +157,7 @@ def find_live(live: Mapping[str, Task], id_: str) -> Task | None:
 
 
 def _was_repeated(upstream: Task, reader: Task) -> bool:
-    """Compatibility with 0.6.0, which could replace the results of a task that had succeeded."""
+    """In an old store, a task can have replaced its results after it had succeeded."""
     known = (each.results_revision for each in reader.producers if each.task == upstream.id)
     return any(revision != upstream.results_revision for revision in known)
 

@@ -7,7 +7,6 @@ applies to the next run.
 
 from dataclasses import dataclass
 
-from federation.domain.compatibility import update_refusal_of_0_5
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.prices import Prices
@@ -109,10 +108,7 @@ class PendingUpdates:
             self._finish(task, update, problem)
             return
         self._check_later(task)
-        member = self.fleet.members.get(task.region)
         reason = update.needs_new_run
-        if member is not None and member.session:
-            reason = reason or update_refusal_of_0_5(member.hello)
         if not reason:
             self._send(task, update)
         elif is_queued(task):

@@ -17,6 +17,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.code import with_code
 from intertie.model.retry import RetryLimits
+from intertie.model.sharing import is_merged
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task, WorkspaceChanges
@@ -25,6 +26,13 @@ from intertie.model.validate import validate
 
 def _retried_spec(spec: TaskSpec, event: RetryTask) -> TaskSpec:
     """Return a spec with the request's new limits, code and consent."""
+    if is_merged(spec):
+        raise error(
+            Reason.WRONG_STATE,
+            "This gang needs the merge of its ranks' files, which was removed.",
+            remedy=f"Run it as a new task: intertie task rerun {event.id}. To continue from its "
+            f"checkpoint, add: --set resume_from={event.id}",
+        )
     if event.code is not None:
         spec = with_code(spec, event.code)
     accepted = tuple(dict.fromkeys((*spec.accept_writers, *event.accept_writers)))

@@ -24,11 +24,9 @@ from intertie.base.interfaces import Clock
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.identity import Identity
 from intertie.transport.channels import Channels
-from intertie.transport.client import clock_value
-from intertie.transport.metadata import CLOCK_KEY
+from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import FAILURE_KEY, error_from_rpc, preserve_status
-from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN
-from serverlib.rpc.call import Context, caller, caller_protocols
+from serverlib.rpc.call import Context, caller
 from serverlib.rpc.layers.chain import Handler
 from serverlib.rpc.layers.identity import (
     EXPIRY_KEY,
@@ -154,9 +152,8 @@ class Forwarder:
             (LOCATION_KEY, client.location),
             (JURISDICTION_KEY, self._jurisdiction),
         )
-        # The leader checks this replica's clock, but must answer in the client's protocol.
-        protocols = caller_protocols() or (PROTOCOL_MIN, PROTOCOL_MAX)
-        forwarded_metadata = ((CLOCK_KEY, clock_value(self._clock, *protocols)), *identity)
+        # The leader checks this replica's clock.
+        forwarded_metadata = (*clock_metadata(self._clock), *identity)
         left_s = context.time_remaining()
         call = getattr(channel, kind)(path)(request, metadata=forwarded_metadata, timeout=left_s)
         return preserve_status(call) if kind.startswith("stream") else call

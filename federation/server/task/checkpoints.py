@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 
-from federation.domain.compatibility import dropped_kind_of_0_5, is_client_of_0_5, refuse_older_copy
 from federation.domain.copies.items import find_item
 from federation.domain.copies.snapshots import is_superseded, locations_of
 from federation.domain.events import DataLost
@@ -26,7 +25,7 @@ from intertie.model.stored_items import RUN_SNAPSHOTS, ItemKind
 from intertie.model.task import Task
 from intertie.model.workspaces import older_home_remedy
 from serverlib.blobs.store import check_digests
-from serverlib.rpc.call import caller, caller_protocols
+from serverlib.rpc.call import caller
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error
 
@@ -56,11 +55,6 @@ class CheckpointReader:
         check_digests([request.sha256])
         task = await self._tasks.get_for(name, identity, request.consumer)
         await self._ownership.check_checkpoint(task, request.consumer)
-        if identity.role is not Role.SCHEDULER and is_client_of_0_5(caller_protocols()):
-            is_newest = task.checkpoint is not None and task.checkpoint.manifest == request.sha256
-            # Without a run, the read would go to the older copy. Other snapshots stay readable.
-            if is_newest or not request.run:
-                refuse_older_copy(self._tasks.core.copies.view.describe(task))
         if request.run and task.checkpoint is None:  # The task may have given its checkpoint up.
             run = run_of(task, request.run)
             task = changed(task, checkpoint=run.last_disk or run.checkpoint)
@@ -116,7 +110,7 @@ class CheckpointReader:
         return connected + [r for r in regions if r not in connected and not is_gone(r)][:1]
 
     async def _report_loss(self, task: Task, stored: pb.StoredRun) -> None:
-        kind = stored.lost_item or stored.repaired_item or dropped_kind_of_0_5(task, stored.run)
+        kind = stored.lost_item or stored.repaired_item
         if kind not in list(ItemKind):
             raise invalid("runs.lost_item", f"{kind[:40]!r} is not one of {', '.join(ItemKind)}")
         loss = DataLost(
@@ -191,8 +185,6 @@ class CheckpointReader:
             source = self._tasks.core.copies.fallback.readable(with_selected(source, selector))
         else:
             source = self._tasks.core.copies.view.describe(source)
-            if is_client_of_0_5(caller_protocols()):
-                refuse_older_copy(source)
         if is_home and source.checkpoint is not None:
             source = changed(source, checkpoint=changed(source.checkpoint, previous=None))
         # As for a task's own snapshots, a step cannot exceed the time at which it was reported.

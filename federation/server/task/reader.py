@@ -5,7 +5,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from functools import partial
 from heapq import nlargest
 
-from federation.domain.compatibility import is_client_of_0_5, without_older_copy
 from federation.domain.core import FederationCore
 from federation.domain.routing.decisions import DECISION
 from federation.domain.rows import DONE, INDEX, LIVE, SPEC
@@ -34,7 +33,7 @@ from intertie.model.tags import suggestion
 from intertie.model.task import Run, Task
 from intertie.rules.residency.trust import TRUST_REMEDY
 from intertie.wire.tasks import task_to_pb
-from serverlib.rpc.call import caller_protocols, calling_run
+from serverlib.rpc.call import calling_run
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error
 
@@ -174,9 +173,7 @@ class TaskReader:
         if not task.is_final and isinstance(core, FederationCore):
             task = changed(task, wait=core.explainer.wait_of(task, self._clock.now()))
         if task.items or isinstance(core, FederationCore):
-            described = self.core.copies.view.describe(task)
-            is_old = is_client_of_0_5(caller_protocols())
-            task = without_older_copy(described, task) if is_old else described
+            task = self.core.copies.view.describe(task)
         return task_to_pb(abridged(task if with_spec else changed(task, spec=None)))
 
     def readable(self, task: Task, run: Run) -> Run:

@@ -43,7 +43,7 @@ from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Plan
 from intertie.model.validate import validation_steps
-from intertie.model.validate.defaults import with_defaults_of_0_5
+from intertie.model.validate.defaults import with_defaults
 from intertie.model.validate.limits import MAX_INLINE_BLOBS, MAX_INLINE_BYTES
 from intertie.rules.residency.cache_keys import KEY_LENGTH
 from intertie.rules.residency.parser import decode_policy
@@ -161,7 +161,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         spec = with_placeholders(await requested_spec(request.spec, slices.pause))
         await slices.run(validation_steps(spec))
         self._submissions.check_areas(spec)
-        spec = self._submissions.with_project_residency(project, with_defaults_of_0_5(spec))
+        spec = self._submissions.with_project_residency(project, with_defaults(spec))
         gateways, may_relay = await self._ingress.destinations(project, spec)
         return pb.CheckResidencyResponse(
             gateways=gateways, relay_allowed=may_relay, residency=RESIDENCY.to_pb(spec.residency)
@@ -257,7 +257,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             raise invalid("source_digests", f"each must have {KEY_LENGTH} characters")
         spec = await _valid_spec(request.spec)
         check_spec_project(spec, project)
-        spec = self._submissions.with_project_residency(project, with_defaults_of_0_5(spec))
+        spec = self._submissions.with_project_residency(project, with_defaults(spec))
         try:
             await self._ownership.check_spec(project, spec)
             spec, refusal = await self._submissions.admit(project, spec), ""

@@ -38,12 +38,11 @@ from intertie.model.inputs import volume_requirements
 from intertie.model.names import REQUEST_ID, TASK_ID, TaskName, shard_of, task_id
 from intertie.model.run_record import GIT_COMMIT_VARIABLE, without_annotations
 from intertie.model.secrets import secret_names
-from intertie.model.sharing import with_exact_directories
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.validate import validation_steps
-from intertie.model.validate.defaults import with_defaults_of_0_5
+from intertie.model.validate.defaults import with_defaults
 from intertie.model.validate.workspaces import check_new_inputs
 from intertie.model.workspaces import Workspace
 from intertie.rules.residency.inheritance import inherit_residency
@@ -272,7 +271,7 @@ class Submissions:
                 remedy="Submit it again, with the residency that CheckResidency returns.",
             )
         check_spec_project(spec, project)
-        spec = with_defaults_of_0_5(restricted)
+        spec = with_defaults(restricted)
         await self._ownership.check_spec(project, spec)
         return spec
 
@@ -558,7 +557,7 @@ async def _parse_spec(
     request: pb.CreateTaskRequest | pb.BatchCreateTasksItem, slices: Slices
 ) -> TaskSpec:
     if not request.canonical_spec:
-        return with_exact_directories(await requested_spec(request.spec, slices.pause))
+        return await requested_spec(request.spec, slices.pause)
     if request.HasField("spec"):
         raise invalid("canonical_spec", "cannot be combined with spec")
     check_size(request.canonical_spec)

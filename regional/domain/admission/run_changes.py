@@ -16,7 +16,6 @@ from intertie.model.units import format_millis
 from intertie.model.validate.limits import MAX_DURATION_MS
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.lending_rules import open_ms, rejection_reason
-from regional.domain.compatibility import time_limit_refusal_of_0_5
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.budgets import used_time_ms
@@ -108,12 +107,6 @@ class RunChanges:
         is_first_budget = request.budget_ms and not old.billing.budget_ms
         if is_first_budget and request.budget_ms <= used_ms + self.notice_ms:
             return f"budget.total does not cover the {_duration(used_ms)} so far and a stop"
-        if _has_new_limit(old, new):
-            for rank in live:
-                if rank.node and (
-                    reason := time_limit_refusal_of_0_5(self.pool.nodes[rank.node].hello)
-                ):
-                    return reason
         running = self.loop.running.by_key.get(key_of(old.task, old.token.epoch))
         is_longer = _is_longer(request.timeout_ms, old.spec.run.timeout)
         not_lent = rejection_reason(self.lender.policy, new.variant_spec, new.project)

@@ -80,7 +80,7 @@ class LeaseExtensions:
         )
         for node_id in unconfirmed:
             node = self.pool.connected(node_id)
-            if node is not None and node.hello.has_home_lease and not abandoned_runs(node):
+            if node is not None and not abandoned_runs(node):
                 self.record(node_id)
                 self.pool.send(node_id, ExtendHomeLease(lease_ms=self.timing.planned_stop_lease_ms))
         self.effects.emit(Reply(event.correlation_id, unconfirmed))

@@ -62,7 +62,7 @@ def _features(node: NodeCapability) -> set[str]:
     features |= {
         tag for tag in ("images", "device_images") if node.sandbox_tags.get(tag) != "false"
     }
-    if node.sandbox_tags.get("gang_directories") == "shared":
+    if node.sandbox_tags.get("gang_directories") != "own":
         features.add("shared directories")
     if node.location.fabric:
         features.add("RDMA")

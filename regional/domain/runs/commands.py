@@ -14,7 +14,7 @@ from intertie.model.run_identity import USER_VARIABLE
 from intertie.model.run_record import GIT_COMMIT_VARIABLE, git_commit
 from intertie.model.runtimes import ANY_RUNTIME
 from intertie.model.sharing import sharing_of
-from intertie.model.spec import CheckpointSpec, DataItem, IfUnavailable, Kind, RestoreScope, RunSpec
+from intertie.model.spec import CheckpointSpec, DataItem, IfUnavailable, Kind, RunSpec
 from intertie.model.states import Outcome
 from intertie.model.validate.defaults import (
     CHECKPOINT_INTERVAL_MS,
@@ -82,8 +82,6 @@ def start_command(
         may_idle=spec.kind in (Kind.SERVICE, Kind.WORKSPACE),
         workspace=spec.workspace,
         sharing=sharing_of(run.variant_spec.gang),
-        restores_own=checkpoint.restore is RestoreScope.OWN,
-        checkpoint_shards=checkpoint.shards,
         checkpoint_ignore=tuple(map(ignore_pattern, checkpoint.ignore)),
         has_checkpoint_section=spec.checkpoint is not None,
         links=spec.connect,

@@ -156,7 +156,7 @@ class RunCompletion:
 
     def _lacked_federation(self, run: RegionRank, at_ms: int) -> bool:
         """Return whether an outage of the federation can have ended a rank's lease at a time."""
-        if run.has_home_lease and self.pool.nodes[run.node].hello.has_home_lease:
+        if run.has_home_lease:
             return False
         return self.session.had_outage_at(at_ms)
 

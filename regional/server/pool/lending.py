@@ -107,7 +107,7 @@ class LendingMethods:
 
         current = LENDING_PB.from_pb(await self._load_policy())
         required_etag = request.etag
-        # Compatibility with 0.5, whose clients drop these fields from a policy that they edit.
+        # A policy file that leaves these fields out must not end the agreement with a home.
         if not request.replace_home and (current.home_projects or current.protect_guests):
             policy = changed(
                 policy,

@@ -10,7 +10,6 @@ from intertie.model.states import RunState, WaitReason
 from intertie.model.task import Wait
 from intertie.model.telemetry import NodeTelemetry
 from intertie.rules.capability.performance import device_performance
-from intertie.wire.compatibility import split_conditions
 from intertie.wire.failures import ATTESTATION, RUN_CONDITION, STAGING_PROGRESS, failure_to_pb
 from intertie.wire.mapping import mapper
 from intertie.wire.pool import capability_to_pb, checkpoint_to_pb, token_to_pb
@@ -99,7 +98,6 @@ def run_to_pb(core: RegionCore, run: RegionRank) -> pb.PoolRun:
         conditions=[RUN_CONDITION.to_pb(condition) for condition in run.conditions],
         progress=STAGING_PROGRESS.to_pb(run.progress) if run.progress else None,
     )
-    split_conditions(message)
     if run.attempts.attestation is not None:
         ATTESTATION.fill(run.attempts.attestation, message.attestation)
     if run.wait is not None:

@@ -22,8 +22,8 @@ from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import write_config
 from intertie.sdk.membership.join_client import JoinClient
 from serverlib.cli.lab import restore, steps
-from serverlib.cli.lab.compatibility import lab_of_servers
 from serverlib.cli.lab.host import check_ports
+from serverlib.cli.lab.server_backups import lab_of_servers
 from serverlib.cli.lab.steps import LabSettings
 from serverlib.cli.server_files import explain_failures
 

@@ -29,15 +29,7 @@ if [ "$0" = system ] && [ "$(id -u)" = 0 ]; then
 fi
 top=$parent/intertie
 
-# Compatibility with 0.5, whose workers cannot follow their head yet. This line upgrades them.
-is_outdated=false
-case " $* " in
-*" --follow-upgrades "*)
-    [ ! -e "$top/bin/intertie" ] || "$top/bin/intertie" join --follow-upgrades - --help >/dev/null 2>&1 ||
-        is_outdated=true ;;
-esac
-
-if [ ! -e "$top/bin/intertie" ] || $is_outdated; then
+if [ ! -e "$top/bin/intertie" ]; then
     mkdir -p "$parent"
     scratch=$(mktemp -d "$parent/.intertie.XXXXXX")
     trap 'rm -rf "$scratch"' EXIT
@@ -49,12 +41,8 @@ if [ ! -e "$top/bin/intertie" ] || $is_outdated; then
     fi
     if echo "$files" | grep -q -e "$bundle\$"; then
         download "$bundle"
-        if $is_outdated; then
-            "$top/bin/intertie" server upgrade "$file" </dev/null
-        else
-            tar -xf "$file" --no-same-owner -C "$scratch" || fail "$parent needs 1.5 GB of free space."
-            mv -T "$scratch/intertie" "$top" || fail "move $top away, and repeat the line."
-        fi
+        tar -xf "$file" --no-same-owner -C "$scratch" || fail "$parent needs 1.5 GB of free space."
+        mv -T "$scratch/intertie" "$top" || fail "move $top away, and repeat the line."
     elif [ "$0" = user ]; then
         python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' ||
             fail "the client needs Python 3.11 or newer as python3. On a Mac: brew install python"

@@ -22,7 +22,6 @@ from intertie.transport.versions import negotiate
 from serverlib.rpc.call import (
     Call,
     set_caller,
-    set_caller_protocols,
     set_clock_ahead_ms,
     set_forwarder_jurisdiction,
 )
@@ -117,7 +116,6 @@ class IdentityLayer:
             raise invalid(CLOCK_KEY, "this metadata must have the form UTC_MS;protocol=MIN-MAX.")
         utc_ms, lowest, highest = map(int, found.groups(default="1"))
         negotiate("The caller", lowest, highest)
-        set_caller_protocols(lowest, highest)
         ahead_ms = utc_ms - call.arrived.utc_ms
         if call.peer is not ANONYMOUS:
             self._clock_trust.observe(str(call.peer), ahead_ms, call.arrived)

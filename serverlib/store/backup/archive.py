@@ -12,6 +12,7 @@ from typing import IO, Any
 import msgspec
 
 from intertie.errors import IntertieError, Reason, error, older_state_error
+from serverlib.store.sql.migrations import FIRST_VERSION
 
 FORMAT = "intertie.backup/v5"
 _OLD_FORMATS = tuple(f"intertie.backup/v{number}" for number in (1, 2, 3, 4))
@@ -106,7 +107,7 @@ class BackupManifest:
     def decode(cls, data: bytes) -> "BackupManifest":
         """Parse a manifest. Raises KeyError, TypeError or ValueError if it is invalid.
 
-        A manifest from before Intertie 0.5 raises STATE_DIR_OLDER.
+        A manifest from before Intertie 0.6 raises STATE_DIR_OLDER.
         """
         body: dict[str, Any] = dict(json.loads(data))
         format_name = body.pop("format")
@@ -115,6 +116,8 @@ class BackupManifest:
         if format_name != FORMAT:
             raise ValueError(f"its format is {format_name!r}, not {FORMAT}")
         manifest = msgspec.convert(body, cls)
+        if 0 < manifest.schema < FIRST_VERSION:
+            raise older_state_error("This backup")
         for path in (*manifest.by_path, *manifest.settings.values()):
             _check_path(path)
         return manifest

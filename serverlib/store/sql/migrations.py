@@ -9,12 +9,12 @@ from collections.abc import Callable, Mapping, Sequence
 from sqlalchemy import Connection, insert, inspect, select, update
 
 from intertie.errors import Reason, check_format_version, error
-from serverlib.store.sql import schema_1
+from serverlib.store.sql import migration_6, schema_1
 
 Migration = Callable[[Connection], None]
 
-FIRST_VERSION = 4
-"""The schema of Intertie 0.5. Earlier ones are not migrated (ADR 47)."""
+FIRST_VERSION = 5
+"""The schema of Intertie 0.6. Earlier ones are not migrated (ADR 71)."""
 
 MOVED_TO = "moved_to"
 """A row of `meta` in an SQLite file that was moved to PostgreSQL. It names the database."""
@@ -31,11 +31,7 @@ def _create_tables(connection: Connection) -> None:
     connection.execute(insert(schema_1.meta).values(name=_VERSION, value="0"))
 
 
-def _allow_runs_at_home(_connection: Connection) -> None:
-    """Only raise the version. 0.5 does not know home leases, and could start such a run twice."""
-
-
-MIGRATIONS: tuple[Migration, ...] = (_create_tables, _allow_runs_at_home)
+MIGRATIONS: tuple[Migration, ...] = (_create_tables, migration_6.migrate_rows)
 
 
 def schema_version(connection: Connection) -> int:

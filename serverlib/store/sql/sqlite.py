@@ -40,9 +40,11 @@ class SqliteDatabase:
         WAL. `migrate` reports whatever cannot be read in this way.
         """
         uri = f"{self.path.absolute().as_uri()}?mode=ro&immutable=1"
+        # After a crash, the migration of the previous version can still be only in the WAL.
+        oldest = FIRST_VERSION - 1 if Path(f"{self.path}-wal").exists() else FIRST_VERSION
         with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as connection:
             meta = dict(connection.execute("SELECT name, value FROM meta"))
-            if int(meta.get("schema_version", FIRST_VERSION)) < FIRST_VERSION:
+            if int(meta.get("schema_version", FIRST_VERSION)) < oldest:
                 raise older_state_error(str(self.path))
 
     def create(self) -> None:

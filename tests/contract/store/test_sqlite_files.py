@@ -140,9 +140,7 @@ def test_invalid_url_is_refused_without_its_password(url: str) -> None:
 
 
 @pytest.mark.parametrize("state", ["stopped", "crashed"])
-async def test_store_of_intertie_0_4_is_refused_and_left_unchanged(
-    tmp_path: Path, state: str
-) -> None:
+async def test_an_older_store_is_refused_and_left_unchanged(tmp_path: Path, state: str) -> None:
     path = tmp_path / "stopped" / "store.db"
     await open_store(f"sqlite:///{path}").close()
     path.with_name("lock").write_text("1\n")

@@ -57,17 +57,6 @@ def test_an_update_of_an_array_names_the_members_that_it_misses(harness: CliHarn
     harness.wait_for_run(member_id(array, 1))
 
 
-def test_a_gang_of_0_5_is_repeated_without_a_shared_directory(
-    harness: CliHarness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with monkeypatch.context() as old_client:
-        old_client.setattr("intertie.model.sharing._marked", lambda gang, _default: gang)
-        task = harness.submit("old", *NOWHERE, "--nodes", "2")
-    assert "directories: merged" in harness.ok("task", "show", task, "--spec")
-    assert "as in version 0.5" in harness.cli("task", "rerun", task, "--set", "name=new").stderr
-    assert "directories: merged" in harness.ok("task", "show", "new", "--spec")
-
-
 def test_a_colleague_needs_own_secrets(
     harness: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,7 +25,8 @@ from intertie.model.agent_session import (
 from intertie.model.evidence import Evidence
 from intertie.model.inputs import digest_of
 from intertie.model.spec import DataItem, FileRef, PythonSpec, WorkspaceSpec
-from intertie.model.token import Token
+from intertie.model.task import CheckpointRef
+from intertie.model.token import Epoch, Token
 from tests.support.edge_agent_harness import Agent, Site, use_store
 from tests.support.processes import alive
 from tests.support.python_builds import tiny_project
@@ -55,6 +56,16 @@ async def result(site: Site, run: StartRun) -> PreparationUpdate:
         return [each for each in updates if each.task == run.task and each.is_done]
 
     return (await eventually(done))[0]
+
+
+STALLED = CheckpointRef(
+    step=1, manifest="5" * 64, size=1, token=Token(Epoch(1, 1), 1), committed_ms=1
+)
+
+
+def stalled(command: StartRun) -> StartRun:
+    """Return a command whose preparation does not end, if the test blocks `STALLED`."""
+    return changed(command, checkpoint=STALLED)
 
 
 async def upload(site: Site, files: Mapping[str, str]) -> tuple[FileRef, ...]:
@@ -94,7 +105,6 @@ async def test_prepared_run_downloads_nothing(
     data = (await with_input(site, 0, 100_000)).data
     files = await upload(site, {"code": "x" * 100_000})
     run = site.command(f"cksum < {saved}", data=data, files=files, **options)
-    prepare(site, run, awaits_checkpoint=True)
     run = changed(run, checkpoint=site.region.record(first).checkpoint)
     prepare(site, run)
     assert not (await result(site, run)).has_failed
@@ -131,15 +141,14 @@ async def test_snapshot_is_prepared_from_the_users_bucket(site: Site, tmp_path: 
 
 
 async def test_preparations_are_limited_and_end(site: Site, agent: Agent) -> None:
-    waiting = [
-        prepare(site, site.command("true"), awaits_checkpoint=True) for _ in range(MAX_ACTIVE)
-    ]
+    site.block_blob(STALLED.manifest)
+    waiting = [prepare(site, stalled(site.command("true"))) for _ in range(MAX_ACTIVE)]
     assert (await result(site, prepare(site, site.command("true")))).has_failed
     site.region.send("n1", CancelPreparation(task=waiting[0].task, token=waiting[0].token))
     site.region.send("n1", PurgeCache(tasks=(waiting[1].task,)))
     for each in waiting[:2]:
         assert (await result(site, each)).has_failed
-    late = prepare(site, site.command("true"), limit_ms=1, awaits_checkpoint=True)
+    late = prepare(site, stalled(site.command("true")), limit_ms=1)
     assert (await result(site, late)).has_failed
 
     runs = agent.live.directories.runs
@@ -176,7 +185,8 @@ async def test_preparations_neither_flush_nor_block_the_cache(site: Site, tmp_pa
         assert not (await result(site, run)).has_failed
     assert not await download_of(0, 5_000_000)
 
-    pinning = prepare(site, await with_input(site, 3, 3_000_000), awaits_checkpoint=True)
+    site.block_blob(STALLED.manifest)
+    pinning = prepare(site, stalled(await with_input(site, 3, 3_000_000)))
     await eventually(lambda: any(agent.directory(pinning).glob("logs/pin-*")))
     assert await download_of(4, 9_000_000)
     assert (await result(site, pinning)).has_failed

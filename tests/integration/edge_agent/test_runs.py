@@ -172,11 +172,11 @@ async def test_log_is_bounded_and_keeps_offsets(site: Site) -> None:
     site.region.send("n1", command)
     end = await site.region.ended(command, within_s=60)
     assert end.exit_code == 0
-    newest = next(file for file in end.logs if file.path == "stdout")
-    assert newest.start + newest.size == 64 * MIB + len(b"the end")
-    assert sum(file.size for file in end.logs) <= MIB
-    assert (await site.region.blobs.get(newest.sha256, MIB)).endswith(b"the end")
-    assert min(file.start for file in end.logs) == 0
+    record = site.region.record(command)
+    assert record.log[-1].end.stdout == 64 * MIB + len(b"the end")
+    assert record.output().endswith(b"the end")
+    assert record.log[0].start.stdout == 0
+    assert len(record.output()) < 64 * MIB
 
 
 async def test_task_may_delete_its_work_directory(site: Site, agent: Agent) -> None:
@@ -301,15 +301,20 @@ async def test_live_log_is_followed_by_offset(site: Site, agent: Agent) -> None:
     command = site.command("echo one; sleep 0.5; echo two; sleep 60", shell=True)
     site.region.send("n1", command)
     await site.wait_output("n1", command, b"one")
-    more = await site.region.read("n1", command, "stdout", offset=4, wait_ms=10_000)
-    assert (more.data, more.offset, more.next_offset) == (b"two\n", 4, 8)
-    assert not more.final
+    await site.region.read("n1", command, wait_ms=10_000)
+    assert site.region.record(command).output() == b"one\ntwo\n"
     site.region.stop_run("n1", command, outcome=Outcome.CANCELLED)
     await site.region.ended(command)
 
 
+async def test_a_merged_gang_of_an_older_region_is_refused(site: Site, agent: Agent) -> None:
+    command = site.command("true", nodes=2, master="127.0.0.1:29500")
+    site.region.send("n1", command)
+    assert "gang.shared" in str((await site.region.ended(command)).evidence)
+
+
 async def test_log_read_of_unknown_run_is_not_found(site: Site, agent: Agent) -> None:
-    chunk = await site.region.read("n1", site.command("/bin/true"), "stdout")
+    chunk = await site.region.read("n1", site.command("/bin/true"))
     assert chunk.error == "NOT_FOUND"
 
 

@@ -273,11 +273,11 @@ async def test_a_restart_that_has_replaced_the_log_is_shown(
     eu.runs[name] = replace(eu.runs[name], placements=2)
     await eu.end(name)
     await wait_for_state(tasks, name, "SUCCEEDED")
-    eu.logs[name, "stdout"] = b"from version 0.5"
+    eu.logs[name, "stdout"] = b"without times"
     eu.logs[name, "stderr"] = b"a warning"
     shown = (await web.get(f"/{name}/log")).text
     assert "was restarted" in shown
-    assert "each stream has its own tail" in shown
+    assert "a warning" in shown
 
 
 async def test_only_the_end_of_a_huge_log_is_read(

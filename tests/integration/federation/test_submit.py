@@ -67,7 +67,7 @@ async def test_request_may_be_repeated_after_a_git_commit(tasks: TaskServiceStub
             parent=PARENT, canonical_spec=spec, request_id=make_request_id(7)
         )
 
-    first = await tasks.CreateTask(create())  # As a client of 0.5 sends it.
+    first = await tasks.CreateTask(create())
     for commit in ("a" * 40, "b" * 40 + "-dirty"):
         assert (await tasks.CreateTask(create(TASK_GIT_COMMIT=commit))).name == first.name
     changed_request = create(TASK_GIT_COMMIT="a" * 40, SEED="2")

@@ -14,7 +14,6 @@ from intertie.errors import IntertieError, Reason
 from intertie.model.agent_session import StartRun
 from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.spec import TaskSpec
-from intertie.model.task import StoredFile
 from intertie.model.task_logs import COMBINED, decode_spans, encode_spans
 from intertie.transport.rpc_errors import error_from_rpc
 from regional.data_plane import DataPlane
@@ -81,7 +80,7 @@ async def test_output_arrives_without_a_reader_and_survives_restarts(
         await eventually(lambda: data_of(harness).node_blobs.is_attached("n1"), what="the node")
         files.stderr.write(b"two ")
         files.stdout.write(b"three")
-    assert await node.shipper().finish(command)
+    await node.shipper().finish(command)
     await end_run(harness, command.task)
     assert await text(harness, command.task) == b"one two three"
 
@@ -183,14 +182,3 @@ async def test_wrong_clocks_are_corrected_and_bad_blocks_refused(
 
     await end_run(harness, command.task)  # The last block never comes.
     assert (await text(harness, command.task, before_ms)).startswith(b"cd[intertie: the last")
-
-
-async def test_the_upload_of_an_old_agent_continues_what_was_read(
-    harness: RegionHarness, spec: TaskSpec
-) -> None:
-    task = (await start_run(harness, spec)).task
-    harness.agents[0].logs["stdout"] = b"live"
-    assert await text(harness, task) == b"live"
-    digest = await harness.blobs(task).put(b"live, ended")
-    await end_run(harness, task, logs=(StoredFile(path="stdout", sha256=digest, size=11),))
-    assert await text(harness, task) == b"live, ended"

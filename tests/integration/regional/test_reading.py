@@ -49,13 +49,6 @@ async def _running(
     return agent, task
 
 
-async def test_live_log_is_read_from_the_node(harness: RegionHarness, spec: TaskSpec) -> None:
-    agent, task = await _running(harness, spec)
-    agent.logs["stdout"] = b"hello world"
-    chunk = await harness.federation.read("eu", _read_request(task, offset=6))
-    assert (chunk.data, chunk.next_offset, chunk.final, chunk.error) == (b"world", 11, True, "")
-
-
 async def test_finished_logs_and_outputs_are_read_from_the_region(
     harness: RegionHarness, spec: TaskSpec
 ) -> None:

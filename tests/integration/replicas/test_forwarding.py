@@ -1,13 +1,11 @@
 """A standby forwards every call to the leader, with the caller's identity."""
 
-import asyncio
 import hashlib
-from unittest.mock import Mock
 
 import grpc.aio
 import pytest
 
-from federation.server.standby.forwarding import Forwarder, services
+from federation.server.standby.forwarding import services
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.audit_service_pb2 import ListAuditEntriesRequest
 from intertie.api.federation.v1.audit_service_pb2_grpc import AuditServiceStub
@@ -22,12 +20,9 @@ from intertie.api.federation.v1.enrollment_service_pb2_grpc import EnrollmentSer
 from intertie.api.federation.v1.states_pb2 import TASK_STATE_SUCCEEDED
 from intertie.base.clock import SystemClock
 from intertie.errors import Reason
-from intertie.identity.identity import ANONYMOUS
 from intertie.identity.profile import LEAF_TTL_MS
 from intertie.identity.spiffe import Role
 from intertie.model.states import Outcome
-from intertie.transport.metadata import CLOCK_KEY
-from serverlib.rpc.call import set_caller, set_caller_protocols
 from serverlib.rpc.methods import METHODS
 from tests.support.federation_harness import refusal_of
 from tests.support.replicas_harness import Replicas
@@ -89,20 +84,6 @@ async def test_leader_authorizes_the_original_caller(both: tuple[Replicas, str, 
     behalf = (("intertie-on-behalf-of", f"spiffe://{replicas.pki.trust_domain}/project/demo/ann"),)
     rejection = await refusal_of(forged(pb.GetTaskRequest(name=task.name), metadata=behalf))
     assert rejection.reason is Reason.PERMISSION_DENIED
-
-
-async def test_leader_gets_the_protocol_of_the_client() -> None:
-    """It refuses an older copy of a checkpoint to a client of 0.5."""
-    channels, server, context = Mock(), Mock(), Mock()
-    to_leader = channels.get.return_value.unary_unary.return_value
-    to_leader.return_value = asyncio.ensure_future(asyncio.sleep(0, b""))
-    context.invocation_metadata.return_value = ()
-    Forwarder(channels, "federation", lambda: "leader:1", SystemClock(), "").add_to(server)
-    handlers = dict(call.args for call in server.add_registered_method_handlers.call_args_list)
-    set_caller(ANONYMOUS)
-    set_caller_protocols(3, 3)
-    await handlers["intertie.api.federation.v1.TaskService"]["GetTask"].unary_unary(b"", context)
-    assert dict(to_leader.call_args.kwargs["metadata"])[CLOCK_KEY].endswith(";protocol=3-3")
 
 
 async def test_rejections_of_both_replicas_reach_one_audit_log(

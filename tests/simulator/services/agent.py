@@ -55,7 +55,7 @@ from intertie.model.evidence import Evidence
 from intertie.model.pilots import PilotStatus, is_pilot
 from intertie.model.pool import NodeCapability
 from intertie.model.run_conditions import ConditionKind, RunCondition
-from intertie.model.task import KeepSnapshots, OutputTree, StoredFile
+from intertie.model.task import KeepSnapshots, OutputTree
 from serverlib.runtime.runtime import Core, LoadedRow
 from tests.simulator.engine.history import MessageSent
 from tests.simulator.engine.host import Host
@@ -190,8 +190,6 @@ class AgentService:
             )
             + core.orphans.inventory,
             supervisor_incarnation=self.supervisor.incarnation,
-            has_home_lease=True,
-            changes_time_limits=True,
             pilot=PilotStatus() if is_pilot(self.host.name) else None,
         )
 
@@ -361,13 +359,11 @@ class AgentService:
         saved = kernel.final_snapshot(collect.key, collect.snapshot.above_step)
         is_saved = behaviour.leaves_files and bool(behaviour.step_ms)
         tree = OutputTree(sha256="a" * 64, size=1, is_saved=is_saved)
-        log = StoredFile(path="stdout", sha256="b" * 64, size=1)
         cut = RunCondition(kind=ConditionKind.CUT_OUTPUTS, detail="result.npz")
         self.host.push(
             Collected(
                 key=collect.key,
                 outputs=(tree,) if process.command.outputs or behaviour.has_outputs else (),
-                logs=(log,) if behaviour.leaves_files else (),
                 saved=saved,
                 conditions=(cut,) if behaviour.has_cut_output else (),
                 diagnosis=None if process.signal else behaviour.diagnosis,

@@ -279,8 +279,6 @@ class RegionService:
             protocol_max=1,
             high_water=core.session.high_water,
             copy_bytes=1 << 30 if self.has_copies else None,
-            changes_runs=True,
-            takes_last_disks=self.has_copies,
             gateway=GATEWAY if self.has_copies else None,
             features=declared_features(),
         )

@@ -44,7 +44,7 @@ from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from intertie.transport.versions import PROTOCOL_MAX
 from serverlib.wire.agent import agent_message_to_pb, scheduler_message_from_pb
-from tests.support.fakes.peer import Peer, byte_range, cancel
+from tests.support.fakes.peer import Peer, cancel
 
 RETRY_S = 0.05
 SMALL = NodeCapability(
@@ -96,7 +96,6 @@ class FakeAgent(Peer[FromRegionToAgent]):
         self.boot_id = "boot-1"
         self.site = ""
         self.runs: dict[Run, FakeAgentRun] = {}
-        self.logs: dict[str, bytes] = {}
         self.received: list[FromRegionToAgent] = []
         self.verdicts: list[CheckpointVerdict] = []
         self.welcome: AgentWelcome | None = None
@@ -326,16 +325,9 @@ class FakeAgent(Peer[FromRegionToAgent]):
         )
 
     def _chunk(self, read: AgentRead) -> AgentByteChunk:
-        start, data = byte_range(self.logs.get(read.stream, b""), read.offset, read.limit)
-        return AgentByteChunk(
-            id=read.id,
-            data=data,
-            offset=start,
-            next_offset=start + len(data),
-            final=False,
-            # Like version 0.5, this agent only answers reads.
-            error="INVALID_FIELD" if read.stream == "combined" else "",
-        )
+        """This agent's runs print nothing, so it has no output to send."""
+        offset = read.offset
+        return AgentByteChunk(id=read.id, data=b"", offset=offset, next_offset=offset, final=False)
 
 
 def _request(*messages: FromAgent) -> pb.AttachRequest:

@@ -18,7 +18,6 @@ import grpc.aio
 from intertie.api.federation.v1 import session_service_pb2 as pb
 from intertie.api.federation.v1.session_service_pb2_grpc import FederationSessionServiceStub
 from intertie.base.clock import SystemClock
-from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.grant import SignedGrant, verify_grant
 from intertie.model.features import declared_features
@@ -51,6 +50,7 @@ from intertie.model.pool import NodeClass, Summary
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, OutputTree
+from intertie.model.task_logs import SPAN
 from intertie.model.token import Token
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import preserve_status
@@ -419,19 +419,24 @@ class FakeRegion(Peer[FromFederation]):
         )
 
     def _chunk(self, request: ReadBytes) -> ByteChunk:
-        if request.stream == "combined":  # Like version 0.5, this region has no index.
-            return changed(_no_bytes(request), error="INVALID_FIELD")
         data = self.logs.get((request.task, request.result_blob or request.stream))
-        if request.stream == "stderr" and (request.task, "stdout") in self.logs:
-            data = data or b""
+        stdout = self.logs.get((request.task, "stdout"))
+        if stdout is not None and not request.result_blob:
+            stderr = self.logs.get((request.task, "stderr"), b"")
+            combined = stdout + stderr if stderr else stdout  # A huge log is not copied.
+            data = {"stdout": stdout, "stderr": stderr, "combined": combined}[request.stream]
         if data is None:
             return _no_bytes(request)
         start, chunk = byte_range(data, request.offset, request.limit)
         run = self.runs.get(request.task)
         over = run is None or run.state is RunState.ENDED
+        # The log has no times, and its stderr follows its stdout.
+        out = 0 if request.stream == "stderr" else len((stdout or b"")[start : start + len(chunk)])
+        spans = [SPAN.pack(0, size, n) for n, size in enumerate((out, len(chunk) - out)) if size]
         return ByteChunk(
             id=request.id,
             data=chunk,
+            index=b"" if request.result_blob else b"".join(spans),
             offset=start,
             next_offset=start + len(chunk),
             final=over and start + len(chunk) >= len(data),

@@ -22,6 +22,11 @@ from typing import Any
 from intertie.api.agent.v1 import session_pb2
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1 import session_service_pb2_grpc as pb_grpc
+from intertie.api.agent.v1.log_service_pb2 import AppendLogRequest, AppendLogResponse, LogOffsets
+from intertie.api.agent.v1.log_service_pb2_grpc import (
+    LogServiceServicer,
+    add_LogServiceServicer_to_server,
+)
 from intertie.api.federation.v1.blob_service_pb2 import BlobScope
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
 from intertie.base.clock import SystemClock, SystemIds
@@ -51,6 +56,7 @@ from intertie.model.agent_session import (
 from intertie.model.spec import RunSpec
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef
+from intertie.model.task_logs import COMBINED, LogBlock, LogPosition
 from intertie.model.token import Epoch, Token
 from intertie.transport.versions import PROTOCOL_MAX
 from serverlib.blobs.data_server.process import DataServer
@@ -77,6 +83,7 @@ class RunRecord:
     updates: list[AgentRunUpdate] = field(default_factory=list)
     samples: list[UsageSample] = field(default_factory=list)
     offers: list[CheckpointOffer] = field(default_factory=list)
+    log: list[LogBlock] = field(default_factory=list)
     checkpoint: CheckpointRef | None = None
     end: AgentRunUpdate | None = None
     ends: int = 0
@@ -86,6 +93,10 @@ class RunRecord:
     def states(self) -> list[RunState]:
         """The reported states in order, without consecutive repeats."""
         return [state for state, _ in itertools.groupby(u.state for u in self.updates)]
+
+    def output(self, stream: str = "stdout") -> bytes:
+        """Return what has arrived of one stream of the log."""
+        return b"".join(getattr(block, stream) for block in self.log)
 
     @property
     def run_ms(self) -> int:
@@ -98,6 +109,24 @@ class _Session:
     hello: AgentHello
     outbox: Outbox[session_pb2.SchedulerMessage]
     starts: list[StartRun] = field(default_factory=list)
+
+
+class _LogServicer(LogServiceServicer):
+    def __init__(self, records: dict[tuple[str, Token], RunRecord]) -> None:
+        self._records = records
+
+    async def AppendLog(self, request: AppendLogRequest, context: Context) -> AppendLogResponse:
+        log = self._records.setdefault((request.task, Token.parse(request.token)), RunRecord()).log
+        end = log[-1].end if log else LogPosition()
+        is_next = end == LogPosition(request.received.stdout, request.received.stderr)
+        if is_next:
+            start = LogPosition(request.start.stdout, request.start.stderr)
+            log.append(LogBlock(start=start, stdout=request.stdout, stderr=request.stderr))
+            end = log[-1].end
+        return AppendLogResponse(
+            received=LogOffsets(stdout=end.stdout, stderr=end.stderr),
+            is_complete=is_next and request.is_last,
+        )
 
 
 class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
@@ -169,6 +198,7 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
         )
         pb_grpc.add_AgentSessionServiceServicer_to_server(self, server)
         add_BlobServiceServicer_to_server(BlobServicer(self._authorize), server)
+        add_LogServiceServicer_to_server(_LogServicer(self.records), server)
         self.port = server.listen(f"127.0.0.1:{self.port}")
         await server.start()
         self._server = server
@@ -228,12 +258,18 @@ class ScriptedRegion(Peer[FromAgent], pb_grpc.AgentSessionServiceServicer):
         )
         self.send(node, stop)
 
-    async def read(
-        self, node: str, command: StartRun, stream: str, **changes: int
-    ) -> AgentByteChunk:
-        """Read a chunk of a live log."""
-        bounds = {"offset": 0, "limit": 65_536, "wait_ms": 0, **changes}
-        read = AgentRead(id=0, task=command.task, run=command.run, stream=stream, **bounds)
+    async def read(self, node: str, command: StartRun, wait_ms: int = 0) -> AgentByteChunk:
+        """Make a node send the new output of a live run."""
+        log = self.record(command).log
+        read = AgentRead(
+            id=0,
+            task=command.task,
+            run=command.run,
+            stream=COMBINED,
+            offset=log[-1].end.offset() if log else 0,
+            limit=65_536,
+            wait_ms=wait_ms,
+        )
         return await self._reads.request(lambda id_: self.send(node, changed(read, id=id_)))
 
     # --- Queries ---------------------------------------------------------------------------------

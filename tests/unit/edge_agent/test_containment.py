@@ -70,7 +70,7 @@ def scan(root: Path) -> list[bool]:
     work.lower_layers.return_value = ((), "")
     disk = TaskDisk(Mock(), work)
     disk.reader = SnapshotReader(root)
-    files = disk_scan.DiskScanner(disk, 0, (), SystemClock()).scan().files
+    files = disk_scan.DiskScanner(disk, 0, SystemClock()).scan().files
     return [not file.is_truncated for file in files.values()]
 
 

@@ -183,7 +183,7 @@ def test_end_is_reported_after_collection_and_purged_after_ack(agent: CoreHarnes
     agent.report_exit(process, log_bytes=10)
     assert [type(effect) for effect in agent.effects[-1:]] == [Collect]
     assert all(u.state is not RunState.ENDED for u in agent.updates(command))
-    agent.handle(Collected(key=key_of(command), outputs=(FILE,), logs=()))
+    agent.handle(Collected(key=key_of(command), outputs=(FILE,)))
     end = agent.end(command)
     assert (end.boot_ms, end.outputs, dict(end.evidence)) == (2_500, (FILE,), {})
     agent.ack_all(command)

@@ -4,15 +4,18 @@ from pathlib import Path
 
 import pytest
 
+from intertie.base.values import changed
 from intertie.errors import CallerError
 from intertie.formats.specfile import parse_spec
-from intertie.model.sharing import describe_sharing, sharing_of
+from intertie.formats.specwriter import format_spec
+from intertie.model.sharing import describe_sharing, is_merged, without_merge_options
 from intertie.model.spec import TaskSpec
 from intertie.model.validate import validate
 from intertie.model.validate.defaults import with_defaults
 from intertie.model.validate.requests import requirements
 from intertie.rules.residency.payload import without_payload
 from intertie.sdk.calls.packing import pack
+from intertie.wire.canonical import decode_spec, encode_spec
 from intertie.wire.tasks import spec_from_pb, spec_to_pb
 
 
@@ -25,10 +28,8 @@ def parse(gang: str, checkpoint: str = "") -> TaskSpec:
     ("gang", "checkpoint", "line", "needs"),
     [
         ("", "", "the ranks share $INTERTIE_CHECKPOINT_DIR ", ["shared"]),
-        ("shared: []", "", "the ranks share no directory", ["own"]),
+        ("shared: []", "", "the ranks share no directory", []),
         ("shared: [./out/, '${INTERTIE_OUTPUT_DIR}']", "", "out, $INTERTIE_OUTPUT_DIR", ["shared"]),
-        ("", "restore: all", "warning: ", []),
-        ("", "restore: own, shards: [a]", "warning: ", []),
     ],
 )
 def test_a_new_gang(gang: str, checkpoint: str, line: str, needs: list[str]) -> None:
@@ -39,8 +40,10 @@ def test_a_new_gang(gang: str, checkpoint: str, line: str, needs: list[str]) -> 
         assert list(requirements(accepted)[1:]) == [f"gang_directories>={each}" for each in needs]
 
 
-def test_a_gang_that_version_0_5_has_stored_stays_merged() -> None:
-    assert sharing_of(parse("").gang) is None
+def test_only_a_gang_without_the_mark_is_merged() -> None:
+    assert is_merged(parse(""))
+    assert not is_merged(with_defaults(parse("")))
+    assert not is_merged(parse_spec(b"run: {command: [id]}"))
 
 
 @pytest.mark.parametrize("shared", ["/etc", "a/../..", "''", "$HOME", "'a*'", "a, a/b", "., a"])
@@ -49,7 +52,23 @@ def test_bad_directories_are_refused(shared: str) -> None:
         validate(parse(f"shared: [{shared}]"))
 
 
-@pytest.mark.parametrize("scope", ["all", "own"])
-def test_a_gang_cannot_both_share_and_merge(scope: str) -> None:
-    with pytest.raises(CallerError, match=r"Remove checkpoint\.restore"):
-        validate(parse("shared: []", f"restore: {scope}"))
+@pytest.mark.parametrize(
+    ("gang", "checkpoint"),
+    [("", "restore: all"), ("", "restore: own"), ("", "shards: [a]"), ("directories: merged", "")],
+)
+def test_a_task_file_with_an_option_of_the_merge_gets_the_remedy(
+    gang: str, checkpoint: str
+) -> None:
+    with pytest.raises(CallerError, match=r"was removed .* delete it, .* gang\.shared"):
+        parse(gang, checkpoint)
+
+
+def test_a_stored_spec_keeps_its_digest_and_gives_a_valid_new_task() -> None:
+    data = b'{"checkpoint":{"restore":"own","shards":["a"]},'
+    data += b'"gang":{"nodes":2},"run":{"command":["id"]}}'
+    stored = decode_spec(data)
+    assert encode_spec(stored) == data
+    with pytest.raises(CallerError, match=r"checkpoint\.restore: was removed"):
+        validate(stored)
+    validate(changed(stored, gang=None))  # The options never had an effect on a single node.
+    assert parse_spec(format_spec(without_merge_options(stored)).encode()) == parse("")

@@ -43,7 +43,6 @@ def task(variant: dict[str, Any], **fields: Any) -> TaskSpec:
         ),
         (PAIR, {"run": {"network": "none"}}, "run.network"),
         (PAIR, {"kind": "service", "name": "chat"}, "gang"),
-        (PAIR, {"checkpoint": {"portable": True, "restore": "own"}}, "checkpoint.restore"),
         (
             {"env": {"A": "1"}},
             {"checkpoint": {"portable": True, "uri": "s3://bucket/${A}/"}},

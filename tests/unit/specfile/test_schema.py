@@ -9,7 +9,7 @@ import pytest
 from intertie.base.values import Value, fields, is_value
 from intertie.formats.taskschema import task_schema
 from intertie.model import spec as spec_model
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import REMOVED_FIELDS, TaskSpec
 
 SCHEMA = task_schema()
 DEFINITIONS: dict[str, Any] = SCHEMA["$defs"]
@@ -19,7 +19,8 @@ def test_schema_defines_every_model_class_and_field() -> None:
     models = [m for m in vars(spec_model).values() if is_value(m) and m is not Value]
     for model in models:
         properties = DEFINITIONS[model.__name__]["properties"]
-        assert list(properties) == [field.name for field in fields(model)]
+        names = [field.name for field in fields(model) if (model, field.name) not in REMOVED_FIELDS]
+        assert list(properties) == names
         assert DEFINITIONS[model.__name__]["additionalProperties"] is False
         assert DEFINITIONS[model.__name__]["description"]
 

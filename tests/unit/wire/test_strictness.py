@@ -8,13 +8,13 @@ import msgspec
 import pytest
 from google.protobuf import message_factory
 
+from federation.adapters.assignments import spec_for_regions
 from intertie.api.federation.v1 import task_service_pb2
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.formats.specfile import parse_spec
 from intertie.formats.specwriter import format_spec
 from intertie.model.agent_session import AgentRunUpdate, Heartbeat
-from intertie.model.compatibility import spec_for_regions
 from intertie.model.federation_session import RunUpdate
 from intertie.model.lending import Lending, ProjectCap, Quantity
 from intertie.model.run_conditions import ConditionKind, RunCondition

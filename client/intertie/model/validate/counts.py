@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sized
 from typing import Any
 
+from intertie.model.features import MAX_FEATURES
 from intertie.model.gateway import PAYLOAD_COPIES
 from intertie.model.links import MAX_LINKS
 from intertie.model.secrets import MAX_SECRETS_PER_TASK
@@ -83,6 +84,7 @@ def _outer_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
         yield "service.models", spec.service.models, limits.MAX_MODELS
     if spec.payload is not None:
         yield "payload.regions", spec.payload.regions, PAYLOAD_COPIES
+        yield "payload.features", spec.payload.features, MAX_FEATURES
 
 
 def _gang_lists(field: str, gang: Any) -> _Lists:  # noqa: ANN401 - see check_counts

@@ -4,7 +4,7 @@
     any kind                 set checkpoint.interval to 10 minutes if it is missing
     service                  add a service section if there is none
     workspace                add a workspace section, and save the home every 5 minutes
-    gang                     set gang.directories to exact, unless checkpoint.restore is set
+    gang                     set gang.directories to exact
     indexes, matrix          set array to the number of members
 
 Every default is visible in `task show`. Defaults are applied once, when the task is accepted and
@@ -29,15 +29,7 @@ _CHECKPOINTED_KINDS = frozenset({Kind.TRAINING, Kind.FINE_TUNING})
 
 def with_defaults(spec: TaskSpec) -> TaskSpec:
     """Return the spec with defaults applied. Idempotent."""
-    return with_defaults_of_0_5(with_exact_directories(spec))
-
-
-def with_defaults_of_0_5(spec: TaskSpec) -> TaskSpec:
-    """Apply all defaults except `gang.directories`, which the SDK sets itself.
-
-    Compatibility with 0.5: the gangs of its clients stay merged, and can run on its nodes.
-    """
-    spec = with_size(spec)
+    spec = with_size(with_exact_directories(spec))
     if spec.kind is Kind.SERVICE and spec.service is None:
         spec = changed(spec, service=ServiceSpec())
     if spec.kind is Kind.WORKSPACE:

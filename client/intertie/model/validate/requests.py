@@ -16,7 +16,6 @@ from intertie.model.requires import (
     INTERNET,
     LINKS,
     NETWORK_NAMESPACES,
-    OWN_DIRECTORIES,
     OWN_LOOPBACK,
     OWN_PORTS,
     PRIVATE_GANG,
@@ -101,7 +100,7 @@ def requirements(spec: TaskSpec) -> tuple[str, ...]:
         GANG_NETWORK: spec.gang is not None and spec.gang.nodes > 1,
     }
     if sharing := sharing_of(spec.gang):
-        implied[SHARED_DIRECTORIES if sharing.directories else OWN_DIRECTORIES] = True
+        implied[SHARED_DIRECTORIES] = sharing.directories
     if items := items_of(spec):
         implied[BUCKET_MOUNTS] = any(item.mode == MOUNT for _, item in items)
         space_mib = rounded_mib(cached_bytes(spec))

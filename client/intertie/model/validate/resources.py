@@ -8,9 +8,9 @@ from intertie.model.requires import parse_requirement, requirement_error
 from intertie.model.runtimes import ANY_RUNTIME, runtime_requirement
 from intertie.model.sharing import (
     CHECKPOINT_DIRECTORY,
+    MERGE_REMOVED,
     OUTPUT_DIRECTORY,
     normalized_directory,
-    sharing_of,
 )
 from intertie.model.spec import (
     Accelerators,
@@ -90,10 +90,11 @@ def _check_gang(field: str, gang: Gang, violations: Violations) -> None:
 
 
 def _check_shared(field: str, gang: Gang, spec: TaskSpec, violations: Violations) -> None:
-    restores_own = spec.checkpoint is not None and spec.checkpoint.restore is RestoreScope.OWN
-    if sharing_of(gang) and (restores_own or gang.directories is GangDirectories.MERGED):
-        remedy = "Remove checkpoint.restore, checkpoint.shards and gang.directories."
-        violations.contradiction(field, "replaces checkpoint.restore", remedy=remedy)
+    if gang.directories is GangDirectories.MERGED:
+        # A client of 0.6.1 sends this for `checkpoint.restore: all`.
+        violations.add("checkpoint.restore", f"(or gang.directories: merged) {MERGE_REMOVED}")
+    elif gang.nodes > 1 and spec.checkpoint and spec.checkpoint.restore is RestoreScope.OWN:
+        violations.add("checkpoint.restore", MERGE_REMOVED)
     entries = gang.shared or ()
     paths = list(map(normalized_directory, entries))
     for i, path in enumerate(paths):

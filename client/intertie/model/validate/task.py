@@ -7,7 +7,7 @@ from functools import lru_cache
 from intertie.model.features import are_features_valid
 from intertie.model.names import DISPLAY_NAME, LABEL_KEY, PROJECT, TASK_ID
 from intertie.model.outputs import normalized_pattern
-from intertie.model.spec import CheckpointSpec, Estimate, RestoreScope, RunSpec, TaskSpec, Tolerance
+from intertie.model.spec import CheckpointSpec, Estimate, RunSpec, TaskSpec, Tolerance
 from intertie.model.texts import relative_path_error, text_error
 from intertie.model.units import format_bytes, format_millis
 from intertie.model.validate import limits
@@ -149,12 +149,6 @@ def _check_budget(spec: TaskSpec, violations: Violations) -> None:
         violations.contradiction("budget.per_hour", "must use the same currency as budget.total")
 
 
-def _check_shards(checkpoint: CheckpointSpec, violations: Violations) -> None:
-    if checkpoint.shards and checkpoint.restore is not RestoreScope.OWN:
-        violations.contradiction("checkpoint.shards", "requires checkpoint.restore: own")
-    _check_patterns("checkpoint.shards", checkpoint.shards, "", violations)
-
-
 def _check_ignore(checkpoint: CheckpointSpec, violations: Violations) -> None:
     ignore = [normalized_pattern(pattern) for pattern in checkpoint.ignore]
     remedy = "Name a path inside a saved directory, such as `cache` or `logs/*.tmp`."
@@ -183,7 +177,6 @@ def _check_checkpoint(spec: TaskSpec, violations: Violations) -> None:
     checkpoint = spec.checkpoint
     if checkpoint is None:
         return
-    _check_shards(checkpoint, violations)
     _check_ignore(checkpoint, violations)
     check_duration("checkpoint.interval", checkpoint.interval, violations)
     check_duration("checkpoint.settle", checkpoint.settle, violations)

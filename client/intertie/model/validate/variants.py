@@ -2,12 +2,12 @@
 
 import re
 
-from intertie.model.spec import CheckpointSpec, Resources, RestoreScope, TaskSpec
+from intertie.model.spec import CheckpointSpec, Resources, TaskSpec
 from intertie.model.units import format_millis
 from intertie.model.uris import VARIABLE
 from intertie.model.validate.limits import MAX_BYTES
 from intertie.model.validate.violations import Violations
-from intertie.model.variants import VARIANT_VARIABLE, max_nodes, variant_specs, with_variant
+from intertie.model.variants import VARIANT_VARIABLE, with_variant
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,39}")
 _MAX_SPEED = 1_000_000
@@ -65,12 +65,6 @@ def _check_timeout(field: str, resolved: TaskSpec, violations: Violations) -> No
 
 
 def _check_portable(spec: TaskSpec, checkpoint: CheckpointSpec, violations: Violations) -> None:
-    if checkpoint.restore is RestoreScope.OWN and len(set(map(max_nodes, variant_specs(spec)))) > 1:
-        violations.contradiction(
-            "checkpoint.restore",
-            "is own, so ranks would miss shards after a move to a variant with another gang size",
-            remedy="Set checkpoint.restore to all, or remove checkpoint.portable.",
-        )
     varying = {VARIANT_VARIABLE}.union(*(variant.env for variant in spec.run.variants))
     if used := varying.intersection(VARIABLE.findall(checkpoint.uri)):
         violations.contradiction(

@@ -29,7 +29,7 @@ from intertie.model.spec import (
     Variant,
 )
 from intertie.model.validate import limits
-from intertie.model.validate.defaults import with_defaults_of_0_5
+from intertie.model.validate.defaults import with_defaults
 from intertie.rules.residency.constraints import constraints_of
 from intertie.rules.residency.evaluator import compile_policy
 from intertie.rules.residency.paths import ResidencyDecision
@@ -128,7 +128,7 @@ because the digest of a short file lets anyone confirm a guessed content.
 
 def without_payload(spec: TaskSpec) -> TaskSpec:
     """Reduce a packed spec to its routing metadata. The result is valid and is routed the same."""
-    return _strip(with_defaults_of_0_5(spec))
+    return _strip(with_defaults(spec))
 
 
 def payload_features(spec: TaskSpec) -> tuple[str, ...]:

@@ -101,7 +101,7 @@ async def decode_log(
         async with aclosing(responses):
             async for response in responses:
                 if response.data:
-                    spans.extend(_joined_spans(response, empty.stream, by_time=by_time))
+                    spans.extend(_joined_spans(response, by_time=by_time))
                     yield changed(empty, offset=response.offset, data=response.data)
 
     async with aclosing(mark_gaps(undivided(), offset, follow=follow)) as chunks:
@@ -121,12 +121,9 @@ async def decode_log(
 
 
 def _joined_spans(
-    response: pb.ReadTaskLogsResponse, stream: str, *, by_time: bool
+    response: pb.ReadTaskLogsResponse, *, by_time: bool
 ) -> Iterator[tuple[int, int, str]]:
     end = response.offset
-    if not response.index:  # Compatibility with 0.5, which sends none.
-        yield end + len(response.data), 0, stream
-        return
     spans = decode_spans(response.index, len(response.data))
     for _, group in groupby(spans, lambda span: (span[0] if by_time else 0, span[2])):
         joined = list(group)

@@ -28,7 +28,12 @@ from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.task import Run, Task
 from intertie.model.validate import with_defaults
 from intertie.rules.residency import constraints_of
-from intertie.rules.residency.payload import payload_features, with_payload, without_payload
+from intertie.rules.residency.payload import (
+    payload_features,
+    with_payload,
+    with_placeholders,
+    without_payload,
+)
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.calls.packing import Packed
 from intertie.sdk.calls.status import ServerFeatures
@@ -191,7 +196,7 @@ def _sealed(spec: TaskSpec, digest: str, regions: Sequence[str]) -> TaskSpec:
 
 def _unsealed(spec: TaskSpec) -> TaskSpec:
     """Drop the reference from a complete spec that was read back, because it may have changed."""
-    is_complete = spec.payload is not None and without_payload(spec) != spec
+    is_complete = spec.payload is not None and with_placeholders(spec) != spec
     return changed(spec, payload=None) if is_complete else spec
 
 

@@ -29,12 +29,11 @@ from intertie.model.run_record import (
     git_commit,
     image_origins,
 )
-from intertie.model.sharing import MERGE_WARNING, sharing_of
+from intertie.model.sharing import is_merged
 from intertie.model.snapshot_choice import retry_notice
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.task import Run, Task
 from intertie.model.texts import abbreviated
-from intertie.model.variants import max_nodes, variant_specs
 from intertie.rules.residency import EMPTY_POLICY
 from intertie.rules.residency.trust import destination_refusal
 from intertie.sdk.calls.names import TaskSource, quoted
@@ -42,6 +41,7 @@ from intertie.sdk.calls.packing import pack, python_files
 from intertie.sdk.calls.payloads import PayloadSender, read_spec, with_details
 from intertie.sdk.calls.pins import python_of, with_image_digest, with_packages, without_added_pins
 from intertie.sdk.calls.project_residency import read_trust
+from intertie.sdk.calls.status import check_federation_release
 from intertie.sdk.calls.upload import Uploader
 from intertie.sdk.policy.client import current_policy
 from intertie.sdk.resources import Region
@@ -80,6 +80,8 @@ async def rerun_spec(
             remedy="Use `intertie workspace start`, or `intertie service deploy`.",
         )
     spec = _as_new(await read_spec(client.connection, task), task, request_id)
+    if task.spec is not None and is_merged(task.spec):
+        _log.warning("the ranks now share their checkpoint directory, and nothing is merged")
     connection = client.connection
     if not connection.is_in_run and connection.identity.current.identity.name != task.user:
         _log.warning("this runs the code of %s with your rights and secrets", task.user)
@@ -91,17 +93,10 @@ async def rerun_spec(
     spec = changed(spec, run=section)
     if "indexes" in changes:
         spec = changed(spec, array=0)
-    if any(max_nodes(each) > 1 and not sharing_of(each.gang) for each in variant_specs(spec)):
-        _log.warning(MERGE_WARNING)
     if changes:
         spec = _with_changes(spec, changes)
     if "name" in changes and spec.name:
         await _check_name_is_free(client, spec.name, request_id)
-    if constraints and _starts_in_image(spec):
-        _log.warning(
-            "an agent older than 0.6.1 takes the constraints file for uploaded code, and starts "
-            "the task beside it. To start in the image's directory there, set run.cwd"
-        )
     return spec, constraints
 
 
@@ -115,12 +110,6 @@ async def _check_name_is_free(client: TaskSource, name: str, request_id: str) ->
                 f"{name!r} already means {task.id}, as in the input task:{name}",
                 remedy="Choose another name, or leave it out to get a new one.",
             )
-
-
-def _starts_in_image(spec: TaskSpec) -> bool:
-    """Return whether a task starts in its image's `WORKDIR`, because it has no files."""
-    runs = (each.run for each in variant_specs(spec))
-    return any(run.image and not (run.cwd or run.files) for run in runs)
 
 
 def _with_changes(spec: TaskSpec, changes: Mapping[str, str]) -> TaskSpec:
@@ -275,6 +264,7 @@ async def repeat_failed(
 async def _upload_code(client: TaskSource, task: Task, changes: Mapping[str, str]) -> TaskSpec:
     """Return the spec of a task with changes to its `run` section, and upload its new files."""
     assert task.spec is not None, "GetTask returns the spec"
+    await check_federation_release(client.connection)
     sender = PayloadSender(client.connection, f"projects/{task.project}")
     if task.spec.payload is not None or not await sender.may_relay(task.spec):
         raise restricted_code_error(task)

@@ -6,7 +6,6 @@ from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from functools import partial
 from itertools import chain
 from typing import NamedTuple
 
@@ -176,23 +175,8 @@ class TaskLogReader:
 
     # --- one rank --------------------------------------------------------------------------------
 
-    async def _read_rank(self, run: Run, rank: int, *, follow: bool) -> Chunks:
-        read = partial(self._read, run, follow=follow)
-        try:
-            async with aclosing(read(_Source(run.n, rank, self._stream))) as chunks:
-                async for chunk in chunks:
-                    yield chunk
-        except IntertieError as exc:
-            sources = [read(each) for each in self._separate_streams(exc, run, rank)]
-            async for chunk in merge_streams(sources) if follow else merge_by_time(sources):
-                yield chunk
-
-    def _separate_streams(self, exc: IntertieError, run: Run, rank: int) -> list[_Source]:
-        """Compatibility with 0.5, which refuses the combined stream. Raise any other error."""
-        is_refused = exc.reason is Reason.INVALID_FIELD and self._stream == COMBINED
-        if not is_refused or _Source(run.n, rank, COMBINED) in self._offsets:
-            raise exc
-        return [_Source(run.n, rank, stream) for stream in STREAMS]
+    def _read_rank(self, run: Run, rank: int, *, follow: bool) -> Chunks:
+        return self._read(run, _Source(run.n, rank, self._stream), follow=follow)
 
     async def _read(
         self, run: Run, source: _Source, *, follow: bool = False, tail_bytes: int = 0
@@ -213,7 +197,7 @@ class TaskLogReader:
                 if not chunk.time_ms:
                     if 0 < run.ended_ms < query.since_ms:
                         return
-                    self._notify_of_old_version(run)
+                    self._notify_of_untimed_log(run)
                 yield chunk
                 self._offsets[source] = chunk.end  # Until now, an error could have discarded it.
 
@@ -237,13 +221,13 @@ class TaskLogReader:
         )
         return read_log(self._connection, self._task, request, self._notify, retry_s)
 
-    def _notify_of_old_version(self, run: Run) -> None:
-        """Compatibility with 0.5: say what its logs lack."""
+    def _notify_of_untimed_log(self, run: Run) -> None:
+        """Say what a log from before version 0.6 lacks."""
         if self._query.timestamps or self._query.since_ms:
-            self._notify(f"run {run.n} has no times, because its node or region is of version 0.5")
+            self._notify(f"run {run.n} has no times, because an older version has recorded it")
         if run.placements > 1:
             self._notify(
-                f"run {run.n} was restarted in its region, and version 0.5 keeps only the logs of "
+                f"run {run.n} was restarted in its region, and its version kept only the logs of "
                 "its last start"
             )
 
@@ -257,7 +241,8 @@ class TaskLogReader:
             ranks = [rank for rank in self._ranks(run) if rank in wanted]
             with self._skipping_errors(run, is_newest=run is runs[-1]):
                 tails = await run_concurrently(
-                    self._tail_of_rank(run, rank, wanted[rank]) for rank in ranks
+                    self._tail_of(run, _Source(run.n, rank, self._stream), wanted[rank])
+                    for rank in ranks
                 )
                 lines[:0] = sorted(chain(*tails), key=lambda line: line.time_ms)
                 for rank, tail in zip(ranks, tails, strict=True):
@@ -265,16 +250,6 @@ class TaskLogReader:
                     if wanted[rank] <= 0 or rank in self.shortened_ranks:
                         del wanted[rank]
         return lines
-
-    async def _tail_of_rank(self, run: Run, rank: int, count: int) -> list[LogChunk]:
-        try:
-            return await self._tail_of(run, _Source(run.n, rank, self._stream), count)
-        except IntertieError as exc:
-            sources = self._separate_streams(exc, run, rank)
-            tails = [await self._tail_of(run, each, count) for each in sources]
-            if all(tails):
-                self._notify(f"version 0.5 serves run {run.n}, so each stream has its own tail")
-            return list(chain(*tails))
 
     async def _tail_of(self, run: Run, source: _Source, count: int) -> list[LogChunk]:
         """Read ever more of the end, until it has a line more than `count`, which may be cut."""

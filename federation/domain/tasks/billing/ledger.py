@@ -457,7 +457,7 @@ class ReservationLedger:
             if amount.currency != prices.currency:
                 return f"{amount} is not in {prices.currency}"
         if self._has_unknown_cost(task):
-            return "the cost of an earlier run, or of one that version 0.5 assigned, is not counted"
+            return "the cost of an earlier run, or of one from before an upgrade, is not counted"
         account = self._accounts.get(_account_of(task), _Account())
         used = account.spent + account.reserved
         hourly = account.hourly
@@ -478,7 +478,7 @@ class ReservationLedger:
         if is_budgeted(task):
             return False
         own = self.find(task.region, task.id, task.epoch)
-        if own is not None and own.list_nanos is None:  # Compatibility with 0.5.
+        if own is not None and own.list_nanos is None:  # Old reservations lack it.
             return True
         ended = (run for run in task.runs if run.outcome is not None)
         return any(_was_placed(run) or run.outcome is Outcome.LOST for run in ended)

@@ -199,19 +199,13 @@ def test_the_last_copy_is_kept_and_copied_again(fate: str) -> None:
     assert not messages(scene.harness.effects[seen:], ReleaseCopy)
 
 
-def test_last_disk_is_handed_over_but_not_to_a_region_of_0_5() -> None:
-    scene = Scene("old")
-    member = scene.harness.core.fleet.members["old"]
-    scene.harness.core.fleet.update(member, hello=changed(member.hello, takes_last_disks=False))
+def test_last_disk_is_handed_over() -> None:
+    scene = Scene("new")
     token = Token(scene.current.epoch, 1)
     disk = CheckpointRef(step=1, manifest="b" * 64, size=7, token=token, committed_ms=1)
     scene.end(Outcome.SUCCEEDED, last_disk=disk)
     assert scene.requests() == []
     scene.leave()
-    scene.hand_over()
-    assert not scene.has_left()
-    assert "upgrade" in scene.harness.core.copies.departures.progress("eu").problem
-    scene.harness.connect("new")
     scene.hand_over()
     assert scene.has_left()
     assert present(with_selected(scene.shown, "1:last-disk").checkpoint_origin).region == "new"

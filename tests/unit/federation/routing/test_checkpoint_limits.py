@@ -9,13 +9,13 @@ from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from intertie.base.values import changed
 from intertie.model.checkpoint_rates import CheckpointRates
 from intertie.model.federation_session import OfferRequest
-from intertie.model.spec import CheckpointSpec, Gang, Placement, Resources, RestoreScope
+from intertie.model.spec import CheckpointSpec, Gang, Placement, Resources
 from intertie.model.states import Outcome
 from intertie.model.task import CheckpointRef, Plan
 from tests.support.federation import CoreHarness, make_spec, messages, reply
 
 GIB, TIB = 1 << 30, 1 << 40
-LARGE = CheckpointSpec(size=TIB, write_time=180_000, restore=RestoreScope.OWN)
+LARGE = CheckpointSpec(size=TIB, write_time=180_000)
 
 
 @pytest.mark.parametrize(
@@ -23,14 +23,13 @@ LARGE = CheckpointSpec(size=TIB, write_time=180_000, restore=RestoreScope.OWN)
     [
         (300 * GIB, {}, []),
         (200 * GIB, {}, ["resources.disk"]),
-        (300 * GIB, {"restore": RestoreScope.ALL}, ["checkpoint.restore"]),
         (300 * GIB, {"write_time": 900_000}, ["checkpoint.write_time"]),
     ],
 )
 def test_limits_of_the_task(disk: int, fields: dict[str, Any], expected: list[str]) -> None:
     spec = changed(
         make_spec(),
-        gang=Gang(nodes=8),
+        gang=Gang(nodes=8, shared=()),
         resources=Resources(disk=disk),
         checkpoint=changed(LARGE, **fields),
     )

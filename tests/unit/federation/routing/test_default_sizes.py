@@ -190,7 +190,7 @@ def test_routing_adds_unified_memory_to_the_hosts(
     assert _plan(harness, _spec(accelerators, {"memory": "20GiB"})).chosen
 
 
-@pytest.mark.parametrize("tags", [{}, {"build_layers": "false"}], ids=["0.5", "0.6"])
+@pytest.mark.parametrize("tags", [{}, {"build_layers": "false"}])
 def test_plan_says_that_no_node_keeps_layers(harness: CoreHarness, tags: dict[str, str]) -> None:
     (c,) = _classes(LARGE)
     harness.connect(classes=(changed(c, tags=tags),))
@@ -201,13 +201,12 @@ def test_plan_says_that_no_node_keeps_layers(harness: CoreHarness, tags: dict[st
     assert _plan(harness, changed(built, run=changed(built.run, build=None, setup="make"))).chosen
 
 
-@pytest.mark.parametrize("version", ["0.5", "0.6 without FUSE"])
 @pytest.mark.parametrize("one_is_upgraded", [False, True])
 def test_plan_leads_a_gang_to_settings_that_its_nodes_support(
-    harness: CoreHarness, version: str, one_is_upgraded: bool
+    harness: CoreHarness, one_is_upgraded: bool
 ) -> None:
     (c,) = _classes(LARGE, LARGE)
-    tags = {} if version == "0.5" else {"gang_directories": "own"}
+    tags = {"gang_directories": "own"}
     upgraded = _classes(LARGE) if one_is_upgraded else ()
     upgraded = tuple(changed(each, tags={"gang_directories": "shared"}) for each in upgraded)
     harness.connect(classes=(changed(c, tags=tags), *upgraded))
@@ -218,10 +217,5 @@ def test_plan_leads_a_gang_to_settings_that_its_nodes_support(
 
     default = remedy(_spec(1, gang={"nodes": 2}))
     spec = _spec(1, gang={"nodes": 2, "shared": []})
-    if version == "0.5":
-        assert "`checkpoint.restore: all`" in default
-        assert remedy(spec) == default
-        spec = _spec(1, gang={"nodes": 2}, checkpoint={"restore": "all"})
-    else:
-        assert "`gang.shared: []`, and save to a volume" in default
+    assert "`gang.shared: []`, and save to a volume" in default
     assert _plan(harness, with_exact_directories(spec)).chosen

@@ -160,18 +160,6 @@ def test_a_running_task_cannot_change_to_another_price() -> None:
     assert "price of opportunistic" in latest(harness, task).refusal
 
 
-def test_a_region_of_0_5_only_gives_queued_runs_back(harness: CoreHarness) -> None:
-    running = harness.run_task(SHORT)
-    queued = harness.submit(SHORT)
-    harness.place()
-    member = harness.core.fleet.members["eu"]
-    harness.core.fleet.update(member, hello=changed(member.hello, changes_runs=False))
-    update(harness, running, timeout_ms=HOUR_MS)
-    assert "eu has version 0.5" in latest(harness, running).refusal
-    assert messages(update(harness, queued, timeout_ms=HOUR_MS), CancelRun)
-    assert not messages(harness.effects, ChangeRun)
-
-
 @pytest.mark.parametrize(
     ("settings", "problem"),
     [

@@ -594,7 +594,7 @@ def test_the_region_checks_the_terms_of_an_assignment_itself(pool: Region) -> No
         fields: dict[str, Any] = claim
         (ack,) = sent(pool.assign(task(), **fields)[1], AssignAck)
         assert ack.reason == "NOT_LENT"
-    assert len(guests(pool, 1)) == 1, "a federation of 0.5 cannot accept the term"
+    assert len(guests(pool, 1)) == 1, "an assignment without the term"
 
 
 def test_runs_at_home_use_none_of_the_lent_quantity(pool: Region) -> None:

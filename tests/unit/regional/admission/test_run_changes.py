@@ -94,13 +94,6 @@ def test_limits_below_the_time_used_are_refused(pool: Region) -> None:
     assert "does not cover" in answer(change(pool, run.task, 2, budget_ms=4_000))[1]
 
 
-def test_a_node_of_0_5_is_named(pool: Region) -> None:
-    run = start(pool, job(1, timeout=MINUTE))
-    node = pool.core.pool.nodes["n1"]
-    node.hello = changed(node.hello, changes_time_limits=False)
-    assert "n1 has version 0.5" in answer(change(pool, run.task, timeout_ms=HOUR))[1]
-
-
 def test_a_queued_run_gets_its_new_priority_and_loses_its_deadline(pool: Region) -> None:
     blocker = start(pool, job(8))
     pool.assign(job(8))

@@ -1,4 +1,4 @@
-"""Compatibility with 0.5, whose backups have a lab's servers, but not its `lab.toml`."""
+"""Find a lab in the backups of its single servers, which lack its `lab.toml`."""
 
 import os
 from pathlib import Path

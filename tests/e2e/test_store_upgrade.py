@@ -1,13 +1,20 @@
-"""The data that 0.5 has stored enters the catalog, and its region leaves without a loss."""
+"""A store of 0.5.0 passes through the last release to this version, and loses nothing."""
 
 import json
+import os
+import re
 import signal
 import sqlite3
 import subprocess
-import sys
+from collections.abc import Callable
 from contextlib import closing
+from functools import partial
 from typing import Any
 
+import msgspec
+import pytest
+
+from devcluster.processes import wait_exited
 from intertie.model.spec import Placement, Residency
 from intertie.model.states import TaskState
 from intertie.model.task import Task
@@ -15,9 +22,9 @@ from intertie.sdk.client import Client
 from tests.e2e.test_copies import destroy
 from tests.e2e.test_mixed_versions import federation, pytestmark
 from tests.e2e.test_workspaces import Lab
-from tests.support.cluster import User
-from tests.support.upgrade import OLD_COMMIT, TIMEOUT_S, MixedFederation
-from tests.support.waiting import eventually
+from tests.support.cluster import RealCluster, User
+from tests.support.upgrade import OLD_COMMIT, REFUSED_COMMIT, TIMEOUT_S, MixedFederation
+from tests.support.waiting import eventually, eventually_sync
 
 __all__ = ["federation", "pytestmark"]
 
@@ -29,14 +36,24 @@ if [ -e state ]; then echo $(cat state) ${#STORED}; else echo saved > state; exi
 LEAVE_FILE = "if [ -e notes ]; then cat notes; else echo undeclared > notes; exit 1; fi"
 REGION = ("--context", "dev-admin", "region")
 RESTRICTED = {"within": ["DE"]}
-DIE_AFTER_ONE_PAGE = """
+SAVE_SHARDS = """cd "$INTERTIE_CHECKPOINT_DIR"
+if [ -e shard-$INTERTIE_NODE_RANK ]; then exec cat shard-0 shard-1; fi
+echo $INTERTIE_NODE_RANK > shard-$INTERTIE_NODE_RANK
+until [ -e "$FILES/fail" ]; do sleep 1; done; exit 1"""
+AGENTS = ("east-1", "east-2", "west-1")
+SERVICES = ("federation", "east", "west", *AGENTS)
+DIE_AFTER_ONE_ROW = """
 import os, runpy, signal
-from federation.server.catalog_reader import CatalogReader
+from serverlib.store.sql import migration_6
 
-start = CatalogReader.start
-CatalogReader.start = lambda self, read: (
-    os.kill(os.getpid(), signal.SIGKILL) if read.after else start(self, read)
-)
+encoded = []
+def encode(value, encode=migration_6.encode):
+    if encoded:
+        os.kill(os.getpid(), signal.SIGKILL)
+    encoded.append(value)
+    return encode(value)
+
+migration_6.encode = encode
 runpy.run_module("federation", run_name="__main__")
 """
 
@@ -117,38 +134,117 @@ async def store_everything(work: Workload, workspace: Lab) -> None:
     await workspace.stop()
 
 
-def stored_rows(federation: MixedFederation, kind: str) -> dict[str, bytes]:
-    (path,) = federation.cluster.layout.process("federation").rglob("store.sqlite")
+def stored_rows(federation: MixedFederation, name: str) -> dict[tuple[str, str], bytes]:
+    (path,) = federation.cluster.layout.process(name).rglob("store.sqlite")
+    query = "SELECT kind, key, body FROM rows UNION ALL SELECT '', name, value FROM meta"
     with closing(sqlite3.connect(path)) as connection:
-        return dict(connection.execute("SELECT key, body FROM rows WHERE kind = ?", (kind,)))
+        return {(kind, key): body for kind, key, body in connection.execute(query)}
 
 
-def upgrade_with_a_crash(federation: MixedFederation) -> None:
-    processes = federation.cluster.processes
-    old = processes.alive()["federation"]
-    processes.stop("federation")
-    config = ["--config", str(federation.cluster.layout.config("federation"))]
-    dying = [sys.executable, "-c", DIE_AFTER_ONE_PAGE, *config]
-    assert subprocess.run(dying, timeout=TIMEOUT_S, check=False).returncode == -signal.SIGKILL
-    assert 0 < len(stored_rows(federation, "catalog")) < len(stored_rows(federation, "done"))
-    command = [sys.executable, "-m", "federation", *config]
-    processes.wait_healthy(processes.start("federation", command, old.health))
+def stored_specs(federation: MixedFederation) -> dict[str, bytes]:
+    """Return the bytes of each finished task's spec."""
+    rows = stored_rows(federation, "federation").items()
+    decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+    return {key: bytes(decode(row).get("spec", b"")) for (kind, key), row in rows if kind == "done"}
 
 
-async def test_region_of_0_5_leaves_after_an_interrupted_migration(
-    federation: MixedFederation,
+def failed_start(
+    old: MixedFederation, name: str, module: str, script: str = ""
+) -> subprocess.CompletedProcess[str]:
+    """Try this version in place of a service. It must fail, and leave the store as it was."""
+    processes = old.cluster.processes
+    health = processes.alive()[name].health
+    processes.stop(name)
+    has_store = module != "edge_agent"
+    before = has_store and stored_rows(old, name)
+    command = old.command(name, module)
+    if script:
+        command[2:4] = ["-c", script]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    assert result.returncode, result.stderr
+    assert (has_store and stored_rows(old, name)) == before
+    processes.wait_healthy(processes.start(name, old.command(name, module, old=True), health))
+    return result
+
+
+def replace_supervisors(cluster: RealCluster, *agents: str) -> None:
+    """Stop the old supervisors of empty nodes. Their agents start new ones."""
+    for agent in agents:
+        (pid,) = cluster.supervisors(agent)
+        os.kill(pid, signal.SIGTERM)
+        wait_exited([pid])
+        eventually_sync(partial(cluster.supervisors, agent), what="a new supervisor")
+
+
+def closed_invoice(cli: Callable[..., str]) -> str:
+    """Close the billing period, and return the signed invoice."""
+    closed = cli("--context", "dev-billing", "bill", "close", "--early", "-o", "json")
+    (invoice,) = json.loads(closed)["invoices"]
+    return cli("bill", "invoice", invoice["number"], "-o", "json")
+
+
+async def upgrade_twice(first: MixedFederation, last: MixedFederation, work: Workload) -> None:
+    """Go from 0.5.0 to this version, through each refusal and through a crash."""
+    gang = await work.submit(work.file("gang", SAVE_SHARDS, gang={"nodes": 2}), old=True)
+    await work.user.wait_running(gang, TIMEOUT_S)
+    assert "too new" in first.run(["task", "list"], old=False).stderr
+    assert "run 0.6.1 with it first" in failed_start(first, "federation", "federation").stderr
+    for name in SERVICES:
+        first.upgrade(name, to=last)
+
+    modules = {"federation": "federation", "east": "regional", "east-1": "edge_agent"}
+    for name, module in modules.items():
+        assert gang.id in failed_start(last, name, module).stderr
+    (work.files / "fail").touch()
+    await work.user.wait(gang, TIMEOUT_S)
+    assert "supervisor of this node is too old" in failed_start(last, "west-1", "edge_agent").stderr
+    replace_supervisors(last.cluster, *AGENTS)
+
+    specs = stored_specs(last)
+    killed = failed_start(last, "federation", "federation", DIE_AFTER_ONE_ROW)
+    assert killed.returncode == -signal.SIGKILL
+    for name in SERVICES:
+        last.upgrade(name)
+    assert stored_specs(last) == specs
+
+
+def check_merged_gang_continues(work: Workload, federation: MixedFederation) -> None:
+    refusal = " ".join(federation.run(["task", "retry", "gang"], old=False).stderr.split())
+    ((rerun, resume),) = re.findall(r"intertie (task rerun \S+)\. .* add: (--set \S+)", refusal)
+    work.cli(*rerun.split(), *resume.split(), "--set", "name=shared", "--wait")
+    assert work.cli("task", "logs", "shared", "--rank", "1") == "0\n1\n"
+
+
+def check_invoices(work: Workload, old: str) -> None:
+    shown = work.cli("bill", "invoice", json.loads(old)["invoice"]["number"], "-o", "json")
+    assert json.loads(shown)["invoice"] == json.loads(old)["invoice"]
+    (work.files / "old.json").write_text(old)
+    (work.files / "new.json").write_text(closed_invoice(work.cli))
+    work.cli("bill", "metering", "pull", "logs")
+    for file in ("old.json", "new.json"):
+        work.cli("bill", "verify", file, "--logs", "logs")
+
+
+async def test_a_store_of_0_5_keeps_its_logs_checkpoints_and_invoices(
+    federation: MixedFederation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    federation.start_old(OLD_COMMIT)
+    federation.start_old(REFUSED_COMMIT)
+    last = federation.beside()
+    last.install(OLD_COMMIT)
+    # The test's own client must be able to watch the tasks of 0.5.0.
+    monkeypatch.setattr("intertie.transport.client.PROTOCOL_MIN", 3)
     async with Client.from_context("dev", config=federation.cluster.layout.context_file) as client:
         work, workspace = Workload(federation, User(client)), Lab(client)
         await store_everything(work, workspace)
-        ended = stored_rows(federation, "done")
-        upgrade_with_a_crash(federation)
-        federation.upgrade("east")
+        invoice = closed_invoice(partial(federation.cli, old=True))
+        await upgrade_twice(federation, last, work)
+        assert work.cli("task", "logs", "single") == "a log\n"
+        check_merged_gang_continues(work, federation)
+        check_invoices(work, invoice)
+
+        work.cli = last.cli  # From here on, the old client is that of the last release.
         work.cli(*REGION, "drain", "west", "--leave", "--reason=test")
         destroy(federation.cluster, "west")
-        assert stored_rows(federation, "done") == ended
-
         for index, name in enumerate(("moved", "copied", "single", "sweep[1]")):
             old = bool(index % 2)
             work.cli("task", "outputs", name, "--download", f"out{index}", old=old)
