@@ -36,6 +36,9 @@ from federation.domain.regions.registry import RegionRecord
 from federation.domain.routing.latency import UNMEASURED
 from federation.domain.routing.prices import Prices
 from federation.domain.rows import LIVE, REGION
+from federation.server.billing.feed.expiry import FeedExpiry
+from federation.server.billing.feed.publisher import FeedPublisher
+from federation.server.billing.feed.tables import create_feed_tables
 from federation.server.billing.metering.archiver import Archiver
 from federation.server.billing.metering.billing import RATING_INTERVAL_S, Billing
 from federation.server.billing.metering.grants import Grants
@@ -279,6 +282,7 @@ class Application(BaseApplication):
         )
         await mirror.start()
         self._charges = await open_charge_store(config.store_url)
+        await create_feed_tables(self._charges.database)
         await self._charges.set_terms(config.settlement.as_terms())
         tasks = TaskReader(commit_loop, self._clock)
         claim_directory("state_dir", config.state_dir, "federation", ("uploads",))
@@ -614,6 +618,7 @@ class Application(BaseApplication):
         )
         return Billing(
             charges,
+            FeedPublisher.attach(charges, clock, issuer.restored_ms),
             rater,
             mirror,
             self._regions,
@@ -675,8 +680,10 @@ class Application(BaseApplication):
         ingress = self._make_ingress(commit_loop, tasks, egress, probes.is_gateway_down)
         grants = Grants(commit_loop.store, keys.statements, self._clock, self._archive)
         billing = self._make_billing(tasks, keys, mirror, grants, prices)
+        charges = billing.store
+        expiry = FeedExpiry(billing.feed, billing.issuer, self._clock, self.config.retention.feed)
         archiver = Archiver(
-            self._archive, mirror, origins, grants, prices, billing.store, lambda: commit_loop.heads
+            self._archive, mirror, origins, grants, prices, charges, expiry, lambda: commit_loop.heads
         )
         snapshots = FederationSnapshots(commit_loop, tasks, self._clock)
         return ServiceDeps(

@@ -285,12 +285,18 @@ class BlobSection(Section):
 
 
 class RetentionSection(Section):
-    """Retention of finished tasks."""
+    """Retention of finished tasks and of the charge feed."""
 
     tasks: Millis = Field(
         default=millis("90d"),
         gt=0,
         description="How long a finished task is kept.",
+    )
+    feed: Millis = Field(
+        default=millis("90d"),
+        gt=0,
+        description="Minimum time that an entry of the charge feed is kept. It expires only after "
+        "its invoice is closed and archived.",
     )
 
     @model_validator(mode="after")

@@ -58,6 +58,7 @@ class Reason(StrEnum):
     QUOTA_EXCEEDED = "QUOTA_EXCEEDED"
     DIGEST_MISMATCH = "DIGEST_MISMATCH"
     OFFSET_MISMATCH = "OFFSET_MISMATCH"
+    CURSOR_EXPIRED = "CURSOR_EXPIRED"
     REGION_UNREACHABLE = "REGION_UNREACHABLE"
     NODE_UNREACHABLE = "NODE_UNREACHABLE"
     STORE_UNAVAILABLE = "STORE_UNAVAILABLE"
@@ -220,6 +221,9 @@ CATALOGUE: Mapping[Reason, CatalogueEntry] = {
     ),
     Reason.OFFSET_MISMATCH: CatalogueEntry(
         "OUT_OF_RANGE", Exit.ERROR, _C, "An upload or read has the wrong offset."
+    ),
+    Reason.CURSOR_EXPIRED: CatalogueEntry(
+        "OUT_OF_RANGE", Exit.ERROR, _C, "Entries after the cursor of a feed have expired."
     ),
     Reason.REGION_UNREACHABLE: CatalogueEntry(
         "UNAVAILABLE", Exit.UNAVAILABLE, _W, "The region cannot be reached now."

@@ -7,6 +7,7 @@ from functools import partial
 from federation.config import Config, OidcSection
 from federation.server.accounts import AccountServicer
 from federation.server.billing.disputes import DisputeServicer
+from federation.server.billing.feed.service import FeedServicer
 from federation.server.billing.metering.archiver import Archiver
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.grants import Grants
@@ -77,6 +78,7 @@ from intertie.api.federation.v1.session_service_pb2_grpc import (
 )
 from intertie.api.federation.v1.task_service_pb2_grpc import add_TaskServiceServicer_to_server
 from intertie.api.metering.v1.dispute_service_pb2_grpc import add_DisputeServiceServicer_to_server
+from intertie.api.metering.v1.feed_service_pb2_grpc import add_FeedServiceServicer_to_server
 from intertie.api.metering.v1.metering_service_pb2_grpc import (
     add_MeteringServiceServicer_to_server,
 )
@@ -181,6 +183,8 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     debug = DebugServicer(tasks, deps.egress, tunnels, trail, links, run_calls)
     add_DebugServiceServicer_to_server(debug, server)
     add_MeteringServiceServicer_to_server(_metering_servicer(deps), server)
+    feed = FeedServicer(deps.billing, deps.origins, partial(_check_payer, tasks))
+    add_FeedServiceServicer_to_server(feed, server)
     disputes = DisputeServicer(deps.billing, lambda: tasks.core.accounts, deps.commit_loop)
     add_DisputeServiceServicer_to_server(disputes, server)
     reconciler = Reconciler(deps.billing, deps.logs, deps.origins, tasks, deps.clock)

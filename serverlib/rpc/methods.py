@@ -190,6 +190,7 @@ METHODS: Mapping[str, frozenset[Role]] = {
     _METERING + "MeteringService/PullInvoices": BILLING_READ_ROLES | _PROJECT,
     _METERING + "MeteringService/GetStatement": BILLING_READ_ROLES | _PROJECT,
     _METERING + "MeteringService/FollowEntries": _LOG_READERS,
+    _METERING + "FeedService/ReadFeed": BILLING_READ_ROLES | _PROJECT | _OPERATOR,
     _METERING + "DisputeService/OpenDispute": SPENDING_ROLES | _PROJECT,
     _METERING + "DisputeService/PullDisputes": BILLING_READ_ROLES | _PROJECT | _OPERATOR,
     _METERING + "DisputeService/RejectDispute": SPENDING_ROLES | _PROJECT | _OPERATOR,

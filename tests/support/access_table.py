@@ -197,6 +197,8 @@ RPCS = [
     *_rows("MeteringService", "GetTrustFile GetPriceLists GetGrants PullInvoices", ANYONE),
     *_rows("MeteringService", "PullEntries GetLogCheckpoint GetStatement", ANYONE),
     *_rows("MeteringService", "GetReceipt FollowEntries", ANYONE, "NOT_FOUND"),
+    # test_feed.py checks that this returns only the entries of the caller's project.
+    *_rows("FeedService", "ReadFeed", ANYONE),
     # test_disputes.py checks that these concern only the charges of the caller's project.
     *_rows("DisputeService", "OpenDispute RejectDispute", ANYONE, "INVALID_FIELD"),
     *_rows("DisputeService", "PullDisputes", ANYONE),

@@ -12,13 +12,13 @@ commit also stores how far each log is rated, so no entry is rated twice or skip
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from decimal import Decimal
-from typing import Any, Self
+from typing import Any, Protocol, Self
 
 import msgspec
 from msgspec.structs import astuple
 
 from intertie.base.codec import decoder, encode
-from intertie.base.values import changed
+from intertie.base.values import Value, changed
 from intertie.billing.charges.database import Database, Write
 from intertie.billing.charges.usage import INFLATED
 from intertie.billing.metering.dsse import payload_of
@@ -28,6 +28,7 @@ from intertie.billing.pricing.invoice import Invoice, PeriodClose, decode_invoic
 from intertie.billing.pricing.packages import HourlyCosts, drawn_after
 from intertie.billing.reports.homes import is_device_time
 from intertie.billing.reports.settlement import SettlementTerms
+from intertie.model.days import month_after
 from intertie.model.disputes import Dispute, DisputeState
 from intertie.model.names import HOME_LABEL
 
@@ -87,6 +88,22 @@ _decode_terms = decoder(SettlementTerms)
 _decode_dispute = decoder(Dispute)
 
 
+class ChargeChange(Value, frozen=True):
+    """What one commit adds: hourly charges, invoices or credit notes in order, and a close."""
+
+    charges: Sequence[Charge] = ()
+    documents: Sequence[Invoice] = ()
+    close: PeriodClose | None = None
+
+
+class ChargePublisher(Protocol):
+    """Publishes the changes of a store. The federation's charge feed implements it."""
+
+    async def commit(self, version: int, writes: Sequence[Write], change: ChargeChange) -> None:
+        """Pass `writes` to `ChargeStore.write`, together with those that publish `change`."""
+        ...
+
+
 class ChargeStore:
     """Reads and writes the tables. Methods raise StoreUnavailableError if the database fails.
 
@@ -94,7 +111,8 @@ class ChargeStore:
     """
 
     def __init__(self, database: Database) -> None:
-        self._database = database
+        self.database = database
+        self.publisher: ChargePublisher | None = None
         self.watchers: list[Callable[[int, Sequence[Charge]], None]] = []
         """Called after each `add`, with its `version` and its charges."""
 
@@ -108,7 +126,7 @@ class ChargeStore:
 
     async def close(self) -> None:
         """Close the connection."""
-        await self._database.close()
+        await self.database.close()
 
     # --- reports ---------------------------------------------------------------------------------
 
@@ -145,12 +163,12 @@ class ChargeStore:
     async def periods_since(self, month: str) -> list[str]:
         """Return the periods from `month` on that have charges."""
         sql = "SELECT DISTINCT period FROM charge_totals WHERE label = '' AND period >= $1"
-        return sorted(period for (period,) in await self._database.fetch(sql, month))
+        return sorted(period for (period,) in await self.database.fetch(sql, month))
 
     async def closes(self, limit: int = 10_000) -> list[PeriodClose]:
         """Return the closes, newest first."""
         sql = "SELECT body FROM closes ORDER BY period DESC, part DESC LIMIT $1"
-        return [_decode_close(body.encode()) for (body,) in await self._database.fetch(sql, limit)]
+        return [_decode_close(body.encode()) for (body,) in await self.database.fetch(sql, limit)]
 
     async def invoices(
         self, period: str = "", payer: str = "", *, after: int = 0
@@ -160,7 +178,7 @@ class ChargeStore:
             "SELECT serial, envelope FROM invoices WHERE serial > $1 AND $2 IN ('', period)"
             " AND $3 IN ('', payer) ORDER BY serial LIMIT 8"
         )
-        while rows := await self._database.fetch(sql, after, period, payer):
+        while rows := await self.database.fetch(sql, after, period, payer):
             for _, envelope in rows:
                 yield decode_invoice(payload_of(envelope.encode())), envelope.encode()
             after = rows[-1][0]
@@ -195,7 +213,7 @@ class ChargeStore:
             " ORDER BY task, n LIMIT 500"
         )
         after = (task, 0)
-        while rows := await self._database.fetch(sql, *after, task or "~"):
+        while rows := await self.database.fetch(sql, *after, task or "~"):
             for row in rows:
                 yield _decode_dispute(row[2].encode())
             after = (rows[-1][0], rows[-1][1])
@@ -203,7 +221,7 @@ class ChargeStore:
     async def count_open_disputes(self) -> dict[str, int]:
         """Return the number of open disputes, for each region that has any."""
         sql = "SELECT open_in, count(*) FROM disputes WHERE open_in <> '' GROUP BY open_in"
-        return dict(map(tuple, await self._database.fetch(sql)))
+        return dict(map(tuple, await self.database.fetch(sql)))
 
     async def open_findings(self) -> Sequence[tuple[str, str]]:
         """Return the region and reason of refused or inflated usage that no close covers."""
@@ -212,7 +230,7 @@ class ChargeStore:
             " AND (period, part) >= ($1, $2) AND (kind = 'refused' OR sku = $3)"
             " AND (records > 0 OR CAST(quantity AS NUMERIC) > 0)"
         )
-        return await self._database.fetch(sql, *await self.first_open(), INFLATED)
+        return await self.database.fetch(sql, *await self.first_open(), INFLATED)
 
     async def terms(self, period: str) -> SettlementTerms:
         """Return the settlement terms at a period's first invoice, or else the current ones.
@@ -229,7 +247,7 @@ class ChargeStore:
             " ORDER BY after_serial DESC LIMIT 1"
         )
         open_period, _ = await self.first_open()
-        rows = await self._database.fetch(sql, period, open_period)
+        rows = await self.database.fetch(sql, period, open_period)
         return _decode_terms(rows[0][0].encode()) if rows else SettlementTerms()
 
     async def set_terms(self, terms: SettlementTerms) -> None:
@@ -238,11 +256,11 @@ class ChargeStore:
             "INSERT INTO settlement_terms VALUES ($1, $2)"
             " ON CONFLICT (after_serial) DO UPDATE SET body = $2"
         )
-        await self._database.write([(sql, [(await self.last_serial(), encode(terms).decode())])])
+        await self.database.write([(sql, [(await self.last_serial(), encode(terms).decode())])])
 
     async def rated(self, region: str = "") -> dict[str, CompactRange]:
         """Return the part of each region's log that is rated. Its `size` counts the entries."""
-        rows = await self._database.fetch(
+        rows = await self.database.fetch(
             "SELECT * FROM charge_logs WHERE $1 IN ('', region)", region
         )
         return {name: _decode_tree(tree.encode()) for name, tree in rows}
@@ -256,10 +274,26 @@ class ChargeStore:
             "SELECT region, min(first_seq) FROM charge_totals WHERE label = '' AND records > 0"
             " AND (period, part) > ($1, $2) GROUP BY region"
         )
-        first_open = dict(map(tuple, await self._database.fetch(sql, last.period, last.part)))
+        first_open = dict(map(tuple, await self.database.fetch(sql, last.period, last.part)))
         return {
             name: min(log.size, first_open.get(name, log.size)) for name, log in last.logs.items()
         }
+
+    async def log_ranges(self, charge: Charge) -> list[tuple[int, int]]:
+        """Return the first and last record of a charge's task, meter and month, in each period."""
+        sql = (
+            "SELECT min(first_seq), max(last_seq) FROM charges WHERE period = $1 AND payer = $2"
+            " AND task = $3 AND region = $4 AND month = $5 AND meter = $6 AND records > 0"
+        )
+        of = (charge.payer, charge.task, charge.region, charge.month, charge.meter)
+        ranges = []
+        period = charge.month
+        while period <= charge.period:
+            ((first, last),) = await self.database.fetch(sql, period, *of)
+            if first is not None:
+                ranges.append((first, last))
+            period = month_after(period)
+        return ranges
 
     async def _scan(
         self,
@@ -283,7 +317,7 @@ class ChargeStore:
             rest = [f"({order}) > ({_marks(len(key), len(values))})"] if after else []
             where = " AND ".join(tests + rest)
             sql = f"SELECT * FROM {table} WHERE {where} ORDER BY {order} LIMIT {PAGE_ROWS}"  # noqa: S608 - constants
-            rows = await self._database.fetch(sql, *values, *after)
+            rows = await self.database.fetch(sql, *values, *after)
             for row in rows:
                 yield _from_row(row)
             if len(rows) < PAGE_ROWS:
@@ -294,12 +328,12 @@ class ChargeStore:
 
     async def version(self) -> int:
         """Return the version of the tables. Read it before anything that a commit depends on."""
-        return int((await self._database.fetch("SELECT version FROM charge_version"))[0][0])
+        return int((await self.database.fetch("SELECT version FROM charge_version"))[0][0])
 
     async def grant_states(self, digests: Sequence[str]) -> dict[str, str]:
         """Return the stored rating state of up to 10,000 grants, by digest."""
         sql = f"SELECT sha256, state FROM charge_grants WHERE sha256 IN ({_marks(len(digests))})"  # noqa: S608 - constants
-        return dict(map(tuple, await self._database.fetch(sql, *digests))) if digests else {}
+        return dict(map(tuple, await self.database.fetch(sql, *digests))) if digests else {}
 
     async def open_grants(self, after: str, min_exceeded_ms: int) -> dict[str, str]:
         """Return the states of the next page of grants whose run had not ended."""
@@ -307,17 +341,17 @@ class ChargeStore:
             "SELECT sha256, state FROM charge_grants WHERE is_open = 1 AND sha256 > $1"
             " AND exceeded_ms >= $2 ORDER BY sha256 LIMIT 500"
         )
-        return dict(map(tuple, await self._database.fetch(sql, after, min_exceeded_ms)))
+        return dict(map(tuple, await self.database.fetch(sql, after, min_exceeded_ms)))
 
     async def exceeded_grants(self, since_ms: int) -> dict[str, str]:
         """Return the states of the grants over their limit that were observed since a UTC time."""
         sql = "SELECT sha256, state FROM charge_grants WHERE exceeded_ms > 0 AND exceeded_ms >= $1"
-        return dict(map(tuple, await self._database.fetch(sql, since_ms)))
+        return dict(map(tuple, await self.database.fetch(sql, since_ms)))
 
     async def last_serial(self, *, up_to: int = 2**62) -> int:
         """Return the serial number of the last invoice or credit note, or 0."""
         sql = "SELECT max(serial) FROM invoices WHERE serial <= $1"
-        return int((await self._database.fetch(sql, up_to))[0][0] or 0)
+        return int((await self.database.fetch(sql, up_to))[0][0] or 0)
 
     async def add(
         self,
@@ -328,7 +362,9 @@ class ChargeStore:
     ) -> None:
         """Commit charges, together with rows of `charge_grants` and the logs' new positions."""
         trees = [(region, encode(tree).decode()) for region, tree in (logs or {}).items()]
-        await self._commit(version, *_add_charges(charges), (_PUT_GRANT, grants), (_PUT_LOG, trees))
+        hourly, writes = _add_charges(charges)
+        writes += [(_PUT_GRANT, grants), (_PUT_LOG, trees)]
+        await self._commit(version, writes, ChargeChange(hourly))
         for watcher in self.watchers:
             watcher(version, charges)
 
@@ -337,33 +373,33 @@ class ChargeStore:
     ) -> None:
         """Commit a close with its invoices."""
         row = (close.period, close.part, encode(close).decode())
-        await self._commit(
-            version,
-            ("INSERT INTO closes VALUES ($1, $2, $3)", [row]),
-            _add_invoices(invoices),
-        )
+        writes = [("INSERT INTO closes VALUES ($1, $2, $3)", [row]), _add_invoices(invoices)]
+        change = ChargeChange(documents=[each for each, _ in invoices], close=close)
+        await self._commit(version, writes, change)
 
     async def add_invoices(self, version: int, invoices: Sequence[SignedInvoice]) -> None:
         """Commit further invoices of the last close."""
-        await self._commit(version, _add_invoices(invoices))
+        change = ChargeChange(documents=[each for each, _ in invoices])
+        await self._commit(version, [_add_invoices(invoices)], change)
 
     async def adopt(self, version: int, replayed: "ChargeStore", invoice: SignedInvoice) -> None:
         """Commit an invoice, and replace all that is not closed with the rating of another store.
 
-        `replayed` has rated the logs up to the invoice's close. Rating continues from there.
+        `replayed` has rated the logs up to the invoice's close. Rating continues from there. The
+        publisher is not told, and finds the difference itself.
         """
         is_open = ("WHERE part > 0 AND (period, part) >= ($1, $2)", await self.first_open())
         tables: dict[str, tuple[str, Sequence[object]]] = {
             **dict.fromkeys(("charges", "charge_totals", "closes"), is_open),
             **dict.fromkeys(("charge_grants", "charge_logs"), ("", ())),
         }
-        source = replayed._database  # noqa: SLF001 - the same class
+        source = replayed.database
         writes = [_add_invoices([invoice])]
         for table, (where, values) in tables.items():
             writes.append((f"DELETE FROM {table} {where}", [values]))  # noqa: S608 - constants
             if rows := await source.fetch(f"SELECT * FROM {table} {where}", *values):  # noqa: S608 - constants
                 writes.append((f"INSERT INTO {table} VALUES ({_marks(len(rows[0]))})", rows))  # noqa: S608 - constants
-        await self._commit(version, *writes)
+        await self.write(version, writes)
 
     async def add_credit_note(
         self,
@@ -373,19 +409,27 @@ class ChargeStore:
         disputes: Sequence[Dispute],
     ) -> None:
         """Commit a credit note with its charges and the disputes that it has answered."""
-        await self._commit(
-            version, _add_invoices([note]), *_add_charges(charges), _put_disputes(disputes)
-        )
+        hourly, writes = _add_charges(charges)
+        writes += [_add_invoices([note]), _put_disputes(disputes)]
+        await self._commit(version, writes, ChargeChange(hourly, [note[0]]))
 
     async def put_disputes(self, version: int, disputes: Sequence[Dispute]) -> None:
         """Commit new or changed disputes."""
-        await self._commit(version, _put_disputes(disputes))
+        await self._commit(version, [_put_disputes(disputes)], ChargeChange())
 
-    async def _commit(self, version: int, *writes: Write) -> None:
-        await self._database.write([(_NEXT_VERSION, [(version,)]), *writes])
+    async def write(self, version: int, writes: Sequence[Write]) -> None:
+        """Commit writes as the next version, without publishing them."""
+        await self.database.write([(_NEXT_VERSION, [(version,)]), *writes])
+
+    async def _commit(self, version: int, writes: Sequence[Write], change: ChargeChange) -> None:
+        if self.publisher is None:
+            await self.write(version, writes)
+        else:
+            await self.publisher.commit(version, writes, change)
 
 
-def _add_charges(charges: Sequence[Charge]) -> list[Write]:
+def _add_charges(charges: Sequence[Charge]) -> tuple[list[Charge], list[Write]]:
+    """Return the sums of charges by task, line and hour, and the writes that add them."""
     hourly: dict[object, Charge] = {}
     totals: dict[tuple[str, str, object], Charge] = {}
     for charge in charges:
@@ -400,7 +444,7 @@ def _add_charges(charges: Sequence[Charge]) -> list[Write]:
     for (name, value, _), charge in totals.items():
         total = changed(charge, task="", hour_ms=0, labels={name: value} if name else {})
         total_rows.append(_to_row(total, name))
-    return [
+    return list(hourly.values()), [
         (_add_sql("charges"), [_to_row(charge) for charge in hourly.values()]),
         (_add_sql("charge_totals"), total_rows),
     ]

@@ -43,6 +43,8 @@ COLUMNS = columns_of(
     ),
 ) | columns_of(text="x_LogOrigin", integer="x_FirstLeafIndex x_LastLeafIndex x_RecordCount")
 """All columns of FOCUS 1.2, including those that are always empty, because tools expect them."""
+ROUNDING = "Rounding"
+PREPAID = "Paid from prepaid packages"
 _UNITS = {
     "core-hour": "Core-Hours",
     "device-hour": "Device-Hours",
@@ -76,56 +78,21 @@ class Exporter:
 
     def charge_row(self, charge: Charge, invoice: Invoice | None) -> Row:
         """Return the row of an hourly charge. `invoice` is None while the period is open."""
-        unit = charge.pricing_unit
-        unit, quantity = _UNITS.get(unit, unit), number(charge.pricing_quantity)
-        cells = {
-            "ChargePeriodStart": _time(charge.hour_ms),
-            "ChargePeriodEnd": _time(charge.hour_ms + HOUR_MS),
-            "ChargeCategory": "Credit" if charge.kind is ChargeKind.CREDIT else "Usage",
-            "ChargeClass": "Correction" if charge.month < charge.period else "",
-            "ChargeDescription": f"{charge.kind.capitalize()}: {charge.sku}",
-            "ChargeFrequency": "Usage-Based",
-            "ResourceId": charge.task,
-            "ResourceType": "Task",
-            "SkuId": charge.meter,
-            "SkuMeter": charge.meter,
-            "SkuPriceId": f"{charge.price_version}/{charge.sku}",
-            "PricingCategory": "Standard",
-            "PricingQuantity": quantity,
-            "PricingUnit": unit,
-            "Tags": json.dumps(dict(charge.labels), ensure_ascii=False) if charge.labels else "",
-            "x_LogOrigin": f"{self._issuer}/region/{charge.region}/metering",
-            "x_RecordCount": str(charge.records),
-            **dict.fromkeys(_PRICES, number(charge.price)),
-            **dict.fromkeys(_COSTS, number(charge.cost)),
-        }
-        if charge.kind is not ChargeKind.CREDIT:
-            cells |= {"ConsumedQuantity": quantity, "ConsumedUnit": unit}
-        if charge.records:
-            cells["x_FirstLeafIndex"] = str(charge.first_seq)
-            cells["x_LastLeafIndex"] = str(charge.last_seq)
-        if invoice is not None and invoice.credit is not None:
-            cells["ChargeDescription"] += f": {invoice.credit.reason}"
-            cells["ChargeFrequency"] = "One-Time"
-        if not charge.meter:  # Goodwill has no resource, SKU or price.
-            cells = {n: cell for n, cell in cells.items() if n in _COSTS or n.startswith("Charge")}
+        cells = charge_cells(charge, self._issuer, invoice)
         where = (charge.project, charge.region)
         return self._row(cells, charge.payer, charge.currency, invoice, *where)
 
     def invoice_rows(self, invoice: Invoice, project: str = "") -> list[Row]:
         """Return the rows for an invoice's rounding and packages, or for one project's rounding."""
-        rounding: dict[tuple[str, str], Decimal] = defaultdict(Decimal)
-        for line in invoice.lines:
-            rounding[line.project, line.region] += Decimal(line.amount) - Decimal(line.cost)
         account, rows = (invoice.payer, invoice.currency, invoice), []
-        for where, amount in rounding.items():
-            if amount and project in ("", where[0]):
+        for where, amount in rounding_of(invoice).items():
+            if project in ("", where[0]):
                 cells = dict.fromkeys(_COSTS, number(amount))
-                cells |= {"ChargeCategory": "Adjustment", "ChargeDescription": "Rounding"}
+                cells |= {"ChargeCategory": "Adjustment", "ChargeDescription": ROUNDING}
                 rows.append(self._row(cells, *account, *where))
         if Decimal(invoice.prepaid) and not project:
             cells = dict.fromkeys(_COSTS, "0") | {"BilledCost": number(-Decimal(invoice.prepaid))}
-            cells |= {"ChargeCategory": "Credit", "ChargeDescription": "Paid from prepaid packages"}
+            cells |= {"ChargeCategory": "Credit", "ChargeDescription": PREPAID}
             rows.append(self._row(cells, *account, "", ""))
         return rows
 
@@ -165,6 +132,62 @@ class Exporter:
             **cells,
         }
         return [row.get(name, "") for name in COLUMNS]
+
+
+def charge_cells(charge: Charge, issuer: str, invoice: Invoice | None) -> dict[str, str]:
+    """Return the cells that describe an hourly charge, by column."""
+    unit = charge.pricing_unit
+    unit, quantity = _UNITS.get(unit, unit), number(charge.pricing_quantity)
+    cells = {
+        "ChargePeriodStart": _time(charge.hour_ms),
+        "ChargePeriodEnd": _time(charge.hour_ms + HOUR_MS),
+        "ChargeCategory": "Credit" if charge.kind is ChargeKind.CREDIT else "Usage",
+        "ChargeClass": "Correction" if charge.month < charge.period else "",
+        "ChargeDescription": describe(charge, invoice),
+        "ChargeFrequency": "Usage-Based",
+        "ResourceId": charge.task,
+        "ResourceType": "Task",
+        "SkuId": charge.meter,
+        "SkuMeter": charge.meter,
+        "SkuPriceId": f"{charge.price_version}/{charge.sku}",
+        "PricingCategory": "Standard",
+        "PricingQuantity": quantity,
+        "PricingUnit": unit,
+        "Tags": json.dumps(dict(charge.labels), ensure_ascii=False) if charge.labels else "",
+        "x_LogOrigin": log_origin(issuer, charge.region),
+        "x_RecordCount": str(charge.records),
+        **dict.fromkeys(_PRICES, number(charge.price)),
+        **dict.fromkeys(_COSTS, number(charge.cost)),
+    }
+    if charge.kind is not ChargeKind.CREDIT:
+        cells |= {"ConsumedQuantity": quantity, "ConsumedUnit": unit}
+    if charge.records:
+        cells["x_FirstLeafIndex"] = str(charge.first_seq)
+        cells["x_LastLeafIndex"] = str(charge.last_seq)
+    if invoice is not None and invoice.credit is not None:
+        cells["ChargeFrequency"] = "One-Time"
+    if not charge.meter:  # Goodwill has no resource, SKU or price.
+        cells = {n: cell for n, cell in cells.items() if n in _COSTS or n.startswith("Charge")}
+    return cells
+
+
+def describe(charge: Charge, invoice: Invoice | None) -> str:
+    """Return the ChargeDescription of a charge."""
+    text = f"{charge.kind.capitalize()}: {charge.sku}"
+    return f"{text}: {invoice.credit.reason}" if invoice and invoice.credit else text
+
+
+def log_origin(issuer: str, region: str) -> str:
+    """Return the name of a region's metering log."""
+    return f"{issuer}/region/{region}/metering"
+
+
+def rounding_of(invoice: Invoice) -> dict[tuple[str, str], Decimal]:
+    """Return what rounding adds to the exact costs, by project and region. Zeros are left out."""
+    rounding: dict[tuple[str, str], Decimal] = defaultdict(Decimal)
+    for line in invoice.lines:
+        rounding[line.project, line.region] += Decimal(line.amount) - Decimal(line.cost)
+    return {where: amount for where, amount in rounding.items() if amount}
 
 
 def _time(hour_ms: int) -> str:

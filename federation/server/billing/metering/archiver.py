@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from urllib.parse import quote
 
+from federation.server.billing.feed.expiry import FeedExpiry
 from federation.server.billing.metering.grants import Grants
 from federation.server.billing.metering.logs import LogCatalog, MeteringLogs
 from federation.server.region.validation import origin_of
@@ -31,6 +32,7 @@ class Archiver:
         grants: The stored grants.
         prices: All tariffs, by version.
         charges: Tells what is closed.
+        feed: Expires the entries of the charge feed.
         heads: Returns the epochs of the task shards, which hold the grants.
     """
 
@@ -42,6 +44,7 @@ class Archiver:
         grants: Grants,
         prices: Mapping[str, SignedPrices],
         charges: ChargeStore,
+        feed: FeedExpiry,
         heads: Callable[[], Mapping[int, ShardHead]],
     ) -> None:
         self._archive = archive
@@ -50,6 +53,7 @@ class Archiver:
         self._grants = grants
         self._prices = prices
         self._charges = charges
+        self._feed = feed
         self._heads = heads
         self._lock = asyncio.Lock()
 
@@ -84,6 +88,8 @@ class Archiver:
                     except IntertieError as exc:
                         errors.append(exc)
             pruned = await self._prune(self._archive, close.closed_ms, copied) if copied else 0
+            if not errors:
+                pruned += await self._feed.run(self._archive, close)
         if errors:
             raise errors[0]
         return pruned

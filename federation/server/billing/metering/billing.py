@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 
 from federation.domain.regions.registry import RegionRecord
+from federation.server.billing.feed.publisher import FeedPublisher
 from federation.server.billing.metering.imports import InvoiceImporter
 from federation.server.billing.metering.logs import MeteringLogs
 from federation.server.region.validation import origin_of
@@ -37,6 +38,7 @@ class Billing:
 
     Args:
         store: The charge store.
+        feed: Publishes the changes of `store`.
         rater: Rates entries into `store`.
         logs: The mirror.
         regions: Returns all regions that have ever connected.
@@ -49,6 +51,7 @@ class Billing:
     def __init__(
         self,
         store: ChargeStore,
+        feed: FeedPublisher,
         rater: Rater,
         logs: MeteringLogs,
         regions: Callable[[], Iterable[RegionRecord]],
@@ -58,6 +61,7 @@ class Billing:
         check_writable: Callable[[], None],
     ) -> None:
         self.store = store
+        self.feed = feed
         self.errors: dict[str, IntertieError] = {}
         self._rater = rater
         self._logs = logs
@@ -164,6 +168,8 @@ class Billing:
                     _log.exception("rating failed", region=record.id, index=tree.size)
                 message = f"Cannot rate the log of {record.id} after entry {tree.size}: {exc!r}"
                 self.errors[record.id] = error(Reason.INTERNAL, message[:300])
+        # This comes last, so that usage which an import has rated again is not published twice.
+        await self.feed.resync()
 
     async def _warnings(self, period: str) -> list[str]:
         """Name the regions whose usage is refused or may be missing."""

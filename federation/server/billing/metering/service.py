@@ -155,7 +155,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
     async def GetStatement(
         self, request: pb.GetStatementRequest, context: Context
     ) -> pb.GetStatementResponse:
-        payer = _payer(request.payer, caller(), self._origins)
+        payer = readable_payer(request.payer, caller(), self._origins)
         statements.check_hours(request.start_ms, request.end_ms)
         if len(request.groups) > MAX_GROUPS:
             raise invalid("groups", f"has more than {MAX_GROUPS} entries")
@@ -197,7 +197,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         after = request.after_serial
         number = request.number
         if payer or caller().role is Role.PROJECT:
-            payer = _payer(payer, caller(), self._origins)
+            payer = readable_payer(payer, caller(), self._origins)
         if request.period and not MONTH.fullmatch(request.period):
             raise invalid("period", f"{request.period[:40]!r} is not a month such as 2026-11")
         if not 0 <= after < await self._billing.issuer.next_serial(self._billing.store):
@@ -279,7 +279,8 @@ def _responses(
     return responses
 
 
-def _payer(named: str, identity: Identity, origins: LogCatalog) -> str:
+def readable_payer(named: str, identity: Identity, origins: LogCatalog) -> str:
+    """Return the payer that a request names, or the caller's own, after an access check."""
     if identity.role is Role.PROJECT:
         assert identity.project is not None, "a project identity names its project"
         if named and named != identity.project:

@@ -1,0 +1,153 @@
+"""Reads a feed from a cursor, and tells a reader what a restore has lost.
+
+A cursor names the last entry that its reader has, with that entry's stamp. If the feed has the
+entry, reading continues. If a restore has lost it, the entries up to its stamp are those that the
+reader and the feed still share, and a `void` entry says so. Any other cursor is an error.
+"""
+
+import re
+from collections.abc import AsyncIterator, Sequence
+
+from federation.server.billing.feed.entries import cloud_event, entry_data, rfc3339
+from federation.server.billing.feed.publisher import FeedPublisher
+from federation.server.billing.feed.tables import FeedPosition, FeedRow, region_feed
+from intertie.billing.charges.closing import Issuer
+from intertie.billing.reports.feed import (
+    PAGE_ENTRIES,
+    PAYLOAD_TYPE,
+    FeedEntryKind,
+    FeedEvent,
+    page_payload,
+)
+from intertie.errors import IntertieError, Reason, error, invalid
+
+MAX_PAGE_BYTES = 1 << 20
+"""Labels can make entries large. This keeps a page well below gRPC's message limit."""
+_CURSOR = re.compile(r"([!-~]{1,400})#([0-9]{1,18})\.([0-9]{1,14})\.([0-9]{1,14})")
+_IF_RESTORED = (
+    "If the federation's store was restored with other tools, start its new generation "
+    "(docs/operate/runbooks.md#a-restored-store), and keep the cursor. "
+)
+_START_AGAIN = "Otherwise discard your copy of the feed, and read it again without a cursor."
+
+
+class FeedReader:
+    """Reads one feed. `feed` is its name, such as `payer_feed("acme")`."""
+
+    def __init__(self, publisher: FeedPublisher, issuer: Issuer, feed: str) -> None:
+        self._publisher = publisher
+        self._tables = publisher.tables
+        self._issuer = issuer
+        self._feed = feed
+        self._source = f"intertie://{issuer.name}/{feed}"
+
+    async def pages(
+        self, cursor: str, *, follow: bool = False, skip_expired: bool = False
+    ) -> AsyncIterator[tuple[bytes, str]]:
+        """Yield the envelope of each page after a cursor, and the cursor after that page.
+
+        A page is read when the previous one is taken, so a slow reader needs no buffer.
+
+        Raises:
+            IntertieError: INVALID_FIELD, OFFSET_MISMATCH, CURSOR_EXPIRED or LOG_FORK, as described
+                in feed_service.proto.
+        """
+        at = self._parse(cursor) if cursor else FeedPosition()
+        if skip_expired and not cursor:
+            at, _ = await self._tables.bounds(self._feed)
+        while True:
+            appended = self._publisher.appended
+            rows = await self._rows_after(at)
+            if rows is None:
+                lost = at
+                at = await self._last_shared(lost)
+                yield self._sign([self._void(at, lost)]), self._format(at)
+            elif rows:
+                envelope, at = self.page(rows)
+                yield envelope, self._format(at)
+            elif follow:
+                await appended.wait()
+            else:
+                return
+
+    def page(self, rows: Sequence[FeedRow]) -> tuple[bytes, FeedPosition]:
+        """Sign as many rows as fit into a page. Return the envelope and the last position in it."""
+        with_labels = not self._feed.startswith(region_feed(""))
+        lines = []
+        size = 0
+        for row in rows:
+            at = row.position
+            data = entry_data(row.entry, self._issuer.name, with_labels=with_labels)
+            kind = row.entry.kind
+            event = cloud_event(self._source, row.id, at.sequence, kind, at.created_ms, data)
+            lines.append(page_payload([event]))
+            size += len(lines[-1])
+            if size > MAX_PAGE_BYTES:
+                break
+        return self._issuer.signer.sign(PAYLOAD_TYPE, b"".join(lines)), at
+
+    async def _rows_after(self, at: FeedPosition) -> list[FeedRow] | None:
+        """Return the next entries, or None if `at` is not a position of this history."""
+        rows = await self._tables.rows(self._feed, at.sequence, PAGE_ENTRIES + 1)
+        if rows and rows[0].position == at:
+            return rows[1:]
+        # The bounds are read second, so they include an expiry that has removed rows just now.
+        expired, _ = await self._tables.bounds(self._feed)
+        if at.sequence < expired.sequence:
+            raise self._expired(at, expired)
+        return rows[:PAGE_ENTRIES] if at == expired else None
+
+    async def _last_shared(self, lost: FeedPosition) -> FeedPosition:
+        """Return the last position that a reader whose cursor is not in this history shares."""
+        state = await self._tables.state()
+        shared = await self._tables.last_before(self._feed, lost)
+        expired, size = await self._tables.bounds(self._feed)
+        is_restored = lost.series < self._publisher.restored_ms()
+        if not is_restored and lost.sequence > size:
+            message = f"cursor: it is at entry {lost.sequence}, but {self._source} has {size}."
+            raise error(Reason.OFFSET_MISMATCH, message, remedy=_IF_RESTORED + _START_AGAIN)
+        if shared is None and (expired.series > lost.series or expired.created_ms > lost.created_ms):
+            raise self._expired(FeedPosition(), expired)
+        shared = shared or expired
+        # An unknown series began with the restore of another backup. Its entries are not
+        # comparable with ours by their time.
+        is_known = lost.series in (state.series if state else (0,))
+        if not is_restored or not is_known or shared.sequence >= lost.sequence:
+            message = f"cursor: its entry {lost.sequence} is of another history of {self._source}."
+            raise error(Reason.LOG_FORK, message, remedy=_IF_RESTORED + _START_AGAIN)
+        return shared
+
+    def _void(self, shared: FeedPosition, lost: FeedPosition) -> FeedEvent:
+        restored_ms = self._publisher.restored_ms()
+        data = {
+            "ChargeDescription": "A restore has lost the entries after this sequence",
+            "x_LostUntil": rfc3339(lost.created_ms),
+        }
+        id_ = f"void-{restored_ms}-{shared.sequence}-{lost.created_ms}"
+        kind = FeedEntryKind.VOID
+        return cloud_event(self._source, id_, shared.sequence, kind, restored_ms, data)
+
+    def _sign(self, events: Sequence[FeedEvent]) -> bytes:
+        return self._issuer.signer.sign(PAYLOAD_TYPE, page_payload(events))
+
+    def _expired(self, at: FeedPosition, expired: FeedPosition) -> IntertieError:
+        return error(
+            Reason.CURSOR_EXPIRED,
+            f"cursor: entries {at.sequence + 1} to {expired.sequence} of {self._source} have "
+            f"expired. They were published up to {rfc3339(expired.created_ms)}.",
+            remedy="Take their amounts from the invoices (intertie bill invoice), or from feed/ in "
+            "the federation's archive. Then read with a new cursor file and --skip-expired.",
+        )
+
+    def _format(self, at: FeedPosition) -> str:
+        return f"{self._source}#{at.sequence}.{at.series}.{at.created_ms}"
+
+    def _parse(self, cursor: str) -> FeedPosition:
+        match = _CURSOR.fullmatch(cursor)
+        if match is None:
+            remedy = "Pass the cursor of the last page unchanged."
+            raise invalid("cursor", f"{cursor[:80]!r} is not a cursor of a feed", remedy=remedy)
+        if match[1] != self._source:
+            remedy = "Read with the identity, payer and region that the cursor was issued for."
+            raise invalid("cursor", f"belongs to {match[1]}, not to {self._source}", remedy=remedy)
+        return FeedPosition(int(match[2]), int(match[3]), int(match[4]))
