@@ -683,7 +683,14 @@ class Application(BaseApplication):
         charges = billing.store
         expiry = FeedExpiry(billing.feed, billing.issuer, self._clock, self.config.retention.feed)
         archiver = Archiver(
-            self._archive, mirror, origins, grants, prices, charges, expiry, lambda: commit_loop.heads
+            self._archive,
+            mirror,
+            origins,
+            grants,
+            prices,
+            charges,
+            expiry,
+            lambda: commit_loop.heads,
         )
         snapshots = FederationSnapshots(commit_loop, tasks, self._clock)
         return ServiceDeps(

@@ -2,12 +2,17 @@
 
 import csv
 import io
+import json
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from typer.testing import Result
+
 from federation.adapters.keys import load_keys
+from federation.adapters.restore.new_generation import start_generation
 from federation.config import Config
 from federation.domain.rows import DONE
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
@@ -16,6 +21,8 @@ from intertie.base.codec import encode
 from intertie.base.interfaces import Put, ShardCommit, Store
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.metering.observation import RunObservation
+from intertie.billing.pricing.invoice import Invoice
+from intertie.billing.reports.feed import FeedEvent
 from intertie.model.days import day_of
 from intertie.model.names import order_of_id, shard_of_id
 from intertie.model.states import Outcome, RunState, TaskState
@@ -25,10 +32,13 @@ from serverlib.config import load
 from serverlib.store.open import open_store
 from tests.support.cli_harness import BackgroundLoop, CliHarness
 from tests.support.federation_harness import FederationHarness, make_spec
+from tests.support.feed import assert_adds_up
 from tests.support.month import DAY_MS, DOMAIN, MINUTE_MS, Month, Tamper
 from tests.support.pki import federation_pki
+from tests.support.waiting import eventually
 
 BILLING = "billing/bob"
+READER = "billing-reader/erp"
 TEAMS = ("=1+1", "+cmd|' /C calc'!A0", 'a, "b"', "@研究")
 SETTLEMENT = {
     "settlement.fee_percent": "7.5",
@@ -122,6 +132,57 @@ class BilledMonth:
 
     def close_month(self) -> None:
         self.harness.ok("bill", "close", self.month.period, identity=BILLING)
+
+    async def back_up(self, path: Path) -> None:
+        """Copy the state. `path` is that of `billed_month`."""
+        await self.servers.close()
+        shutil.copytree(path / "state", path / "backup")
+        await self.start()
+
+    async def restore(self, path: Path, *, new_generation: bool = True) -> None:
+        """Go back to the state of `back_up`."""
+        clock = SystemClock()
+        await self.servers.close()
+        shutil.rmtree(path / "state")
+        shutil.copytree(path / "backup", path / "state")
+        if new_generation:
+            await self.start_generation(path)
+            second = clock.now().utc_ms // 1000
+            await eventually(lambda: clock.now().utc_ms // 1000 > second, what="the next second")
+        else:
+            await self.start()
+
+    async def start_generation(self, path: Path) -> None:
+        """Declare that the store was restored."""
+        await self.servers.close()
+        store = open_store(f"sqlite:///{path}/state/store.sqlite")
+        await start_generation(store, SystemClock(), "root", "test")
+        await store.close()
+        await self.start()
+
+    def read_feed(self, path: Path, *arguments: str, identity: str = READER) -> Result:
+        """Run `intertie bill feed` into feed.jsonl of a directory."""
+        path.mkdir(exist_ok=True)
+        files = (f"--cursor={path}/feed.cursor", f"--out={path}/feed.jsonl")
+        return self.harness.cli("bill", "feed", *files, *arguments, identity=identity)
+
+    def feed(self, path: Path, *arguments: str, identity: str = READER) -> list[FeedEvent]:
+        """Continue the copy of the feed in a directory, and return all of its events."""
+        result = self.read_feed(path, *arguments, identity=identity)
+        assert result.exit_code == 0, result.stderr
+        return [json.loads(line) for line in (path / "feed.jsonl").read_text().splitlines()]
+
+    def invoices(self) -> list[Invoice]:
+        async def pull() -> list[Invoice]:
+            async with self.harness.client(READER) as client:
+                return [each async for each, _ in client.metering.invoices()]
+
+        return self.harness.background.run(pull())
+
+    def assert_feed_adds_up(self, path: Path) -> None:
+        """Continue the copy of the feed, and compare it with all invoices."""
+        assert_adds_up(self.feed(path), self.invoices())
+        self.harness.ok("bill", "verify", str(path / "feed.jsonl"), identity=READER)
 
 
 @contextmanager

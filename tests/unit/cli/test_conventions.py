@@ -17,6 +17,7 @@ from intertie.cli.help import help_rows
 DEVELOPMENT = ("dev",)
 WITHOUT_RESULT = {
     *("task logs", "task exec", "task ssh", "service logs"),  # the task's own output
+    "bill feed",  # always CloudEvents
     *("server federation serve", "server federation restore", "server region serve"),
     *("server agent serve", "server agent pause", "server agent resume"),
 }

@@ -97,6 +97,7 @@ def test_billing_reads_metering_and_nothing_else() -> None:
     services = {method.split("/")[1] for method in allowed}
     assert services == {
         "intertie.api.metering.v1.DisputeService",
+        "intertie.api.metering.v1.FeedService",
         "intertie.api.metering.v1.MeteringService",
         "intertie.api.metering.v1.ReportService",
         "intertie.api.federation.v1.AccountService",

@@ -11,6 +11,7 @@ import typer
 from intertie.base.clock import SystemClock
 from intertie.cli import accounts
 from intertie.cli.billing import disputes, metering, reports, tariff
+from intertie.cli.billing.feed import feed
 from intertie.cli.billing.invoices import close, import_invoices, invoice
 from intertie.cli.billing.verify import verify
 from intertie.cli.clients import call_api, open_client
@@ -37,7 +38,7 @@ app = typer.Typer(
 )
 
 
-for _command in (close, invoice, verify):
+for _command in (close, feed, invoice, verify):
     app.command()(_command)
 app.command("import")(import_invoices)
 

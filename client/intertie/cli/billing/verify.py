@@ -1,12 +1,12 @@
-"""`intertie bill verify`: offline verification of an invoice, of logs or of a receipt.
+"""`intertie bill verify`: offline verification of an invoice, a feed, logs or a receipt.
 
 Each finding has a reason code (docs/reference/errors.md). The exit code is 1 if verification fails.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, NoReturn
 
 import typer
 from msgspec import to_builtins
@@ -30,6 +30,7 @@ from intertie.cli.printing import (
     print_json_line,
     print_lines,
     print_notice,
+    print_status,
     print_structured,
     print_table,
     print_text,
@@ -41,6 +42,7 @@ from intertie.model.units import parse_millis
 from intertie.sdk.metering.directory import TRUST, LogDirectory, list_logs, read_file
 from intertie.sdk.metering.grants import KEYS, load_grants, read_keys
 from intertie.sdk.metering.invoices import InvoiceVerifier, read_invoice
+from intertie.sdk.metering.saved_feed import FeedVerifier, is_saved_feed
 
 _MAX_PRINTED_FINDINGS = 20
 
@@ -66,11 +68,18 @@ class Verified:
 def verify(
     path: Annotated[
         Path,
-        typer.Argument(metavar="PATH", help="An invoice, a receipt, or pulled or archived logs."),
+        typer.Argument(metavar="PATH", help="An invoice, a saved feed, a receipt, or logs."),
     ],
     logs: Annotated[
-        Path | None, typer.Option(metavar="DIR", help="The logs behind the invoice.")
+        Path | None, typer.Option(metavar="DIR", help="The logs behind the invoice or feed.")
     ] = None,
+    invoices: Annotated[
+        list[Path] | None,
+        typer.Option("--invoice", metavar="FILE", help="Compare the feed with it. Repeatable."),
+    ] = None,
+    skip_expired: Annotated[
+        bool, typer.Option("--skip-expired", help="Accept a feed that starts after entry 1.")
+    ] = False,
     policy: Annotated[
         Path | None,
         typer.Option("--trust", metavar="FILE", help="Trust file. Default: that of --logs."),
@@ -90,16 +99,26 @@ def verify(
     ] = None,
     output: Output = Format.TABLE,
 ) -> None:
-    """Verify an invoice, metering logs or a receipt offline. Exits with 1 if that fails.
+    """Verify an invoice, a feed, metering logs or a receipt offline. Exits with 1 if that fails.
 
     An invoice from `bill invoice NUMBER -o json` is recomputed from the logs, grants and tariffs.
+    A file from `bill feed` must be signed, have no gap, and agree with --logs and each --invoice.
     In logs from `bill metering pull`, the signatures, completeness, records and grant caps are
     checked. A receipt must prove that its record is included in a trusted log.
 
     Example: intertie bill verify invoice.json --logs ./logs
 
+    Example: intertie bill verify feed.jsonl --logs ./logs --invoice invoice.json
+
     Example: intertie bill verify ./logs --trust ./logs/trust.policy
     """
+    if is_saved_feed(path):
+        _refuse_options("a feed", max_age=max_age, line=line)
+        verifier = FeedVerifier(
+            path, read_keys(grant_keys or (logs or path.parent) / KEYS), skip_expired=skip_expired
+        )
+        _verify_feed(verifier, invoices or [], logs, policy, output)
+    _refuse_options(f"{path}, which is not a feed", invoice=invoices, skip_expired=skip_expired)
     if path.is_dir():
         _refuse_options("logs", logs=logs, line=line)
         _verify_logs(path, _trust(policy), grant_keys, max_age, output)
@@ -146,6 +165,54 @@ def _verify_invoice(verifier: InvoiceVerifier, line: int | None, output: Format)
     else:
         confirmed = f"OK: {of.number} matches the logs; its total is {of.total} {of.currency}"
         print_text([*verdict.refused, *verdict.errors, "NOT OK" if verdict.errors else confirmed])
+    raise typer.Exit(Exit.ERROR if verdict.errors else Exit.OK)
+
+
+def _verify_feed(
+    verifier: FeedVerifier,
+    files: Sequence[Path],
+    logs: Path | None,
+    policy: Path | None,
+    output: Format,
+) -> NoReturn:
+    """Verify a feed. With logs, each invoice that it must agree with is also recomputed."""
+    verifier.invoices = [read_invoice(file, verifier.keys) for file in files]
+    if should_show_progress():
+        verifier.on_progress = lambda sequence: print_status(f"entry {sequence}")
+    errors = []
+    if logs is None:
+        _refuse_options("a feed without --logs", trust=policy)
+    else:
+        trust = _trust(policy or logs / TRUST)
+        verifier.logs = (logs, trust)
+        for invoice in verifier.invoices:
+            recomputed = run(InvoiceVerifier(invoice, logs, trust, verifier.keys).verify())
+            errors += [f"{invoice.number}: {problem}" for problem in recomputed.errors]
+    verdict = verifier.verify()
+    verdict.errors += errors
+    compared = [invoice.number for invoice in verifier.invoices]
+    if output.is_structured:
+        checked = {"logs_checked": logs is not None, "invoices_checked": compared}
+        print_structured({"ok": not verdict.errors, **to_builtins(verdict), **checked}, output)
+    elif verdict.errors:
+        more = len(verdict.errors) - _MAX_PRINTED_FINDINGS
+        rest = [f"... and {more} more; -o json lists them"] if more > 0 else []
+        print_text([*verdict.errors[:_MAX_PRINTED_FINDINGS], *rest, "NOT OK"])
+    else:
+        print_fields(
+            [
+                ("feed", verdict.source),
+                ("closes", f"{len(verdict.closes)}, each the sum of its entries"),
+                ("incomplete", ", ".join(verdict.incomplete)),
+                ("without a close", f"{verdict.open_entries} entries"),
+                ("voided", f"{verdict.voided} entries" if verdict.voided else ""),
+                ("logs", "have the cited records" if logs else "not checked; pass --logs"),
+                ("invoices", ", ".join(compared) or "not checked; pass --invoice"),
+            ]
+        )
+        print_lines(
+            ["", f"OK: entries {verdict.first} to {verdict.last} are signed, without a gap"]
+        )
     raise typer.Exit(Exit.ERROR if verdict.errors else Exit.OK)
 
 

@@ -3,14 +3,17 @@
 Responses are untrusted. `pull_log` verifies the log, and `intertie.billing.metering` the rest.
 """
 
+import math
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from intertie.api.metering.v1 import dispute_service_pb2 as dispute_pb
+from intertie.api.metering.v1 import feed_service_pb2 as feed_pb
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.dispute_service_pb2_grpc import DisputeServiceStub
+from intertie.api.metering.v1.feed_service_pb2_grpc import FeedServiceStub
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.billing.metering import canonical
 from intertie.billing.metering.dsse import StatementKey, open_envelope, payload_of
@@ -84,7 +87,7 @@ class PublishedPrices:
 
 
 class MeteringClient:
-    """Calls MeteringService and DisputeService. The caller owns and closes the connection."""
+    """Calls MeteringService, FeedService and DisputeService. The caller owns the connection."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -237,6 +240,35 @@ class MeteringClient:
                 if response.last:
                     yield decode_invoice(payload_of(envelope)), envelope
                     envelope = b""
+
+    async def feed(
+        self,
+        cursor: str = "",
+        *,
+        payer: str = "",
+        region: str = "",
+        follow: bool = False,
+        skip_expired: bool = False,
+    ) -> AsyncGenerator[tuple[bytes, str], None]:
+        """Yield each page of the charge feed as an unverified envelope, with the cursor after it.
+
+        It resumes after a disconnect, and with `follow` it never gives up. `ReadFeedRequest` in
+        feed_service.proto describes the arguments, and `ReadFeed` the errors.
+        """
+
+        def reopen() -> AsyncGenerator[feed_pb.ReadFeedResponse, None]:
+            request = feed_pb.ReadFeedRequest(
+                cursor=cursor, payer=payer, region=region, follow=follow, skip_expired=skip_expired
+            )
+            return self._connection.stream(FeedServiceStub, "ReadFeed", request)
+
+        pages = self._connection.resumable_stream(
+            reopen, endless=follow, is_brief=True, reconnect_timeout_s=math.inf if follow else None
+        )
+        async with aclosing(pages):
+            async for page in pages:
+                cursor = page.cursor
+                yield page.envelope, page.cursor
 
     async def dispute(self, task: str, reason: str, region: str = "") -> list[Dispute]:
         """Dispute the charge of a task, given by ID, with one region or all that have charged."""

@@ -41,6 +41,7 @@ class LogDirectory:
         if problem_text := relative_path_error(origin):
             raise invalid("origin", problem_text)
         self.origin = origin
+        self.directory = directory
         self.path = directory / origin
         self._bundle: list[Leaf] = []
         self._next = 0

@@ -116,7 +116,7 @@ class InvoiceVerifier:
         errors = [
             f"region {region}: {problem}"
             for region, root in close.logs.items()
-            if (problem := self._check_log(self._log(region), root))
+            if (problem := check_log(self._log(region), self.trust, root))
         ]
         if errors:
             return InvoiceVerdict(errors)
@@ -141,22 +141,6 @@ class InvoiceVerifier:
     def _log(self, region: str) -> LogDirectory:
         return LogDirectory(self.directory, f"{self.invoice.issuer}/region/{region}/metering")
 
-    def _check_log(self, log: LogDirectory, cited: LogRoot) -> str:
-        """Return why a log is not the cosigned one that the invoice cites, or ""."""
-        try:
-            opened = check_head(log.checkpoint(), self.trust, Cursor.start(log.origin))
-            size, hashes = opened.checkpoint.size, map(hash_of, log.leaves())
-            if size < cited.size:
-                return f"the log has {size} of the invoice's {cited.size} entries; pull it again"
-            tree = CompactRange().extend(islice(hashes, cited.size))
-            check_root(Cursor(log.origin, tree.extend(islice(hashes, size - cited.size))), opened)
-        except MeteringError as exc:
-            return f"{exc.code.value}: {exc.message}"
-        except IntertieError as exc:
-            return f"{exc.message} Pull the log: intertie bill metering pull {self.directory}"
-        is_same = tree.root().hex() == cited.root
-        return "" if is_same else "fork: the invoice cites another history of this log"
-
     async def _rate(self, store: ChargeStore, close: PeriodClose) -> None:
         async def find(digest: str) -> RunObservation | None:
             observed = load_grant(self.directory, digest, self.keys)
@@ -175,6 +159,23 @@ class InvoiceVerifier:
                 tree = await rater.rate(region, tree, batch)
                 self.on_progress(region, tree.size, root.size)
         await rater.recheck()
+
+
+def check_log(log: LogDirectory, trust: Trust, cited: LogRoot) -> str:
+    """Return why a log is not the cosigned one that the invoice cites, or ""."""
+    try:
+        opened = check_head(log.checkpoint(), trust, Cursor.start(log.origin))
+        size, hashes = opened.checkpoint.size, map(hash_of, log.leaves())
+        if size < cited.size:
+            return f"the log has {size} of the invoice's {cited.size} entries; pull it again"
+        tree = CompactRange().extend(islice(hashes, cited.size))
+        check_root(Cursor(log.origin, tree.extend(islice(hashes, size - cited.size))), opened)
+    except MeteringError as exc:
+        return f"{exc.code.value}: {exc.message}"
+    except IntertieError as exc:
+        return f"{exc.message} Pull the log: intertie bill metering pull {log.directory}"
+    is_same = tree.root().hex() == cited.root
+    return "" if is_same else "fork: the invoice cites another history of this log"
 
 
 def _only_marked(leaf: Leaf, mark: bytes) -> Leaf:

@@ -8,7 +8,6 @@ from federation.server.billing.feed.reader import FeedReader
 from federation.server.billing.feed.tables import FEDERATION_FEED, FeedRow
 from intertie.base.interfaces import Clock
 from intertie.billing.charges.closing import Issuer
-from intertie.billing.charges.store import ChargeStore
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.pricing.invoice import PeriodClose, serial_of
 from intertie.billing.reports.feed import FeedEntryKind, saved_page
@@ -26,11 +25,7 @@ class FeedExpiry:
     """
 
     def __init__(
-        self,
-        publisher: FeedPublisher,
-        issuer: Issuer,
-        clock: Clock,
-        retention_ms: int
+        self, publisher: FeedPublisher, issuer: Issuer, clock: Clock, retention_ms: int
     ) -> None:
         self._store = publisher.store
         self._tables = publisher.tables
@@ -64,9 +59,8 @@ class FeedExpiry:
             envelope, last = self._reader.page(rows)
             first = rows[0].position.sequence
             files = [(f"feed/{first:020}.jsonl", saved_page(payload_of(envelope), envelope))]
-            for row in rows:
-                if row.entry.kind is FeedEntryKind.CLOSE:
-                    files.append(await self._invoice_file(row.entry.columns["InvoiceId"]))
+            closes = [row.entry for row in rows if row.entry.kind is FeedEntryKind.CLOSE]
+            files += [await self._invoice_file(each.columns["InvoiceId"]) for each in closes]
             await archive.put(files)
             await self._tables.expire(last.sequence)
             count += last.sequence - first + 1

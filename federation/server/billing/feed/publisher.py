@@ -44,9 +44,7 @@ class FeedPublisher:
         appended: Set and replaced after each commit with entries.
     """
 
-    def __init__(
-        self, store: ChargeStore, clock: Clock, restored_ms: Callable[[], int]
-    ) -> None:
+    def __init__(self, store: ChargeStore, clock: Clock, restored_ms: Callable[[], int]) -> None:
         self.tables = FeedTables(store.database)
         self.restored_ms = restored_ms
         self.appended = asyncio.Event()
@@ -56,9 +54,7 @@ class FeedPublisher:
         self._sizes: dict[str, int] = {}
 
     @classmethod
-    def attach(
-        cls, store: ChargeStore, clock: Clock, restored_ms: Callable[[], int]
-    ) -> Self:
+    def attach(cls, store: ChargeStore, clock: Clock, restored_ms: Callable[[], int]) -> Self:
         """Create a publisher, and pass the store's commits through it."""
         publisher = store.publisher = cls(store, clock, restored_ms)
         return publisher
@@ -130,7 +126,9 @@ class FeedPublisher:
             self.appended = asyncio.Event()
         return state
 
-    async def _entries(self, charges: Iterable[Charge], documents: Sequence[Invoice]) -> list[_Sold]:
+    async def _entries(
+        self, charges: Iterable[Charge], documents: Sequence[Invoice]
+    ) -> list[_Sold]:
         billed = [c for c in charges if c.kind in BILLED and (c.quantity or c.pricing_nanos)]
         billed = await self._with_log_ranges(billed)
         entries = [(charge_entry(c), c.region) for c in billed if c.part > 0]
@@ -142,7 +140,7 @@ class FeedPublisher:
         return entries
 
     async def _with_log_ranges(self, charges: Sequence[Charge]) -> list[Charge]:
-        """Give a charge without records, such as a credit, the range of the usage that it alters."""
+        """Give a charge without records, such as a credit, the range of the usage it alters."""
         ranges: dict[object, list[tuple[int, int]]] = {}
         for charge in charges:
             key = _usage_key(charge)

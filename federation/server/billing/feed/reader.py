@@ -106,7 +106,9 @@ class FeedReader:
         if not is_restored and lost.sequence > size:
             message = f"cursor: it is at entry {lost.sequence}, but {self._source} has {size}."
             raise error(Reason.OFFSET_MISMATCH, message, remedy=_IF_RESTORED + _START_AGAIN)
-        if shared is None and (expired.series > lost.series or expired.created_ms > lost.created_ms):
+        if shared is None and (
+            expired.series > lost.series or expired.created_ms > lost.created_ms
+        ):
             raise self._expired(FeedPosition(), expired)
         shared = shared or expired
         # An unknown series began with the restore of another backup. Its entries are not

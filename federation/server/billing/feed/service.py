@@ -60,5 +60,5 @@ class FeedServicer(pb_grpc.FeedServiceServicer):
         if not request.region:
             return FEDERATION_FEED
         if request.region not in self._origins.regions:
-            raise region_not_found(request.region[:80])
+            raise region_not_found(request.region[:80], self._origins.regions)
         return region_feed(request.region)

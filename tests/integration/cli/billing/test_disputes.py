@@ -1,7 +1,6 @@
 """Disputes, credit notes and restores on a real federation, through the CLI."""
 
 import json
-import shutil
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -11,14 +10,11 @@ from typing import Any
 
 import pytest
 
-from federation.adapters.restore.new_generation import start_generation
 from federation.server import notifications
-from intertie.base.clock import SystemClock
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.pricing.invoice import Invoice
 from intertie.errors import IntertieError
 from intertie.model.days import day_of, month_after
-from serverlib.store.open import open_store
 from tests.support.billed_month import BILLING, BilledMonth, billed_month, last_month
 from tests.support.cli_harness import BackgroundLoop
 from tests.support.inboxes import open_inboxes
@@ -185,25 +181,6 @@ async def _assert_documents_follow_schemas(billed: BilledMonth) -> None:
         assert_follows_schema("record", leaf)
 
 
-async def _back_up(billed: BilledMonth, path: Path) -> None:
-    await billed.servers.close()
-    shutil.copytree(path / "state", path / "backup")
-    await billed.start()
-
-
-async def _restore(billed: BilledMonth, path: Path) -> None:
-    clock = SystemClock()
-    await billed.servers.close()
-    shutil.rmtree(path / "state")
-    shutil.copytree(path / "backup", path / "state")
-    store = open_store(f"sqlite:///{path}/state/store.sqlite")
-    generation = await start_generation(store, clock, "root", "test")
-    await store.close()
-    await billed.start()
-    second = generation.since_ms // 1000
-    await eventually(lambda: clock.now().utc_ms // 1000 > second, what="the next second")
-
-
 def test_lost_documents_are_imported_and_nothing_is_billed_twice(
     billed: BilledMonth, tmp_path: Path, background: BackgroundLoop
 ) -> None:
@@ -227,16 +204,17 @@ def test_lost_documents_are_imported_and_nothing_is_billed_twice(
     month = billed.month
     leaves = list(month.leaves("eu"))
     credit = ("credit", month.observation(0).grant.task, "--amount=1EUR", "--reason=slow")
-    background.run(_back_up(billed, tmp_path))
+    background.run(billed.back_up(tmp_path))
     bill(*credit)
     billed.close_month()
     background.run(publish_corrections(1))
     bill("close", "--early")
     bill("credit", "--payer=acme", "--amount=5EUR", "--reason=outage")
     files = save_all()
+    billed.assert_feed_adds_up(tmp_path)
     settlement = billed.rows("settlement")
 
-    background.run(_restore(billed, tmp_path))
+    background.run(billed.restore(tmp_path))
     assert "restored" in billed.harness.cli("bill", *credit, identity=EU).stderr
     assert "without a gap" in refusal(files[1])
     forged = json.loads(Path(files[0]).read_text())
@@ -246,6 +224,7 @@ def test_lost_documents_are_imported_and_nothing_is_billed_twice(
     (tmp_path / "forged").write_text(json.dumps(forged))
     assert "has signed" in refusal(str(tmp_path / "forged"))
     bill("import", *files[:3])
+    billed.assert_feed_adds_up(tmp_path)
     assert "has not sent again" in refusal(files[3])
     background.run(publish_corrections(2))  # The second one is on no invoice yet.
     bill("import", *reversed(files))
@@ -258,13 +237,19 @@ def test_lost_documents_are_imported_and_nothing_is_billed_twice(
     assert bill("reconcile")["rows"] == []
     bill("metering", "pull", str(tmp_path / "logs"))
     assert bill("verify", save_all()[-1], "--logs", str(tmp_path / "logs"))["ok"]
+    billed.assert_feed_adds_up(tmp_path)
 
-    background.run(_restore(billed, tmp_path))
+    background.run(billed.restore(tmp_path))
     bill("import", *files[:2])
     assert [each["payer"] for each in bill("close", month.period)["invoices"]] == ["beta"]
     assert "is void" in refusal(files[2])
     assert billed.rows("settlement") == settlement
     billed.harness.ok("bill", *credit[:2], "--reason=the rest", identity=EU)
+    # The reader has entries from after the first restore, which this backup does not know.
+    assert "another history" in billed.read_feed(tmp_path).stderr
+    for name in ("feed.cursor", "feed.jsonl"):
+        (tmp_path / name).unlink()
+    billed.assert_feed_adds_up(tmp_path)
 
 
 def test_restoring_one_backup_twice_reuses_no_number_and_hides_no_invoice(
@@ -277,11 +262,11 @@ def test_restoring_one_backup_twice_reuses_no_number_and_hides_no_invoice(
     billed.harness.ok(
         "bill", "credit", "--payer=acme", "--amount=1EUR", "--reason=a", identity=BILLING
     )
-    background.run(_back_up(billed, tmp_path))
+    background.run(billed.back_up(tmp_path))
     billed.close_month()
     seen = background.run(pull(0))
     for _ in range(2):
-        background.run(_restore(billed, tmp_path))
+        background.run(billed.restore(tmp_path))
         assert background.run(pull(seen[-1].serial)) == []
         billed.close_month()
         seen += background.run(pull(seen[-1].serial))

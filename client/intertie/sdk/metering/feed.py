@@ -1,0 +1,172 @@
+"""Copies the charge feed from a cursor file, as CloudEvents in JSON Lines.
+
+A page is stored in the cursor file before it is written. So the cursor covers every entry that
+anybody may have seen, and the federation voids all of those that a restore loses. After a crash,
+the next run completes that same page.
+"""
+
+import fcntl
+import os
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import msgspec
+
+from intertie.base.codec import encode
+from intertie.base.values import Value, changed
+from intertie.billing.metering.dsse import StatementKey, open_envelope
+from intertie.billing.reports.feed import PAYLOAD_TYPE, FeedEntryKind, saved_page
+from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.identity.files import open_lock_file, write_private
+
+
+class _EventHead(Value, frozen=True):
+    source: str
+    sequence: str
+    type: str
+
+
+class FeedProgress(Value, frozen=True):
+    """The content of a cursor file.
+
+    Attributes:
+        cursor: The federation's cursor after the last page.
+        source: The name of the feed.
+        sequence: The number of the last entry.
+        pending: The last page, until it is completely written.
+        offset: The size of the output file before that page.
+    """
+
+    cursor: str = ""
+    source: str = ""
+    sequence: int = 0
+    pending: str = ""
+    offset: int = 0
+
+
+_decode_heads = msgspec.json.Decoder(_EventHead).decode_lines
+
+
+class FeedCopy:
+    """Verifies pages, and writes each once. Create it with `open_feed_copy`."""
+
+    def __init__(self, cursor_file: Path, out: Path | Callable[[bytes], None]) -> None:
+        self._cursor_file = cursor_file
+        self._out = out
+        self.progress = _read_progress(cursor_file)
+        if not self.progress.cursor and self._size():
+            remedy = "Pass the cursor file that belongs to it, or write to a new file."
+            raise invalid("--out", f"{out} has entries, but {cursor_file} is new", remedy=remedy)
+
+    def add(
+        self, envelope: bytes, cursor: str, keys: Sequence[StatementKey], *, skip_expired: bool
+    ) -> range:
+        """Write a page, and return the sequence numbers of the earlier entries that it voids.
+
+        Raises:
+            IntertieError: GRANT_INVALID if none of `keys` has signed it. OFFSET_MISMATCH if it does
+                not continue the copy.
+        """
+        payload = open_envelope(envelope, PAYLOAD_TYPE, keys)
+        events = _decode_heads(payload)
+        source = self.progress.source or events[0].source
+        sequence = self.progress.sequence
+        if skip_expired and not self.progress.cursor:
+            sequence = int(events[0].sequence) - 1
+        for event in events:
+            is_void = event.type == FeedEntryKind.VOID.event_type
+            fits = (
+                int(event.sequence) < sequence if is_void else int(event.sequence) == sequence + 1
+            )
+            if event.source != source or not fits:
+                raise error(
+                    Reason.OFFSET_MISMATCH,
+                    f"Entry {int(event.sequence)} of {event.source} does not follow entry "
+                    f"{sequence} of {source}.",
+                    remedy=f"If nobody has edited {self._cursor_file}, do not trust this server.",
+                )
+            sequence = int(event.sequence)
+        voided = range(sequence + 1, self.progress.sequence + 1)
+        lines = saved_page(payload, envelope).decode()
+        self._save(FeedProgress(cursor, source, sequence, lines, self._size()))
+        self.write_pending()
+        return voided
+
+    def write_pending(self) -> None:
+        """Write the stored page. A file gets only the part that it lacks."""
+        page = self.progress.pending.encode()
+        if not page:
+            return
+        if isinstance(self._out, Path):
+            with self._out.open("a+b") as file:
+                file.seek(self.progress.offset)
+                written = file.read()
+                file.write(page.removeprefix(written))
+                file.flush()
+                os.fsync(file.fileno())
+        else:
+            self._out(page)
+        self._save(changed(self.progress, pending="", offset=0))
+
+    def _size(self) -> int:
+        return self._out.stat().st_size if isinstance(self._out, Path) and self._out.exists() else 0
+
+    def _save(self, progress: FeedProgress) -> None:
+        write_private(self._cursor_file, encode(progress) + b"\n")
+        # Otherwise a power failure could keep the output, and bring back the previous cursor.
+        directory = os.open(self._cursor_file.parent, os.O_RDONLY)
+        try:
+            os.fsync(directory)
+        finally:
+            os.close(directory)
+        self.progress = progress
+
+
+@contextmanager
+def open_feed_copy(cursor_file: Path, out: Path | Callable[[bytes], None]) -> Iterator[FeedCopy]:
+    """Lock a cursor file, and complete the page that a crash has interrupted.
+
+    Args:
+        cursor_file: It is created with the first page.
+        out: The file to append to, which gets each entry exactly once. Or a function that receives
+            the lines of each page, and after a crash may receive the last page again.
+
+    Raises:
+        IntertieError: WRONG_STATE if another process uses the cursor file. INVALID_FIELD if it is
+            damaged, or is new although `out` has entries.
+    """
+    if not cursor_file.parent.is_dir():
+        raise invalid("--cursor", f"{cursor_file.parent} is not a directory", remedy="Create it.")
+    if isinstance(out, Path) and not out.parent.is_dir():
+        raise invalid("--out", f"{out.parent} is not a directory", remedy="Create it.")
+    lock = open_lock_file(cursor_file.with_name(f".{cursor_file.name}.lock"))
+    try:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            message = f"Another process is reading the feed with {cursor_file}."
+            remedy = "Stop it, or use another cursor file."
+            raise error(Reason.WRONG_STATE, message, remedy=remedy) from None
+        copy = FeedCopy(cursor_file, out)
+        copy.write_pending()
+        yield copy
+    finally:
+        os.close(lock)
+
+
+def _read_progress(path: Path) -> FeedProgress:
+    try:
+        progress = msgspec.json.decode(path.read_bytes(), type=FeedProgress)
+    except FileNotFoundError:
+        return FeedProgress()
+    except (msgspec.MsgspecError, IsADirectoryError):
+        raise _not_a_cursor(path) from None
+    if not progress.cursor:
+        raise _not_a_cursor(path)
+    return progress
+
+
+def _not_a_cursor(path: Path) -> IntertieError:
+    remedy = "To read from the start, name a file that does not exist."
+    return invalid("--cursor", f"{path} is not a cursor file of the feed", remedy=remedy)

@@ -1,0 +1,295 @@
+"""Verifies a saved charge feed offline (docs/billing/billing-systems.md).
+
+The feed must be signed and have no gap, and the entries of each close must add up to its amount.
+The logs confirm an entry's records. They confirm its amount through the invoice, because a limit
+can change an amount until the close.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from intertie.billing.metering.dsse import StatementKey, open_envelope
+from intertie.billing.metering.log.checkpoint import LogCheckpoint
+from intertie.billing.metering.log.merkle import CompactRange
+from intertie.billing.metering.log.note import Note
+from intertie.billing.metering.log.trust import Trust
+from intertie.billing.pricing.invoice import Invoice, LogRoot
+from intertie.billing.reports.feed import (
+    PAGE_ENTRIES,
+    PAGE_SIZE_ATTRIBUTE,
+    PAYLOAD_TYPE,
+    SIGNATURES_ATTRIBUTE,
+    TYPE_PREFIX,
+    FeedEntryKind,
+    FeedEvent,
+    key_of,
+    rebuild_envelope,
+)
+from intertie.billing.reports.table import EXACT, number
+from intertie.errors import IntertieError
+from intertie.sdk.metering.directory import LogDirectory
+from intertie.sdk.metering.invoices import check_log
+
+_VOID = FeedEntryKind.VOID.event_type
+_CLOSE = FeedEntryKind.CLOSE.event_type
+_PREPAID = FeedEntryKind.PREPAID.event_type
+_ROUNDING = FeedEntryKind.ROUNDING.event_type
+_EMPTY_LOG = LogRoot(0, CompactRange().root().hex())
+
+
+@dataclass
+class FeedVerdict:
+    """The result of a verification.
+
+    Attributes:
+        errors: Why the feed is not confirmed. It is valid if there are none.
+        source: The name of the feed.
+        first: The sequence number of the first entry.
+        last: That of the last entry. The file cannot show whether later ones exist.
+        voided: The number of entries that a restore has voided.
+        closes: The numbers of the invoices and credit notes whose entries add up.
+        incomplete: Those whose entries do not, in a feed that may start late.
+        open_entries: The number of entries that no close in this feed covers.
+    """
+
+    errors: list[str] = field(default_factory=list)
+    source: str = ""
+    first: int = 0
+    last: int = 0
+    voided: int = 0
+    closes: list[str] = field(default_factory=list)
+    incomplete: list[str] = field(default_factory=list)
+    open_entries: int = 0
+
+
+@dataclass
+class _InvoiceSums:
+    """The entries with one `x_InvoiceKey`. `costs` has their sums by project, region and price."""
+
+    entries: int = 0
+    billed: Decimal = Decimal(0)
+    costs: dict[tuple[str, ...], Decimal] = field(default_factory=dict)
+    close: dict[str, Any] | None = None
+
+    def add(self, event: FeedEvent) -> None:
+        data = event["data"]
+        cost = Decimal(data["BilledCost"])
+        self.entries += 1
+        self.billed = EXACT.add(self.billed, cost)
+        if event["type"] == _CLOSE:
+            self.close = data
+        elif event["type"] not in (_PREPAID, _ROUNDING):
+            names = ("SubAccountId", "RegionId", "SkuPriceId")
+            key = tuple(data.get(name, "") for name in names)
+            self.costs[key] = EXACT.add(self.costs.get(key, 0), cost)
+
+
+class _BrokenFeedError(Exception):
+    """The rest of the file cannot be trusted."""
+
+
+def is_saved_feed(path: Path) -> bool:
+    """Return whether a file starts with an entry of the feed."""
+    try:
+        with path.open("rb") as file:
+            event = msgspec.json.decode(file.readline(1 << 20))
+    except (OSError, ValueError, msgspec.MsgspecError):
+        return False
+    return isinstance(event, dict) and str(event.get("type")).startswith(TYPE_PREFIX)
+
+
+@dataclass
+class FeedVerifier:
+    """Verifies one file of `intertie bill feed`.
+
+    Attributes:
+        path: The file. It may repeat a page, as standard output does after a crash.
+        keys: The keys that sign invoices.
+        logs: A directory of pulled logs with their trusted keys, or None to skip that check.
+        invoices: Invoices with verified signatures. The feed must have all of their entries.
+        skip_expired: Whether the file may start after entry 1.
+        on_progress: Receives the sequence number after each page.
+    """
+
+    path: Path
+    keys: Sequence[StatementKey]
+    logs: tuple[Path, Trust] | None = None
+    invoices: Sequence[Invoice] = ()
+    skip_expired: bool = False
+    on_progress: Callable[[int], None] = lambda _: None
+
+    def verify(self) -> FeedVerdict:
+        """Check the file. Memory use grows with its invoices and cited records."""
+        verdict = FeedVerdict()
+        sums: dict[str, _InvoiceSums] = defaultdict(_InvoiceSums)
+        cited: dict[str, dict[int, tuple[str, str, str]]] = defaultdict(dict)
+        try:
+            for event in self._valid_entries(verdict):
+                data = event["data"]
+                sums[data["x_InvoiceKey"]].add(event)
+                if self.logs is not None and "x_FirstLeafIndex" in data:
+                    owner = (event["id"], data["BillingAccountId"], data["ResourceId"])
+                    for index in (data["x_FirstLeafIndex"], data["x_LastLeafIndex"]):
+                        cited[data["x_LogOrigin"]][index] = owner
+        except _BrokenFeedError as exc:
+            verdict.errors.append(str(exc))
+            return verdict
+        for each in sums.values():
+            self._check_close(each, verdict)
+        for invoice in self.invoices:
+            problems = _differences(invoice, sums[key_of(invoice)])
+            verdict.errors += [f"{invoice.number}: {problem}" for problem in problems]
+        if self.logs is not None:
+            directory, trust = self.logs
+            for origin, owners in cited.items():
+                problems = _record_errors(LogDirectory(directory, origin), trust, owners)
+                verdict.errors += [f"{origin}: {problem}" for problem in problems]
+        return verdict
+
+    def _check_close(self, sums: _InvoiceSums, verdict: FeedVerdict) -> None:
+        if sums.close is None:
+            verdict.open_entries += sums.entries
+            return
+        name = sums.close["InvoiceId"]
+        due = sums.close["x_AmountDue"]
+        if sums.billed == Decimal(due):
+            verdict.closes.append(name)
+        elif self.skip_expired and verdict.first > 1:
+            verdict.incomplete.append(name)
+        else:
+            verdict.errors.append(f"{name}: its entries add up to {number(sums.billed)}, not {due}")
+
+    def _valid_entries(self, verdict: FeedVerdict) -> Iterator[FeedEvent]:
+        """Yield the entries that no later one voids."""
+        voids = self._find_voids()
+        for line, event in self._sequence(verdict):
+            sequence = int(event["sequence"])
+            if event["type"] == _VOID:
+                continue
+            lost = [until for at, kept, until in voids if at > line and sequence > kept]
+            if not lost:
+                yield event
+            elif event["time"] <= lost[0]:
+                verdict.voided += 1
+            else:
+                raise _BrokenFeedError(f"line {line}: an older void entry follows this entry")
+
+    def _find_voids(self) -> list[tuple[int, int, str]]:
+        """Return the line, sequence and `x_LostUntil` of each void. `_pages` verifies them."""
+        voids = []
+        with self.path.open("rb") as file:
+            for line, text in enumerate(file, 1):
+                if _VOID.encode() in text and (event := _parse(line, text))["type"] == _VOID:
+                    until = str(event["data"].get("x_LostUntil"))
+                    voids.append((line, int(event["sequence"]), until))
+        return voids
+
+    def _sequence(self, verdict: FeedVerdict) -> Iterator[tuple[int, FeedEvent]]:
+        """Yield each signed entry once, with its line number, and check that none is missing."""
+        previous: set[str] = set()
+        for page in self._pages():
+            for line, event in page:
+                sequence = int(event["sequence"])
+                if not verdict.source:
+                    verdict.source = event["source"]
+                    verdict.first = sequence if self.skip_expired else 1
+                    verdict.last = verdict.first - 1
+                if event["source"] != verdict.source:
+                    raise _BrokenFeedError(f"line {line}: belongs to the feed {event['source']}")
+                if event["id"] in previous:
+                    continue
+                expected = verdict.last + 1
+                if sequence > expected or (sequence == expected and event["type"] == _VOID):
+                    last = sequence if event["type"] == _VOID else sequence - 1
+                    problem = f"gap: entries {expected} to {last} are missing"
+                    raise _BrokenFeedError(f"line {line}: {problem}")
+                if sequence < expected and event["type"] != _VOID:
+                    problem = f"entry {sequence} follows entry {verdict.last}"
+                    raise _BrokenFeedError(f"line {line}: {problem}")
+                verdict.last = sequence
+                yield line, event
+            previous = {event["id"] for _, event in page}
+            self.on_progress(verdict.last)
+
+    def _pages(self) -> Iterator[list[tuple[int, FeedEvent]]]:
+        """Yield the lines of each page whose signature is valid."""
+        lines: list[tuple[int, FeedEvent]] = []
+        with self.path.open("rb") as file:
+            for line, text in enumerate(file, 1):
+                event = _parse(line, text)
+                signatures = event.pop(SIGNATURES_ATTRIBUTE, None)
+                lines.append((line, event))
+                if signatures is None:
+                    continue
+                size = event.pop(PAGE_SIZE_ATTRIBUTE, None)
+                if not isinstance(size, int) or not 0 < size <= min(len(lines), PAGE_ENTRIES):
+                    raise _BrokenFeedError(f"line {line}: gap: its signed page lacks lines")
+                events = [event for _, event in lines[-size:]]
+                envelope = rebuild_envelope(events, str(signatures))
+                try:
+                    open_envelope(envelope, PAYLOAD_TYPE, self.keys)
+                except IntertieError as exc:
+                    where = f"lines {line - size + 1} to {line}"
+                    problem = f"changed, or signed by an unknown key ({exc.message})"
+                    raise _BrokenFeedError(f"{where}: {problem}") from None
+                # A crash can leave the start of a page before its complete copy.
+                for other_line, other in lines[:-size]:
+                    if other not in events:
+                        raise _BrokenFeedError(f"line {other_line}: no signature covers it")
+                yield lines[-size:]
+                lines = []
+        if lines:
+            raise _BrokenFeedError(f"line {lines[0][0]}: the file ends before its signature")
+
+
+def _parse(line: int, text: bytes) -> FeedEvent:
+    try:
+        event = msgspec.json.decode(text, type=FeedEvent)
+        int(event["sequence"])
+        if isinstance(event["type"], str) and isinstance(event["data"], dict):
+            return event
+    except (msgspec.MsgspecError, KeyError, TypeError, ValueError):
+        pass
+    raise _BrokenFeedError(f"line {line}: is not an entry of the feed")
+
+
+def _differences(invoice: Invoice, sums: _InvoiceSums) -> Iterator[str]:
+    if sums.close is None or sums.close["InvoiceId"] != invoice.number:
+        yield "the feed lacks its close; it is older, or of another payer or a region"
+        return
+    if sums.billed != Decimal(invoice.due):
+        yield f"its entries add up to {number(sums.billed)}, but {invoice.due} is due"
+    stated: dict[tuple[str, ...], Decimal] = {}
+    for line in invoice.lines:
+        key = (line.project, line.region, f"{line.price_version}/{line.sku}" if line.meter else "")
+        stated[key] = EXACT.add(stated.get(key, 0), Decimal(line.cost))
+    for each in sorted(stated.keys() | sums.costs.keys()):
+        ours = sums.costs.get(each, Decimal(0))
+        theirs = stated.get(each, Decimal(0))
+        if ours != theirs:
+            yield f"{' '.join(each)} costs {number(ours)} in the feed, not {number(theirs)}"
+
+
+def _record_errors(
+    log: LogDirectory, trust: Trust, owners: dict[int, tuple[str, str, str]]
+) -> Iterator[str]:
+    """Check that a log is cosigned, and that each cited record is of its entry's payer and task."""
+    if problem := check_log(log, trust, _EMPTY_LOG):
+        yield problem
+        return
+    size = LogCheckpoint.parse(Note.parse(log.checkpoint()).text).size
+    if max(owners) >= size:
+        yield f"the feed cites record {max(owners)}, but the log has {size}; pull it again"
+        return
+    for index, leaf in zip(range(size), log.leaves(), strict=False):
+        if index in owners:
+            entry, payer, task = owners[index]
+            record = msgspec.json.decode(leaf) if isinstance(leaf, bytes) else {}
+            if (record.get("payer"), record.get("task")) != (payer, task):
+                yield f"entry {entry} cites record {index}, which is hidden or of another task"
