@@ -45,7 +45,7 @@ class FeedProgress(Value, frozen=True):
     offset: int = 0
 
 
-_decode_heads = msgspec.json.Decoder(_EventHead).decode_lines
+_decode_heads: Callable[[bytes], list[_EventHead]] = msgspec.json.Decoder(_EventHead).decode_lines
 
 
 class FeedCopy:
@@ -157,7 +157,7 @@ def open_feed_copy(cursor_file: Path, out: Path | Callable[[bytes], None]) -> It
 
 def _read_progress(path: Path) -> FeedProgress:
     try:
-        progress = msgspec.json.decode(path.read_bytes(), type=FeedProgress)
+        progress: FeedProgress = msgspec.json.decode(path.read_bytes(), type=FeedProgress)
     except FileNotFoundError:
         return FeedProgress()
     except (msgspec.MsgspecError, IsADirectoryError):

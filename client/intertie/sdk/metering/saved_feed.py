@@ -250,7 +250,7 @@ class FeedVerifier:
 
 def _parse(line: int, text: bytes) -> FeedEvent:
     try:
-        event = msgspec.json.decode(text, type=FeedEvent)
+        event: FeedEvent = msgspec.json.decode(text, type=FeedEvent)
         int(event["sequence"])
         if isinstance(event["type"], str) and isinstance(event["data"], dict):
             return event

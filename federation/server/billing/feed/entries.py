@@ -6,7 +6,7 @@ from decimal import Decimal
 from typing import Any
 
 from intertie.base.values import Value, changed, field
-from intertie.billing.pricing.charges import Charge, ChargeKind
+from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
 from intertie.billing.pricing.invoice import Invoice
 from intertie.billing.reports import focus
 from intertie.billing.reports.feed import FeedEntryKind, FeedEvent, invoice_key
@@ -30,7 +30,7 @@ _CHARGE_COLUMNS = (
     "x_LogOrigin",
 )
 """The columns of the FOCUS export that an entry has. The others repeat these, or can change."""
-_KINDS = {kind: FeedEntryKind(kind) for kind in ChargeKind if kind in set(FeedEntryKind)}
+_KINDS = {kind: FeedEntryKind(kind.value) for kind in BILLED}
 
 
 class FeedEntry(Value, frozen=True):
