@@ -680,17 +680,9 @@ class Application(BaseApplication):
         ingress = self._make_ingress(commit_loop, tasks, egress, probes.is_gateway_down)
         grants = Grants(commit_loop.store, keys.statements, self._clock, self._archive)
         billing = self._make_billing(tasks, keys, mirror, grants, prices)
-        charges = billing.store
         expiry = FeedExpiry(billing.feed, billing.issuer, self._clock, self.config.retention.feed)
         archiver = Archiver(
-            self._archive,
-            mirror,
-            origins,
-            grants,
-            prices,
-            charges,
-            expiry,
-            lambda: commit_loop.heads,
+            self._archive, mirror, origins, grants, prices, expiry, lambda: commit_loop.heads
         )
         snapshots = FederationSnapshots(commit_loop, tasks, self._clock)
         return ServiceDeps(

@@ -41,11 +41,13 @@ class FeedEntry(Value, frozen=True):
         charge: The change. For rounding, prepaid use and a close, it has no meter and no cost, and
             only names the invoice, project and region.
         columns: Replace or add to the columns that follow from `charge`.
+        log_sizes: In a close, the number of records that it covers, by log.
     """
 
     kind: FeedEntryKind
     charge: Charge
-    columns: Mapping[str, Any] = field(default_factory=dict)
+    columns: Mapping[str, str] = field(default_factory=dict)
+    log_sizes: Mapping[str, int] = field(default_factory=dict)
 
     @property
     def is_charge(self) -> bool:
@@ -81,7 +83,7 @@ def closing_entries(invoice: Invoice) -> Iterator[FeedEntry]:
         sku="",
     )
 
-    def columns(category: str, description: str, billed: Decimal) -> dict[str, Any]:
+    def columns(category: str, description: str, billed: Decimal) -> dict[str, str]:
         return {
             "InvoiceId": invoice.number,
             "ChargeCategory": category,
@@ -99,10 +101,10 @@ def closing_entries(invoice: Invoice) -> Iterator[FeedEntry]:
         yield FeedEntry(FeedEntryKind.PREPAID, blank, columns("Credit", focus.PREPAID, -prepaid))
     cells = columns("Adjustment", "Close", Decimal(0))
     cells["x_AmountDue"] = invoice.due
-    cells["x_LogSizes"] = {
+    log_sizes = {
         focus.log_origin(invoice.issuer, region): log.size for region, log in close.logs.items()
     }
-    yield FeedEntry(FeedEntryKind.CLOSE, blank, cells)
+    yield FeedEntry(FeedEntryKind.CLOSE, blank, cells, log_sizes)
 
 
 def entry_data(entry: FeedEntry, issuer: str, *, with_labels: bool) -> dict[str, Any]:
@@ -130,6 +132,8 @@ def entry_data(entry: FeedEntry, issuer: str, *, with_labels: bool) -> dict[str,
         data["x_RecordCount"] = charge.records
     if with_labels and charge.labels:
         data["Tags"] = charge.labels
+    if entry.log_sizes:
+        data["x_LogSizes"] = entry.log_sizes
     data |= entry.columns
     return {name: value for name, value in data.items() if value != ""}
 

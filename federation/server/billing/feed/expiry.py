@@ -27,7 +27,7 @@ class FeedExpiry:
     def __init__(
         self, publisher: FeedPublisher, issuer: Issuer, clock: Clock, retention_ms: int
     ) -> None:
-        self._store = publisher.store
+        self.store = publisher.store
         self._tables = publisher.tables
         self._reader = FeedReader(publisher, issuer, FEDERATION_FEED)
         self._issuer = issuer
@@ -68,6 +68,6 @@ class FeedExpiry:
 
     async def _invoice_file(self, number: str) -> tuple[str, bytes]:
         """Return a document as `intertie bill invoice NUMBER -o json` prints it."""
-        _, envelope = await anext(self._store.invoices(after=serial_of(number) - 1))
+        _, envelope = await anext(self.store.invoices(after=serial_of(number) - 1))
         document = {"invoice": json.loads(payload_of(envelope)), "envelope": json.loads(envelope)}
         return f"invoices/{number}.json", json.dumps(document).encode()

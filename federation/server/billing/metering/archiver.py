@@ -14,7 +14,6 @@ from federation.server.billing.metering.logs import LogCatalog, MeteringLogs
 from federation.server.region.validation import origin_of
 from intertie.base.interfaces import ShardHead
 from intertie.base.logs import logger
-from intertie.billing.charges.store import ChargeStore
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.errors import IntertieError, Reason, error
 from serverlib.blobs.archive import Archive
@@ -31,8 +30,7 @@ class Archiver:
         origins: Lists the logs and their keys.
         grants: The stored grants.
         prices: All tariffs, by version.
-        charges: Tells what is closed.
-        feed: Expires the entries of the charge feed.
+        feed: Expires the entries of the charge feed. Its store tells what is closed.
         heads: Returns the epochs of the task shards, which hold the grants.
     """
 
@@ -43,7 +41,6 @@ class Archiver:
         origins: LogCatalog,
         grants: Grants,
         prices: Mapping[str, SignedPrices],
-        charges: ChargeStore,
         feed: FeedExpiry,
         heads: Callable[[], Mapping[int, ShardHead]],
     ) -> None:
@@ -52,7 +49,7 @@ class Archiver:
         self._origins = origins
         self._grants = grants
         self._prices = prices
-        self._charges = charges
+        self._charges = feed.store
         self._feed = feed
         self._heads = heads
         self._lock = asyncio.Lock()
