@@ -130,6 +130,7 @@ nav:
           - Lend an existing cluster: operate/existing-clusters.md
           - Install on Kubernetes: operate/kubernetes.md
           - Set up login and rotate CAs: operate/login.md
+          - Rotate the signing keys: operate/signing-keys.md
           - Supported hosts: operate/supported-hosts.md
           - Check a node: operate/check-a-node.md
           - Home first: operate/home.md

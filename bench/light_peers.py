@@ -360,7 +360,7 @@ class LightRegion:
             core=self,
             store=self._loop.store,
             reader=unused,
-            assignments=AssignmentVerifier(config.region, config.statement_keys),
+            assignments=AssignmentVerifier(config.region, lambda: config.statement_keys),
             payloads=PayloadLoader(config.region, unused, unused),
             hello=lambda: region_hello(
                 config, self._incarnation, self._keys, self._beacon, None, self._loop
@@ -391,7 +391,11 @@ class LightRegion:
         self._publisher = Publisher(
             log,
             WitnessClient(
-                stubs.metering, _clock, config.origin, lambda: key.history, config.witness_keys
+                stubs.metering,
+                _clock,
+                config.origin,
+                lambda: key.history,
+                lambda: config.witness_keys,
             ),
             DurableSigner(log, lambda: key.signer),
             _clock,

@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from intertie.api.metering.v1.key_service_pb2_grpc import add_KeyServiceServicer_to_server
+
 from federation.adapters.assignments import SpecCache
 from federation.adapters.dispatcher import EffectDispatcher
 from federation.adapters.enrollment import EnrollmentBackend, open_enrollment
@@ -27,6 +29,7 @@ from federation.adapters.restore.etcd_monitor import EtcdMonitor
 from federation.adapters.restore.new_generation import finish_restore
 from federation.adapters.retention import RESEND_DELETIONS_S, make_sweepers, resend_deletions
 from federation.adapters.scaler_training import TRAINING_PAUSE_S, train_next
+from federation.adapters.signing_keys import SigningKeys
 from federation.config import RTT_MAX_AGE_MS, Config
 from federation.domain.bulkhead import origin_of, replacement_for
 from federation.domain.core import FederationCore
@@ -39,6 +42,7 @@ from federation.domain.rows import LIVE, REGION
 from federation.server.billing.feed.expiry import FeedExpiry
 from federation.server.billing.feed.publisher import FeedPublisher
 from federation.server.billing.feed.tables import create_feed_tables
+from federation.server.billing.keys import ACTIVATION_INTERVAL_S, KeyServicer
 from federation.server.billing.metering.archiver import Archiver
 from federation.server.billing.metering.billing import RATING_INTERVAL_S, Billing
 from federation.server.billing.metering.grants import Grants
@@ -270,17 +274,7 @@ class Application(BaseApplication):
         if isinstance(backend.ledger, EtcdClient):
             self._policies.watch(backend.ledger)
             self._publish_membership(backend.ledger)
-        origins = LogCatalog(self._regions, config.trust_domain, keys.witness.key)
-        mirror = Mirror(
-            self._store,
-            self._clock,
-            keys.witness,
-            origins.keys,
-            on_fork=lambda: self._alarm("log_fork"),
-            on_corruption=lambda: self._alarm("log_changed"),
-            archive=self._archive,
-        )
-        await mirror.start()
+        origins, mirror = await self._open_logs(self._store, keys)
         self._charges = await open_charge_store(config.store_url)
         await create_feed_tables(self._charges.database)
         await self._charges.set_terms(config.settlement.as_terms())
@@ -301,6 +295,7 @@ class Application(BaseApplication):
             commit_loop, tasks, blob_access, keys, mirror, origins, prices, egress
         )
         add_services(self._server, deps, auditing.trail)
+        self._add_key_service(self._server, tasks)
         self._add_status(self._server, deps, join_listener)
         auditing.add_to(self._server, Tokens(keys.tokens), "federation", config.trust_domain)
         self.port = self._server.listen(config.listen)
@@ -317,6 +312,25 @@ class Application(BaseApplication):
         self._start_etcd_session()
         _log.info("serving", address=self.address, metrics_port=self.metrics_port)
 
+    async def _open_logs(self, store: Store, keys: Keys) -> tuple[LogCatalog, Mirror]:
+        origins = LogCatalog(
+            self._regions,
+            self.config.trust_domain,
+            keys.witness,
+            lambda: self._signing_keys.successions.texts,
+        )
+        mirror = Mirror(
+            store,
+            self._clock,
+            keys.witness,
+            origins.keys,
+            on_fork=lambda: self._alarm("log_fork"),
+            on_corruption=lambda: self._alarm("log_changed"),
+            archive=self._archive,
+        )
+        await mirror.start()
+        return origins, mirror
+
     async def _open_state(self) -> Keys:
         """Open the store and load the keys, which must belong together."""
         config = self.config
@@ -324,6 +338,8 @@ class Application(BaseApplication):
         self._store = await asyncio.to_thread(open_store, config.store_url, shared=config.is_shared)
         keys = load_keys(config.keys, config.trust_domain, self._ids)
         await claim_store(self._store, keys.statements.key.public)
+        self._signing_keys = SigningKeys(self._store, keys, self._ids)
+        await self._signing_keys.load()
         return keys
 
     def _add_console(self, server: Server, tasks: TaskReader, registry: Registry) -> None:
@@ -336,6 +352,16 @@ class Application(BaseApplication):
 
             site = make_site(self.config.oidc, sessions, server, self._clock, lambda: tasks.core)
             self._console = ConsoleServer(self.config.console, site, sessions, server, self._clock)
+
+    def _add_key_service(self, server: Server, tasks: TaskReader) -> None:
+        self._key_service = KeyServicer(
+            self._signing_keys,
+            lambda: tasks.core.registry.records.values(),
+            generation=lambda: tasks.core.generations.current.number,
+            is_connected=lambda region: self._sessions.get(region) is not None,
+            roots_pem=lambda: server.identity.current.trust_pem,
+        )
+        add_KeyServiceServicer_to_server(self._key_service, server)
 
     def _add_status(self, server: Server, deps: ServiceDeps, join_listener: JoinListener) -> None:
         config = self.config
@@ -351,6 +377,7 @@ class Application(BaseApplication):
                     or [session(config.replica, lambda: self._etcd_session)]
                 ),
                 join_listener.conditions,
+                partial(self._key_service.conditions, config.replica),
                 spending_service_accounts(
                     config.replica, config.trust_domain, lambda: self._exporter.credentials
                 ),
@@ -375,6 +402,7 @@ class Application(BaseApplication):
             Sweeper("coordinates", self._latencies.refit, FIT_INTERVAL_S),
             Sweeper("scaler training", train, TRAINING_PAUSE_S),
             Sweeper("rating", deps.billing.sweep, RATING_INTERVAL_S),
+            Sweeper("key rotation", self._key_service.activate, ACTIVATION_INTERVAL_S),
             Sweeper("spending", deps.spending.sweep, SPENDING_INTERVAL_S),
             Sweeper("credential metrics", self._exporter.read_credentials, CREDENTIALS_INTERVAL_S),
             auditing,
@@ -456,8 +484,8 @@ class Application(BaseApplication):
             trust_domain=self.config.trust_domain,
             endpoints=enrollment.endpoints or (self.address,),
             join_endpoints=enrollment.join_endpoints or (self.join_address,),
-            grant_keys=(keys.statements.key.public.hex(),),
-            witnesses=(keys.witness.key.vkey,),
+            grant_keys=lambda: [key.public.hex() for key in keys.statements.trusted],
+            witnesses=lambda: [key.vkey for key in keys.witness.trusted],
             tariff=lambda region: prices().of(region) if region else prices().common,
         )
 

@@ -37,6 +37,7 @@ from regional.adapters.checkpoint_import import CheckpointImport
 from regional.adapters.coalesce import coalesce_run_updates
 from regional.adapters.enrollment import open_authority, was_removed_after
 from regional.adapters.federation_client import ClientDeps, FederationClient
+from regional.adapters.federation_keys import EXCHANGE_INTERVAL_S, FederationKeys
 from regional.adapters.grid import GridFeed
 from regional.adapters.health import health_audit_entry
 from regional.adapters.hello import region_hello
@@ -277,6 +278,13 @@ class Application(BaseApplication):
         has_log = await log.has_head()
         keys = load_keys(config.state_dir / "keys", config.origin, self._ids, has_log=has_log)
         stubs = FederationStubs(channels, config.federation.targets, self._federation_name)
+        self._federation_keys = FederationKeys(
+            config.state_dir / "keys",
+            config.statement_keys,
+            config.witness_keys,
+            stubs.keys,
+            lambda: identity.current.trust_pem,
+        )
         auditing = Auditing(
             store, self._clock, lambda: SHARDS, config.audit, head_exchanger(stubs, self._clock)
         )
@@ -340,7 +348,11 @@ class Application(BaseApplication):
             self._sweepers += (Sweeper("archived records", prune, config.blob.gc_interval / 1000),)
         for sweeper in self._sweepers:
             sweeper.start(self._server.is_clock_trusted)
-        jobs = (*data.collectors, data.observer.sampler)
+        jobs = (
+            *data.collectors,
+            data.observer.sampler,
+            Sweeper("signing keys", self._exchange_keys, EXCHANGE_INTERVAL_S),
+        )
         self._sweepers += jobs
         for job in jobs:
             job.start()
@@ -414,7 +426,8 @@ class Application(BaseApplication):
             self._clock,
             config.origin,
             lambda: keys.log.history,
-            config.witness_keys,
+            self._federation_keys.witness_keys,
+            self._federation_keys.exchange,
         )
         self.publisher = Publisher(
             log,
@@ -519,6 +532,7 @@ class Application(BaseApplication):
             ids=self._ids,
             metrics=self.metrics,
             trail=trail,
+            grant_keys=self._federation_keys.grant_keys,
         )
         data.add_to(gateway.server)
         assert self._access is not None, "task access is not created"
@@ -609,7 +623,7 @@ class Application(BaseApplication):
             store=store,
             reader=data.reader,
             payloads=data.loader,
-            assignments=AssignmentVerifier(config.region, config.statement_keys),
+            assignments=AssignmentVerifier(config.region, self._federation_keys.grant_keys),
             hello=hello,
             channels=channels,
             clock=self._clock,
@@ -621,6 +635,7 @@ class Application(BaseApplication):
             on_regions_trust=trust_regions,
             on_routes=self._services.set_routes,
             copy=data.copies.serve,
+            exchange_keys=self._federation_keys.exchange,
         )
         hello_timeout_s = config.timing.hello_timeout / 1000
         self._clients = [
@@ -696,6 +711,11 @@ class Application(BaseApplication):
 
     def _on_cosigned(self, size: int) -> None:
         self.metrics.gauge(LOG_SIZE, "cosigned").set(size)
+
+    async def _exchange_keys(self) -> int:
+        if any(client.number for client in self._clients):
+            await self._federation_keys.exchange()
+        return 0
 
     def _rotate_log_key(self, keys: Keys) -> str:
         # The old key is destroyed, and `server rejoin` needs a key that the federation knows.

@@ -152,8 +152,8 @@ class FederationSection(Section):
     )
     grant_keys: tuple[Annotated[str, AfterValidator(_grant_key)], ...] = Field(
         default=(),
-        description="Public keys that sign grants, in hex. After a key rotation, keep the "
-        "older keys too.",
+        description="Public keys that sign grants, in hex, oldest first. The region follows "
+        "their rotations by itself.",
     )
     witnesses: tuple[Annotated[str, AfterValidator(_witness_vkey)], ...] = Field(
         default=(),

@@ -63,7 +63,9 @@ async def main(path: str, policy: str, context: str = "") -> None:
         async with Client.from_context(context) as client:
             for checkpoint in await client.metering.checkpoints():
                 table = Table(database, origin=checkpoint.decode().partition("\n")[0])
-                result = await pull_log(client.metering, table.cursor(), table, trust)
+                result = await pull_log(
+                    client.metering, table.cursor(), table, trust, directory=Path(policy).parent
+                )
                 print(f"{table.origin}: {result.entries} new entries", file=sys.stderr)
         totals = "SELECT payer, meter, sum(quantity) FROM usage GROUP BY payer, meter"
         for payer, meter, quantity in database.execute(totals):

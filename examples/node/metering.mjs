@@ -1,34 +1,40 @@
 // Keep a verified copy of the metering logs, and compare an invoice with it.
 // Usage: node metering.mjs follow | reconcile NUMBER    See docs/billing/billing-systems.md.
 import assert from "node:assert";
-import { createHash, createPublicKey, verify } from "node:crypto";
+import { createHash } from "node:crypto";
 import fs from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
+import { promisify } from "node:util";
 
 import grpc from "@grpc/grpc-js";
 import protoLoader from "@grpc/proto-loader";
+
+import { hasSignedNote, isSigned, learn, names, trusted } from "./keys.mjs";
 
 const variable = (name) => process.env[name] ?? assert.fail(`Set ${name}.`);
 const base64 = (text) => Buffer.from(text, "base64");
 const hash = (prefix, data) => createHash("sha256").update(Buffer.of(prefix)).update(data).digest("hex");
 const parent = (left, right) => hash(1, Buffer.from(left + right, "hex"));
 const rootOf = (tree) => tree.hashes.reduceRight((right, left) => parent(left, right));
-const words = (file, first) => fs.readFileSync(file, "utf8").split("\n").map((line) => line.split(" ")).filter(([word]) => word === first);
-const trusted = (kind) => words("trust.policy", kind).map((line) => line.at(-1).match(/^(?<name>.+?)\+.{8}\+(?<key>.+)/).groups);
 
-function isSigned(key, message, signature) {
-  const jwk = { kty: "OKP", crv: "Ed25519", x: key.subarray(-32).toString("base64url") };
-  return verify(null, Buffer.from(message), createPublicKey({ key: jwk, format: "jwk" }), signature.subarray(-64));
-}
-
-async function* call(method, request) {
+function connect() {
   const includeDirs = [fileURLToPath(new URL("../../proto", import.meta.url))];
   const definition = protoLoader.loadSync("intertie/api/metering/v1/metering_service.proto", { includeDirs });
   const { MeteringService } = grpc.loadPackageDefinition(definition).intertie.api.metering.v1;
   const files = ["trust", "key", "cert"].map((name) => fs.readFileSync(`${variable("IDENTITY")}/${name}.pem`));
   const options = { "grpc.ssl_target_name_override": variable("SERVER_NAME"), "grpc.keepalive_time_ms": 60_000 };
-  const client = new MeteringService(variable("FEDERATION"), grpc.credentials.createSsl(...files), options);
+  return new MeteringService(variable("FEDERATION"), grpc.credentials.createSsl(...files), options);
+}
+
+async function updateKeys() {
+  const client = connect();
+  const response = await promisify(client.GetTrustFile).call(client, {}).finally(() => client.close());
+  learn(response.successions ?? [], fs.readFileSync(`${variable("IDENTITY")}/trust.pem`, "utf8"));
+}
+
+async function* call(method, request) {
+  const client = connect();
   try {
     yield* client[method](request);
   } finally {
@@ -43,18 +49,19 @@ function append(tree, leaf) {
   tree.hashes.push(node);
 }
 
-function verifyCheckpoint(note, origin, tree) {
+async function verifyCheckpoint(note, origin, tree) {
   const body = `${origin}\n${tree.size}\n${Buffer.from(rootOf(tree), "hex").toString("base64")}\n`;
-  const signatures = note.split("\n\n")[1].trim().split("\n").map((line) => base64(line.split(" ")[2]));
-  const signedBy = (keys, message) => keys.some(({ key }) => signatures.some((each) => isSigned(base64(key), message(each), each)));
-  assert(signedBy(trusted("log").filter(({ name }) => name === origin), () => body), `${origin}: no trusted key signed these records`);
-  assert(signedBy(trusted("witness"), (each) => `cosignature/v1\ntime ${each.readBigUInt64BE(4)}\n${body}`), `${origin}: not cosigned`);
+  const signedBy = (name) => trusted(name).some((key) => hasSignedNote(key, note, body));
+  if (!(signedBy(origin) && names("witness").some(signedBy))) await updateKeys();
+  assert(signedBy(origin), `${origin}: no trusted key signed these records`);
+  assert(names("witness").some(signedBy), `${origin}: not cosigned`);
 }
 
 async function copy(origin, region, file) {
   const path = `${region}.cursor`;
   const state = fs.existsSync(path) ? JSON.parse(fs.readFileSync(path)) : { size: 0, hashes: [], bytes: 0, cursor: "" };
   let isFirst = true;
+  await updateKeys();
   for await (const { page, checkpoint } of call("FollowEntries", { origin, cursor: Buffer.from(state.cursor) })) {
     if (isFirst) fs.ftruncateSync(file, state.bytes); // Drop what an interrupted call left unverified.
     isFirst = false;
@@ -64,7 +71,7 @@ async function copy(origin, region, file) {
       fs.appendFileSync(file, Buffer.concat([entry, Buffer.from("\n")]));
     }
     if (!checkpoint) continue;
-    verifyCheckpoint(String(checkpoint), origin, state);
+    await verifyCheckpoint(String(checkpoint), origin, state);
     fs.fsyncSync(file);
     const next = { ...state, bytes: fs.fstatSync(file).size, cursor: String(checkpoint) };
     fs.writeFileSync(`${path}.new`, JSON.stringify(next), { flush: true });
@@ -90,8 +97,8 @@ async function readInvoice(number) {
   const { payload, signatures } = JSON.parse(envelope);
   const type = "application/vnd.intertie.invoice+json";
   const message = `DSSEv1 ${type.length} ${type} ${base64(payload).length} ${base64(payload)}`;
-  const keys = words("grant.keys", "grant-key").map((line) => Buffer.from(line[1], "hex"));
-  assert(keys.some((key) => isSigned(key, message, base64(signatures[0].sig))), `${number}: no trusted key signed it`);
+  await updateKeys();
+  assert(trusted("grant").some((key) => signatures.some(({ sig }) => isSigned(key, message, base64(sig)))), `${number}: no trusted key signed it`);
   return JSON.parse(base64(payload));
 }
 
@@ -124,7 +131,7 @@ async function reconcile(number) {
 
 try {
   const [command, number] = process.argv.slice(2);
-  if (command === "follow") await Promise.all([...new Set(trusted("log").map(({ name }) => name))].map(follow));
+  if (command === "follow") await Promise.all(names("log").map(follow));
   else if (command === "reconcile" && number) await reconcile(number);
   else assert.fail("Usage: node metering.mjs follow | reconcile NUMBER");
 } catch (error) {

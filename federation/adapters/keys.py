@@ -6,7 +6,8 @@
     principal.key  32 bytes; derives pseudonyms of users
     secret.key     32 bytes; encrypts the secrets of projects
 
-All replicas share one set of keys.
+All replicas share one set of keys. A rotation leaves these files alone: it stores the successors of
+witness.key and grant.key in the store (`signing_keys`).
 """
 
 import hashlib
@@ -17,7 +18,9 @@ from pathlib import Path
 
 from intertie.base.interfaces import IdSource
 from intertie.billing.metering.dsse import StatementSigner
-from intertie.billing.metering.log.note import ED25519_COSIGNATURE, Signer
+from intertie.billing.metering.log.note import ED25519_COSIGNATURE, NoteKey, Signer
+from intertie.billing.metering.log.witness import WitnessKeys
+from intertie.billing.metering.succession import GRANT_KEY_NAME
 from intertie.identity.files import (
     FEDERATION_KEYS,
     load_or_create_secret,
@@ -27,11 +30,37 @@ from intertie.identity.files import (
 
 
 @dataclass(frozen=True, slots=True)
-class Keys:
-    """All keys of a federation."""
+class KeyPair:
+    """One generation of the grant key and the witness key, as their 32-byte Ed25519 seeds."""
 
-    witness: Signer
+    trust_domain: str
+    grant_seed: bytes = field(repr=False)
+    witness_seed: bytes = field(repr=False)
+
+    @property
+    def grant(self) -> Signer:
+        """The grant key, in the form that signs its rotation."""
+        return Signer.from_seed(GRANT_KEY_NAME, self.grant_seed)
+
+    @property
+    def witness(self) -> Signer:
+        """The witness key."""
+        name = witness_name(self.trust_domain)
+        return Signer.from_seed(name, self.witness_seed, ED25519_COSIGNATURE)
+
+    @property
+    def public(self) -> tuple[NoteKey, NoteKey]:
+        """The public grant key and witness key."""
+        return self.grant.key, self.witness.key
+
+
+@dataclass(frozen=True, slots=True)
+class Keys:
+    """All keys of a federation. `SigningKeys` switches `witness` and `statements` to successors."""
+
+    witness: WitnessKeys
     statements: StatementSigner
+    first: KeyPair
     tokens: bytes = field(repr=False)
     principals: bytes = field(repr=False)
     secrets: bytes = field(repr=False)
@@ -53,14 +82,16 @@ def load_keys(directory: Path, trust_domain: str, ids: IdSource) -> Keys:
     secrets = {
         name: load_or_create_secret(directory / f"{name}.key", ids) for name in FEDERATION_KEYS
     }
+    first = KeyPair(trust_domain, secrets["grant"], secrets["witness"])
     keys = Keys(
-        Signer.from_seed(witness_name(trust_domain), secrets["witness"], ED25519_COSIGNATURE),
-        StatementSigner.from_seed(secrets["grant"]),
+        WitnessKeys(first.witness, (first.witness.key,)),
+        StatementSigner.from_seed(first.grant_seed),
+        first,
         secrets["token"],
         secrets["principal"],
         secrets["secret"],
     )
     if os.access(directory, os.W_OK):  # These copies are only for the operator.
-        write_private(directory / "witness.vkey", keys.witness.key.vkey.encode() + b"\n")
+        write_private(directory / "witness.vkey", first.witness.key.vkey.encode() + b"\n")
         write_private(directory / "grant.pub", keys.statements.key.public.hex().encode() + b"\n")
     return keys

@@ -65,7 +65,7 @@ async def register_prices(
     lists: dict[str, SignedPrices] = {}
     for shard, kind in ((MIRROR_SHARD, PRICES), (GLOBAL_SHARD, SIGNED_TARIFF)):
         async for row in store.scan(shard, kind):
-            payload = open_envelope(row.body, PAYLOAD_TYPE, [signer.key])
+            payload = open_envelope(row.body, PAYLOAD_TYPE, signer.trusted + signer.revoked)
             lists[row.key] = SignedPrices(PriceList.from_fields(canonical.parse(payload)), row.body)
     configured = [(DEFAULT_SETTING, current.common)]
     configured += [(_setting(region), own) for region, own in sorted(current.by_region.items())]

@@ -221,7 +221,7 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
             latencies=deps.latencies,
             bans=deps.bans,
             idle_timeout_s=deps.idle_timeout_s,
-            grant_key=deps.signer.key,
+            grant_keys=lambda: deps.signer.trusted,
             regions_trust_pem=lambda: server.identity.current.region_trust_pem,
             allow_simulated_devices=deps.allow_simulated_devices,
         ),

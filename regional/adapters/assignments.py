@@ -5,7 +5,7 @@ epoch, payer and spec digest. This version must support every field of the spec.
 residency and available resources afterwards. A preparation is free, so it has no grant.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from hashlib import sha256
 
@@ -36,11 +36,11 @@ _log = logger(__name__)
 
 
 class AssignmentVerifier:
-    """Verifies the assignments for one region against the federation's public `keys`."""
+    """Verifies the assignments for one region against the keys that `keys` returns."""
 
-    def __init__(self, region: str, keys: Sequence[StatementKey]) -> None:
+    def __init__(self, region: str, keys: Callable[[], Sequence[StatementKey]]) -> None:
         self._region = region
-        self._keys = tuple(keys)
+        self._keys = keys
         self._prepared: tuple[bytes, TaskSpec] | None = None
 
     async def prepare(self, assign: Assign) -> None:
@@ -91,7 +91,7 @@ class AssignmentVerifier:
         return spec
 
     def _grant(self, assign: Assign, name: TaskName, utc_ms: int) -> Grant:
-        grant = verify_grant(_signed(assign), self._keys)
+        grant = verify_grant(_signed(assign), self._keys())
         assignment = assign.assignment
         pairs = {
             "task": (grant.task, name.id),

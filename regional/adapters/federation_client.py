@@ -113,6 +113,8 @@ class ClientDeps:
     on_routes: Callable[[ServiceRoutes, str], None]
     """Receives the routes of services, and the root that certifies the regions in them."""
     copy: ServeCopy | None = None
+    exchange_keys: Callable[[], Awaitable[None]] | None = None
+    """Runs before a session's first message is read, because new keys may have signed it."""
 
 
 class FederationClient:
@@ -211,7 +213,10 @@ class FederationClient:
             await call.write(pb.AttachRequest(messages=[region_message_to_pb(self._deps.hello())]))
             async with asyncio.timeout(self._hello_timeout_s):
                 first = await _read(call)
-            await self._exchange(call, self._check_hello(first), first)
+            hello = self._check_hello(first)
+            if self._deps.exchange_keys is not None:
+                await self._deps.exchange_keys()
+            await self._exchange(call, hello, first)
         except grpc.aio.AioRpcError as failure:
             raise self._deps.channels.convert_error(failure) from failure
         except TimeoutError:

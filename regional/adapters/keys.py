@@ -2,6 +2,7 @@
 
 log.key    Ed25519 seed; signs log checkpoints    log.vkey  public key
 log.rotations  the signed rotations of the log key, if any
+federation.successions  what `federation_keys` has learned, if anything
 token.key  32 bytes; authenticates page tokens
 """
 

@@ -2,6 +2,8 @@
 
 from collections.abc import Sequence
 
+from intertie.api.metering.v1.key_service_pb2_grpc import KeyServiceStub
+
 from intertie.api.federation.v1.audit_service_pb2_grpc import AuditServiceStub
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
@@ -52,6 +54,10 @@ class FederationStubs:
     def audit(self) -> AuditServiceStub:
         """Return the AuditService stub of the first target."""
         return self._channels.stub(self._endpoints[0], self._server_name, AuditServiceStub)
+
+    def keys(self) -> KeyServiceStub:
+        """Return the KeyService stub of the first target."""
+        return self._channels.stub(self._endpoints[0], self._server_name, KeyServiceStub)
 
     def metering(self) -> MeteringServiceStub:
         """Return the MeteringService stub of the first target. A log has one witness at a time."""

@@ -278,6 +278,6 @@ def _bad_cosignature(origin: str, what: str) -> IntertieError:
     return error(
         Reason.NOT_COSIGNED,
         f"{origin}: the witness's response is not a valid cosignature: {what}.",
-        remedy="Add the federation's current witness key to federation.witnesses.",
+        remedy="Compare federation.witnesses with `intertie bill metering trust`.",
         metadata={"origin": origin},
     )

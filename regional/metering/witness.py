@@ -1,6 +1,6 @@
 """Client for the mirror and witness methods of the federation's MeteringService."""
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 import grpc.aio
@@ -46,7 +46,8 @@ class WitnessClient:
         clock: Sent to the server for the clock skew check.
         origin: Name of this region's log.
         log_keys: Returns this region's past and current public log keys.
-        witnesses: Trusted witness keys. One of them must have cosigned.
+        witnesses: Returns the trusted witness keys. One of them must have cosigned.
+        update_witnesses: Learns the successors of those keys.
     """
 
     def __init__(
@@ -55,13 +56,15 @@ class WitnessClient:
         clock: Clock,
         origin: str,
         log_keys: Callable[[], Sequence[NoteKey]],
-        witnesses: Sequence[NoteKey],
+        witnesses: Callable[[], Sequence[NoteKey]],
+        update_witnesses: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         self._stub = stub
         self._clock = clock
         self._origin = origin
         self._log_keys = log_keys
-        self._witnesses = tuple(witnesses)
+        self._witnesses = witnesses
+        self._update_witnesses = update_witnesses
 
     async def witnessed(self) -> Witnessed:
         """Return the latest cosigned checkpoint, verified with the log key and a witness key.
@@ -77,6 +80,8 @@ class WitnessClient:
             raise error_from_rpc(failure) from failure
         if not response.note:
             return Witnessed(None, response.mirrored_size)
+        if self._update_witnesses is not None and not self.is_cosigned(response.note):
+            await self._update_witnesses()  # The region's backup may be older than a rotation.
         return Witnessed(
             self._verified(response.note), response.mirrored_size, response.archived_size
         )
@@ -85,7 +90,7 @@ class WitnessClient:
         try:
             note = Note.parse(signed)
             head = LogCheckpoint.parse(note.text)
-            good = note.verified(self._log_keys()) and note.verified(self._witnesses)
+            good = note.verified(self._log_keys()) and note.verified(self._witnesses())
         except MeteringError as exc:
             raise _mismatch_error(self._origin, exc.message) from exc
         if not good or head.origin != self._origin:
@@ -98,7 +103,7 @@ class WitnessClient:
         """Return whether a note is signed by this region and cosigned by a trusted witness."""
         try:
             note = Note.parse(signed)
-            return bool(note.verified(self._log_keys()) and note.verified(self._witnesses))
+            return bool(note.verified(self._log_keys()) and note.verified(self._witnesses()))
         except MeteringError:
             return False
 

@@ -73,6 +73,7 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
             "project",
             "member",
             "manager",
+            "read_only",
             "ttl",
             "pre_approved",
             "location",
@@ -117,6 +118,7 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
         "period", details=("early",)
     ),
     "/intertie.api.metering.v1.MeteringService/ImportInvoice": AuditRule("number"),
+    "/intertie.api.metering.v1.KeyService/RotateSigningKeys": AuditRule("candidate"),
     _DISPUTES + "OpenDispute": AuditRule("task", details=("region",)),
     _DISPUTES + "RejectDispute": AuditRule("task", details=("region",)),
     _DISPUTES + "IssueCredit": AuditRule(

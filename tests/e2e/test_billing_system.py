@@ -103,6 +103,8 @@ def test_node_example_stores_each_record_once_and_reconciles_an_invoice(
     copy = system.home / f"{REGION}.jsonl"
     with system.following():
         task = _cancel_while_unreachable(system, tmp_path / "task.yaml")
+        system.cli("--context", "dev-admin", "admin", "rotate-keys")
+        system.cli("bill", "metering", "rotate-key")
         cluster.crash("federation")
         cluster.heal()
         system.wait_for_records(system.stored() + 2)
@@ -110,6 +112,8 @@ def test_node_example_stores_each_record_once_and_reconciles_an_invoice(
     system.cli("--context", "dev-billing", "bill", "close", "--early")
     system.cli("bill", "dispute", "long", "--reason", "I had cancelled it")
     system.cli("--context", f"{REGION}-operator", "bill", "credit", task, "--reason", "agreed")
+    root = cluster.layout.ca
+    system.cli("--context", "dev-admin", "admin", "rotate-keys", "--stolen", "--root", root)
     invoice, note = (system.json("bill", "invoice", n) for n in ("INV-000001", "CN-000002"))
     assert note["invoice"]["exact"] == f"-{invoice['invoice']['exact']}"
     with system.following():

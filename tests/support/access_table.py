@@ -202,6 +202,7 @@ RPCS = [
     # test_disputes.py checks that these concern only the charges of the caller's project.
     *_rows("DisputeService", "OpenDispute RejectDispute", ANYONE, "INVALID_FIELD"),
     *_rows("DisputeService", "PullDisputes", ANYONE),
+    *_rows("KeyService", "GetSigningKeys RotateSigningKeys ExchangeKeys", NOBODY),
     *_rows("DisputeService", "IssueCredit", NOBODY),
     *_rows("MeteringService", "GetWitnessed AddLogCheckpoint PushEntries", NOBODY),
     *_rows("MeteringService", "ArchiveLogs PublishTariff ClosePeriod ImportInvoice", NOBODY),

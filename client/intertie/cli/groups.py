@@ -37,6 +37,9 @@ _ADMIN: Mapping[str, CommandEntry] = {
     "identity": CommandEntry(
         f"{_JOINING}.identity", "app", "List and revoke identities.", _FEDERATION
     ),
+    "rotate-keys": CommandEntry(
+        "intertie.cli.billing.keys", "rotate_keys", "Replace the keys that sign bills.", _FEDERATION
+    ),
     "policy": CommandEntry(
         "intertie.cli.policy.commands",
         "app",

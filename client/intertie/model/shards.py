@@ -15,6 +15,7 @@ MIRROR_SHARD = 64
 FEDERATION_ENROLLMENT_SHARD = 80
 """Used only if etcd is not configured."""
 POLICY_SHARD = 81
+SIGNING_KEYS_SHARD = 83
 
 # In both.
 GATE_SHARD = 82

@@ -44,7 +44,7 @@ TOLERANT = _names(
     "CancelTaskRequest BatchCancelTasksRequest Renew*Request RefreshRequest",
     # The envelopes of streams, and the routine calls of regions and nodes.
     "(Attach|Debug|DialBack|AppendLog|AwaitRanks|ClaimInput|ReleaseInput|ReserveSpace)Request",
-    "ExchangeHeadsRequest",
+    "Exchange(Heads|Keys)Request",
     # Session messages.
     "*Hello AgentWelcome Heartbeat Lease(Renew|Grant) AgentLease ExtendHomeLease HomeLeaseStatus",
     "Summary Offer OfferRequest OfferRelease Assign AssignAck GrantRequest Ack(Run|Usage)",

@@ -39,11 +39,16 @@ from intertie.base.interfaces import (
 from intertie.base.logs import logger
 from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log.merkle import CompactRange, leaf_hash, verify_consistency
-from intertie.billing.metering.log.note import NoteKey, Signer
+from intertie.billing.metering.log.note import NoteKey
 from intertie.billing.metering.log.receipt import Receipt, check_receipt
 from intertie.billing.metering.log.tiles import WIDTH, Tile, TreeEdge, tiles_after_append
 from intertie.billing.metering.log.trust import Trust, open_checkpoint
-from intertie.billing.metering.log.witness import WitnessDecision, decide, request_origin
+from intertie.billing.metering.log.witness import (
+    WitnessDecision,
+    WitnessKeys,
+    decide,
+    request_origin,
+)
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.shards import MIRROR_SHARD
 from serverlib.blobs.archive import Archive
@@ -74,7 +79,7 @@ class Mirror:
     Args:
         store: Holds entries, tiles and heads.
         clock: Timestamps cosignatures.
-        witness: The cosigning key.
+        witness: The cosigning keys.
         log_keys: Returns the trusted keys of a log by origin, or nothing for an unknown log.
         on_fork: Called when a region presents two conflicting histories.
         on_corruption: Called when the stored copy does not match the cosigned checkpoint.
@@ -86,7 +91,7 @@ class Mirror:
         self,
         store: Store,
         clock: Clock,
-        witness: Signer,
+        witness: WitnessKeys,
         log_keys: Callable[[str], Sequence[NoteKey]],
         *,
         on_fork: Callable[[], None],
@@ -115,7 +120,7 @@ class Mirror:
         """Return the current state of a log."""
         log = self._log(origin)
         async with log.lock:
-            return await self._load(log)
+            return self._for_readers(await self._load(log))
 
     async def wait_for_size(self, origin: str, size: int) -> LogHead:
         """Return the state of a log once it has published at least `size` entries."""
@@ -123,7 +128,7 @@ class Mirror:
         async with log.lock:
             while (head := await self._load(log)).published_size < size:
                 await log.lock.wait()
-            return head
+            return self._for_readers(head)
 
     async def locate(self, origin: str, cursor: bytes) -> int:
         """Return the size of a reader's checkpoint. A restored mirror waits until it has caught up.
@@ -262,6 +267,11 @@ class Mirror:
                 await self._commit(log, replace(head, pruned=seqs.stop), log.edge, changes)
             count += len(seqs)
 
+    def _for_readers(self, head: LogHead) -> LogHead:
+        """Add a valid cosignature where the stored one is by a revoked key."""
+        renewed = self._witness.renewed
+        return replace(head, witnessed=renewed(head.witnessed), published=renewed(head.published))
+
     def _trust(self, origin: str) -> Trust:
         """Trust the log's keys only: they sign the root, and the witness key may have rotated."""
         return Trust(logs=tuple(self._log_keys(origin)))
@@ -365,7 +375,8 @@ class Mirror:
                 # Only the newest key may sign. An older one may have been stolen.
                 {origin: self._log_keys(origin)[-1:]} if origin else {},
                 body,
-                witness=self._witness,
+                witness=self._witness.signer,
+                other_keys=self._witness.trusted,
                 time_s=self._clock.now().utc_ms // 1000,
             )
         except IntertieError as fork:

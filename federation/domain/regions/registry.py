@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from federation.domain.effects import EffectBuffer
 from federation.domain.rows import REGION
 from intertie.base.values import Value, changed
-from intertie.billing.metering.log.rotation import follow_rotations
+from intertie.billing.metering.log.rotation import follow_rotations, rotations_of
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import RegionHello
 from intertie.model.gateway import Gateway
@@ -22,6 +22,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
 
     Attributes:
         log_vkeys: The keys of its metering log, newest last. Keys are never removed.
+        log_key_rotations: The signed notes that lead from each of these keys to the next.
         lease_ms: The longest lease that it may hold. It grows before such a lease is granted, and
             shrinks after all longer leases have expired.
         until_ms: When its cordon expires, or 0 for never.
@@ -55,6 +56,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     coordinates: str = ""
     reported_state_ms: int = 0
     restored_ms: int = 0
+    log_key_rotations: tuple[str, ...] = ()
 
 
 RegionWatcher = Callable[[RegionRecord | None, RegionRecord], None]
@@ -152,6 +154,7 @@ def record_after_hello(
         jurisdiction=hello.jurisdiction,
         software=hello.software,
         log_vkeys=keys,
+        log_key_rotations=rotations_of(keys, (*record.log_key_rotations, *hello.log_key_rotations)),
         seen_ms=now_ms,
         gateway=hello.gateway,
         coordinates=hello.coordinates,

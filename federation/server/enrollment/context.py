@@ -20,14 +20,15 @@ from serverlib.enrollment.issuing import BaseEnrollment
 class MemberAccess:
     """The addresses and public keys that a new member needs.
 
-    `tariff` returns the tariff of a region.
+    `grant_keys` and `witnesses` return the keys that are trusted now, and `tariff` returns the
+    tariff of a region.
     """
 
     trust_domain: str
     endpoints: Sequence[str]
     join_endpoints: Sequence[str]
-    grant_keys: Sequence[str]
-    witnesses: Sequence[str]
+    grant_keys: Callable[[], Sequence[str]]
+    witnesses: Callable[[], Sequence[str]]
     tariff: Callable[[str], PriceList]
 
     def to_pb(self, region: str = "") -> pb.FederationAccess:
@@ -35,8 +36,8 @@ class MemberAccess:
         return pb.FederationAccess(
             trust_domain=self.trust_domain,
             endpoints=self.endpoints,
-            grant_keys=self.grant_keys,
-            witnesses=self.witnesses,
+            grant_keys=self.grant_keys(),
+            witnesses=self.witnesses(),
             price_version=self.tariff(region).version if region else "",
             currency=self.tariff(region).currency.replace(NO_PRICES.currency, ""),
         )

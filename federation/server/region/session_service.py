@@ -66,7 +66,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         latencies: Receives the measurements and coordinates of regions.
         bans: Sends the ban list to each new session.
         idle_timeout_s: Time without messages after which a session is closed.
-        grant_key: Verifies the grants that regions return during a resync.
+        grant_keys: Returns the keys that verify the grants that regions return during a resync.
         regions_trust_pem: Returns the root that certifies all regions.
         allow_simulated_devices: Whether regions may use nodes with simulated devices.
     """
@@ -85,7 +85,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         latencies: LatencyTracker,
         bans: BanPublisher,
         idle_timeout_s: float,
-        grant_key: StatementKey,
+        grant_keys: Callable[[], Sequence[StatementKey]],
         regions_trust_pem: Callable[[], bytes],
         allow_simulated_devices: bool,
     ) -> None:
@@ -101,7 +101,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
         self._latencies = latencies
         self._bans = bans
         self._idle_timeout_s = idle_timeout_s
-        self._grant_key = grant_key
+        self._grant_keys = grant_keys
         self._regions_trust_pem = regions_trust_pem
 
     async def Attach(
@@ -200,7 +200,7 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
 
     def _verify_grant(self, run: ResyncRun, region: str) -> ResyncRun:
         """Strip an invalid grant from a run, so that one bad run does not fail the whole resync."""
-        if not run.grant or is_granted(run, region, self._grant_key):
+        if not run.grant or is_granted(run, region, self._grant_keys()):
             return run
         _log.error(
             "region returned a grant that this federation did not sign",

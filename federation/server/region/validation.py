@@ -5,6 +5,7 @@ session with an error. A region's identity comes only from its certificate.
 """
 
 import re
+from collections.abc import Iterable
 
 import msgspec
 
@@ -185,11 +186,11 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:  # noqa: C90
             pass
 
 
-def is_granted(run: ResyncRun, region: str, key: StatementKey) -> bool:
+def is_granted(run: ResyncRun, region: str, keys: Iterable[StatementKey]) -> bool:
     """Return whether a run has a grant that this federation signed for this run and region."""
     signed = SignedGrant(run.grant, run.grant_index, run.proof, run.envelope)
     try:
-        grant = verify_grant(signed, (key,))
+        grant = verify_grant(signed, keys)
     except IntertieError:
         return False
     granted = (str(TaskName(grant.project, grant.task)), grant.epoch, grant.region)

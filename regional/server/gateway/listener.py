@@ -4,10 +4,11 @@ To add a service, add its methods to `GATEWAY_RULES` and register it on `Gateway
 A handler reads the verified capability with `serverlib.rpc.layers.capability.capability`.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from intertie.base.interfaces import Clock, IdSource
+from intertie.billing.metering.dsse import StatementKey
 from intertie.identity.bans import Bans
 from intertie.identity.check import PeerCheck
 from intertie.identity.load import IdentityDirectory
@@ -75,6 +76,7 @@ class GatewayListener:
         ids: IdSource,
         metrics: Metrics,
         trail: AuditTrail,
+        grant_keys: Callable[[], tuple[StatementKey, ...]],
     ) -> None:
         self._settings = config.gateway
         self._address = ""
@@ -89,7 +91,7 @@ class GatewayListener:
             metrics=metrics,
             methods=roles | {method: rule.roles for method, rule in GATEWAY_RULES.items()},
             trail=trail,
-            layers=[CapabilityLayer(config.region, config.statement_keys, scopes, clock)],
+            layers=[CapabilityLayer(config.region, grant_keys, scopes, clock)],
         )
 
     @property

@@ -3,7 +3,7 @@
 A capability is a DSSE envelope over JSON, signed with the key that also signs grants.
 """
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping
 from contextvars import ContextVar
 from dataclasses import replace
 from functools import lru_cache
@@ -46,7 +46,7 @@ class CapabilityLayer:
 
     Args:
         region: ID of this region.
-        keys: The federation's public keys.
+        keys: Returns the federation's public keys.
         scopes: The scopes that permit each method. Only health checks and reflection need none.
         clock: For the expiry.
     """
@@ -54,12 +54,12 @@ class CapabilityLayer:
     def __init__(
         self,
         region: str,
-        keys: Sequence[StatementKey],
+        keys: Callable[[], tuple[StatementKey, ...]],
         scopes: Mapping[str, Container[Scope]],
         clock: Clock,
     ) -> None:
         self._region = region
-        self._keys = tuple(keys)
+        self._keys = keys
         self._scopes = scopes
         self._clock = clock
 
@@ -70,7 +70,7 @@ class CapabilityLayer:
         envelope = dict(cast(Pairs, call.context.invocation_metadata() or ())).get(CAPABILITY_KEY)
         if not isinstance(envelope, bytes):
             raise denied(f"{call.method} needs a capability from TaskService.IssueCapability.")
-        granted = _verify(envelope, self._keys)
+        granted = _verify(envelope, self._keys())
         # The peer, not the identity: a replica may not forward calls to a gateway.
         if call.identity is not call.peer or granted.subject != str(call.peer):
             raise denied(f"The capability was not issued to {call.peer}.")

@@ -11,6 +11,7 @@ from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.base.interfaces import Put, ShardCommit, ShardHead, Store
 from intertie.billing.metering import records
 from intertie.billing.metering.log.note import ED25519_COSIGNATURE, Signer
+from intertie.billing.metering.log.witness import WitnessKeys
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.shards import METERING_LOG_SHARD
 from regional.domain.rows import PENDING, SHARD
@@ -70,7 +71,7 @@ async def mirror(tmp_path: Path) -> AsyncIterator[Mirror]:
     created = Mirror(
         store,
         FakeClock(),
-        WITNESS,
+        WitnessKeys(WITNESS, (WITNESS.key,)),
         lambda _: [LOG.key],
         on_fork=lambda: None,
         on_corruption=lambda: None,
@@ -130,7 +131,9 @@ async def test_publisher_mirrors_a_backlog_larger_than_the_limit(
     gone = error(Reason.UNREACHABLE, "The witness is away.", remedy="Try again.")
     calls.faults = [gone] * away
     log = LogStore(store, lambda: heads, ORIGIN, "eu")
-    client = WitnessClient(lambda: calls, FakeClock(), ORIGIN, lambda: [LOG.key], [WITNESS.key])  # type: ignore[arg-type,return-value] # answers as a stub does
+    client = WitnessClient(
+        lambda: calls, FakeClock(), ORIGIN, lambda: [LOG.key], lambda: [WITNESS.key]
+    )  # type: ignore[arg-type,return-value] # answers as a stub does
     cosigned: list[int] = []
 
     async def nothing(*_: int) -> None:

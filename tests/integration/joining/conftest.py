@@ -94,7 +94,7 @@ def harness(
                 os.kill(pid, signal.SIGTERM)
         for region in harness.regions:
             background.run(region.stop())
-        background.run(replica.stop())
+        background.run(harness.replica.stop())
         background.close()
         for directory in harness.directories:
             shutil.rmtree(directory, ignore_errors=True)

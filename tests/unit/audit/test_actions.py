@@ -25,6 +25,7 @@ EXEMPT = {
     "AgentSessionService/AwaitRanks": "changes nothing",
     "SiteCacheService/ClaimInput": "changes only a cache",
     "SiteCacheService/ReleaseInput": "likewise",
+    "KeyService/ExchangeKeys": "a routine report, whose statements are signed and published",
     "AuditService/ExchangeHeads": "writes an entry of its own",
 }
 SECRETS = (

@@ -6,8 +6,8 @@ as another kind. The payload is opaque to this module.
 """
 
 import json
-from collections.abc import Iterable
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any, Self
 
@@ -33,30 +33,69 @@ class StatementKey:
         return sha256(self.public).hexdigest()
 
 
-@dataclass(frozen=True, slots=True)
 class StatementSigner:
-    """An Ed25519 private key for signing envelopes. `repr` omits the secret."""
+    """Signs envelopes with Ed25519. A rotation changes its keys in place, so keep no copy of them.
 
-    key: StatementKey
-    _private: Ed25519PrivateKey = field(repr=False)
+    Attributes:
+        key: The key that signs.
+        trusted: The signer's keys that are not revoked, oldest first.
+        revoked: Its revoked keys. They verify only what comes from the signer's own storage.
+    """
+
+    def __init__(self, seed: bytes) -> None:
+        self._private = [_private_key(seed)]
+        self.key = _public_key(self._private[0])
+        self.trusted: tuple[StatementKey, ...] = (self.key,)
+        self.revoked: tuple[StatementKey, ...] = ()
 
     @classmethod
     def from_seed(cls, seed: bytes) -> Self:
         """Create a signer from a 32-byte Ed25519 seed (RFC 8032)."""
-        assert len(seed) == 32, f"a seed has 32 bytes, got {len(seed)}"
-        private = Ed25519PrivateKey.from_private_bytes(seed)
-        return cls(StatementKey(private.public_key().public_bytes_raw()), private)
+        return cls(seed)
+
+    def switch(
+        self,
+        seeds: Sequence[bytes],
+        trusted: Iterable[StatementKey],
+        revoked: Iterable[StatementKey],
+    ) -> None:
+        """Sign with each of `seeds` from now on. The first one becomes `key`."""
+        self._private = [_private_key(seed) for seed in seeds]
+        self.key = _public_key(self._private[0])
+        self.trusted = tuple(trusted)
+        self.revoked = tuple(revoked)
 
     def sign(self, payload_type: str, payload: bytes) -> bytes:
         """Sign a payload and return the envelope as JSON."""
         assert payload_type, "payload_type must not be empty"
-        signed = self._private.sign(pae(payload_type, payload))
+        message = pae(payload_type, payload)
         envelope = {
             "payload": parsing.base64_text(payload),
             "payloadType": payload_type,
-            "signatures": [{"keyid": self.key.id, "sig": parsing.base64_text(signed)}],
+            "signatures": [
+                {"keyid": _public_key(each).id, "sig": parsing.base64_text(each.sign(message))}
+                for each in self._private
+            ],
         }
         return json.dumps(envelope, separators=(",", ":")).encode()
+
+    def renewed(self, envelope: bytes) -> bytes:
+        """Sign an envelope from the signer's own store again, if its key was revoked."""
+        if not self.revoked:
+            return envelope
+        payload, kind, signatures = _parse(envelope, len(envelope))
+        if {key.id for key in self.trusted}.intersection(key_id for key_id, _ in signatures):
+            return envelope
+        return self.sign(kind, payload)
+
+
+def _private_key(seed: bytes) -> Ed25519PrivateKey:
+    assert len(seed) == 32, f"a seed has 32 bytes, got {len(seed)}"
+    return Ed25519PrivateKey.from_private_bytes(seed)
+
+
+def _public_key(private: Ed25519PrivateKey) -> StatementKey:
+    return StatementKey(private.public_key().public_bytes_raw())
 
 
 def pae(payload_type: str, payload: bytes) -> bytes:

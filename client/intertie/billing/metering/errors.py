@@ -31,11 +31,14 @@ class ErrorCode(StrEnum):
     CLOCK_ANOMALY = "clock_anomaly"
     LATE = "late"
     BAD_PROOF = "bad_proof"
+    KEY_FORK = "key_fork"
+    UNKNOWN_ROOT = "unknown_root"
 
 
 _REASONS: Mapping[ErrorCode, Reason] = {
     ErrorCode.ROLLBACK: Reason.LOG_FORK,
     ErrorCode.FORK: Reason.LOG_FORK,
+    ErrorCode.KEY_FORK: Reason.LOG_FORK,
     ErrorCode.ROOT_MISMATCH: Reason.LOG_FORK,
     ErrorCode.QUORUM_NOT_MET: Reason.NOT_COSIGNED,
     ErrorCode.NO_GRANT: Reason.GRANT_INVALID,

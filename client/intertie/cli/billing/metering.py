@@ -44,7 +44,8 @@ def pull_(
 
     The grants that the records refer to are downloaded too. Verification uses DIR/trust.policy (or
     --trust) and DIR/grant.keys. The first pull downloads both files from the federation, so
-    confirm their fingerprints (intertie bill metering trust) with the operators.
+    confirm their fingerprints (intertie bill metering trust) with the operators. Later pulls
+    follow rotated keys, and save the proof in DIR/key.successions.
 
     Example: intertie bill metering pull ./logs
     """
@@ -126,7 +127,7 @@ async def _pull(client: Client, directory: Path, origin: str, trust: Trust) -> P
             reported = done
             print_notice(f"{origin}: {done} of {size} entries")
 
-    return await pull_log(client.metering, cursor, log, trust, on_progress)
+    return await pull_log(client.metering, cursor, log, trust, on_progress, directory=directory)
 
 
 @app.command()
@@ -245,7 +246,7 @@ def archive(ctx: typer.Context, output: Output = Format.TABLE) -> None:
 def rotate_key(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """Replace the key that signs your region's log. Earlier records and receipts stay valid.
 
-    Afterwards, back up the region and send the new fingerprint to those who verify the log.
+    Verifiers follow to the new key by themselves. Afterwards, back up the region.
 
     Example: intertie bill metering rotate-key
     """

@@ -32,6 +32,7 @@ from intertie.model.variants import variant_name, variant_specs
 from intertie.rules.capability.devices import find_data_sheet
 from intertie.sdk.metering.client import PublishedPrices
 from intertie.sdk.metering.grants import parse_keys, read_keys
+from intertie.sdk.metering.successions import saved_successions
 
 app = typer.Typer(no_args_is_help=True, help="Validate, publish and compare tariffs.")
 
@@ -216,13 +217,19 @@ def _hourly_nanos(spec: TaskSpec, tariff: PriceList, periods: range) -> list[int
 def _fetch(
     ctx: typer.Context, version: str, grant_keys: Path | None
 ) -> list[tuple[PriceList, PublishedPrices]]:
-    async def call() -> tuple[list[PublishedPrices], bytes]:
+    async def call() -> list[tuple[PriceList, PublishedPrices]]:
         async with open_client(ctx) as client:
-            return await client.metering.price_lists(version), await client.metering.grant_keys()
+            published = await client.metering.price_lists(version)
+            if grant_keys:
+                successions = await client.metering.successions(
+                    saved_successions(grant_keys.parent)
+                )
+                keys = successions.statement_keys(read_keys(grant_keys))
+            else:
+                keys = parse_keys(await client.metering.grant_keys(), "grant keys")
+            return [(each.open(keys), each) for each in published]
 
-    published, federation_keys = run(call())
-    keys = read_keys(grant_keys) if grant_keys else parse_keys(federation_keys, "grant keys")
-    return [(each.open(keys), each) for each in published]
+    return run(call())
 
 
 def _regions(published: PublishedPrices) -> str:

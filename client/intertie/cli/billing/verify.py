@@ -17,12 +17,13 @@ from intertie.billing.metering.audit.findings import MeteringFinding
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log.receipt import check_receipt
-from intertie.billing.metering.log.trust import Trust, parse_trust
+from intertie.billing.metering.log.trust import Trust
 from intertie.billing.metering.observation import RunObservation
 from intertie.billing.metering.records import parse_record
 from intertie.billing.metering.verify import Freshness, VerificationReport, verify_log
 from intertie.billing.pricing.charges import Charge
 from intertie.billing.pricing.invoice import Line
+from intertie.cli.billing.pinned import PinnedKeys, RootFile, SuccessionsFile
 from intertie.cli.clients import run
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import (
@@ -40,7 +41,7 @@ from intertie.errors import Exit, invalid
 from intertie.formats.text import format_time
 from intertie.model.units import parse_millis
 from intertie.sdk.metering.directory import TRUST, LogDirectory, list_logs, read_file
-from intertie.sdk.metering.grants import KEYS, load_grants, read_keys
+from intertie.sdk.metering.grants import KEYS, load_grants
 from intertie.sdk.metering.invoices import InvoiceVerifier, read_invoice
 from intertie.sdk.metering.saved_feed import FeedVerifier, is_saved_feed
 
@@ -66,6 +67,7 @@ class Verified:
 
 
 def verify(
+    ctx: typer.Context,
     path: Annotated[
         Path,
         typer.Argument(metavar="PATH", help="An invoice, a saved feed, a receipt, or logs."),
@@ -88,6 +90,8 @@ def verify(
         Path | None,
         typer.Option(metavar="FILE", help="Trusted signing keys. Default: grant.keys of the logs."),
     ] = None,
+    successions: SuccessionsFile = None,
+    root: RootFile = None,
     max_age: Annotated[
         str, typer.Option("--max-age", help="Maximum age of a log's checkpoint, such as 2h.")
     ] = "",
@@ -112,25 +116,26 @@ def verify(
 
     Example: intertie bill verify ./logs --trust ./logs/trust.policy
     """
+    pinned = PinnedKeys(ctx, path if path.is_dir() else logs, successions, root)
     if is_saved_feed(path):
         _refuse_options("a feed", max_age=max_age, line=line)
-        verifier = FeedVerifier(
-            path, read_keys(grant_keys or (logs or path.parent) / KEYS), skip_expired=skip_expired
-        )
-        _verify_feed(verifier, invoices or [], logs, policy, output)
+        keys = pinned.grant_keys(grant_keys or (logs or path.parent) / KEYS)
+        verifier = FeedVerifier(path, keys, skip_expired=skip_expired)
+        _verify_feed(verifier, invoices or [], pinned, policy, output)
     _refuse_options(f"{path}, which is not a feed", invoice=invoices, skip_expired=skip_expired)
     if path.is_dir():
         _refuse_options("logs", logs=logs, line=line)
-        _verify_logs(path, _trust(policy), grant_keys, max_age, output)
+        trust = _trust(pinned, policy)
+        _verify_logs(path, trust, _grants(pinned, path, grant_keys), max_age, output)
     elif logs is not None:
         _refuse_options("an invoice", max_age=max_age)
-        _verify_invoice(_verifier(path, logs, policy, grant_keys), line, output)
+        _verify_invoice(_verifier(pinned, path, logs, policy, grant_keys), line, output)
     elif (data := read_file(path)).lstrip().startswith(b"{"):
         remedy = "Get them with: intertie bill metering pull DIR"
         raise invalid("--logs", "is required for an invoice", remedy=remedy)
     else:
         _refuse_options("a receipt", grant_keys=grant_keys, max_age=max_age, line=line)
-        _verify_receipt(data, policy, output)
+        _verify_receipt(pinned, data, policy, output)
 
 
 def _refuse_options(subject: str, **options: object) -> None:
@@ -140,10 +145,10 @@ def _refuse_options(subject: str, **options: object) -> None:
 
 
 def _verifier(
-    file: Path, logs: Path, policy: Path | None, grant_keys: Path | None
+    pinned: PinnedKeys, file: Path, logs: Path, policy: Path | None, grant_keys: Path | None
 ) -> InvoiceVerifier:
-    keys = read_keys(grant_keys or logs / KEYS)
-    trust = _trust(policy or logs / TRUST)
+    keys = pinned.grant_keys(grant_keys or logs / KEYS)
+    trust = pinned.trust(policy or logs / TRUST)
 
     def on_progress(region: str, done: int, size: int) -> None:
         if should_show_progress() and done < size:
@@ -171,7 +176,7 @@ def _verify_invoice(verifier: InvoiceVerifier, line: int | None, output: Format)
 def _verify_feed(
     verifier: FeedVerifier,
     files: Sequence[Path],
-    logs: Path | None,
+    pinned: PinnedKeys,
     policy: Path | None,
     output: Format,
 ) -> NoReturn:
@@ -180,10 +185,11 @@ def _verify_feed(
     if should_show_progress():
         verifier.on_progress = lambda sequence: print_status(f"entry {sequence}")
     errors = []
+    logs = pinned.logs
     if logs is None:
         _refuse_options("a feed without --logs", trust=policy)
     else:
-        trust = _trust(policy or logs / TRUST)
+        trust = pinned.trust(policy or logs / TRUST)
         verifier.logs = (logs, trust)
         for invoice in verifier.invoices:
             recomputed = run(InvoiceVerifier(invoice, logs, trust, verifier.keys).verify())
@@ -234,9 +240,12 @@ def _trace_line(verifier: InvoiceVerifier, line: int) -> None:
 
 
 def _verify_logs(
-    directory: Path, trust: Trust, grant_keys: Path | None, max_age: str, output: Format
+    directory: Path,
+    trust: Trust,
+    grants: Mapping[str, RunObservation],
+    max_age: str,
+    output: Format,
 ) -> None:
-    grants = _grants(directory, grant_keys)
     freshness = None
     if max_age:
         freshness = Freshness(SystemClock().now().utc_ms, parse_millis(max_age, "--max-age"))
@@ -255,17 +264,17 @@ def _verify_logs(
     raise typer.Exit(Exit.OK if ok else Exit.ERROR)
 
 
-def _trust(policy: Path | None) -> Trust:
+def _trust(pinned: PinnedKeys, policy: Path | None) -> Trust:
     if policy is None:
         remedy = "Get a trust file with: intertie bill metering trust"
         raise invalid("--trust", "is required for logs and receipts", remedy=remedy)
-    return parse_trust(read_file(policy).decode("utf-8", "replace"))
+    return pinned.trust(policy)
 
 
-def _grants(directory: Path, keys: Path | None) -> dict[str, RunObservation]:
+def _grants(pinned: PinnedKeys, directory: Path, keys: Path | None) -> dict[str, RunObservation]:
     """Load the grants. Without keys there are none, so every billable record is a finding."""
     path = keys or directory / KEYS
-    return load_grants(directory, read_keys(path)) if keys or path.exists() else {}
+    return load_grants(directory, pinned.grant_keys(path)) if keys or path.exists() else {}
 
 
 def _verify(
@@ -340,10 +349,10 @@ def _print(verified: list[Verified], grants: Mapping[str, RunObservation]) -> No
                 )
 
 
-def _verify_receipt(data: bytes, policy: Path | None, output: Format) -> None:
+def _verify_receipt(pinned: PinnedKeys, data: bytes, policy: Path | None, output: Format) -> None:
     structure = output.is_structured
     try:
-        checked = check_receipt(data, _trust(policy))
+        checked = check_receipt(data, _trust(pinned, policy))
         record = dict(parse_record(checked.record))
     except MeteringError as exc:
         if structure:

@@ -15,9 +15,10 @@ import typer
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log.receipt import check_receipt
-from intertie.billing.metering.log.trust import Trust, parse_trust
+from intertie.billing.metering.log.trust import Trust
 from intertie.billing.metering.records import parse_record
 from intertie.billing.metering.verify import verify_log
+from intertie.cli.billing.pinned import PinnedKeys, RootFile, SuccessionsFile
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View, print_notice
 from intertie.errors import Exit, Reason, error
@@ -62,6 +63,7 @@ _PLACED: View[ProvenPlacement] = View(
 
 
 def residency(
+    ctx: typer.Context,
     task_id: Annotated[str, typer.Argument(metavar="ID", help="ID or full name of the task.")],
     trust: Annotated[
         Path, typer.Option("--trust", metavar="FILE", help="Trust file to verify against.")
@@ -74,6 +76,8 @@ def residency(
         list[Path] | None,
         typer.Option("--receipt", metavar="FILE", help="A receipt file. Repeatable."),
     ] = None,
+    successions: SuccessionsFile = None,
+    root: RootFile = None,
     output: Output = Format.TABLE,
 ) -> None:
     """Prove offline where a task ran, from verified logs or receipts.
@@ -86,7 +90,7 @@ def residency(
     if directory is None and not receipts:
         message = "Pass a directory of pulled logs (--logs) or receipts (--receipt)."
         raise error(Reason.INVALID_FIELD, message)
-    trusted = parse_trust(read_file(trust).decode("utf-8", "replace"))
+    trusted = PinnedKeys(ctx, directory, successions, root).trust(trust)
     id_ = task_id.rpartition("/")[2]
     placed: list[ProvenPlacement] = []
     unproved: set[str] = set()

@@ -26,6 +26,7 @@ from intertie.sdk.connection import Connection
 from intertie.wire.disputes import dispute_from_pb
 
 if TYPE_CHECKING:
+    from intertie.billing.metering.succession import Successions
     from intertie.billing.metering.verify import Leaf
 
 MAX_GRANTS = 1_000
@@ -151,6 +152,17 @@ class MeteringClient:
         """Return the file of keys that sign grants and statements. Verify them out of band."""
         response = await self._unary("GetTrustFile", pb.GetTrustFileRequest())
         return bytes(response.grant_keys)
+
+    async def successions(self, known: "Successions | None" = None) -> "Successions":
+        """Return `known`, with the federation's statements about the successors of keys added.
+
+        Certificates are checked against the root CA of this connection.
+        """
+        from intertie.billing.metering.succession import Successions  # slow to import
+
+        response = await self._unary("GetTrustFile", pb.GetTrustFileRequest())
+        roots_pem = self._connection.identity.current.trust_pem
+        return (known or Successions()).extended(response.successions, roots_pem)
 
     async def grants(self, digests: Sequence[str]) -> list[tuple[SignedGrant, bytes]]:
         """Fetch up to 1,000 unverified grants by digest, each with its observation envelope."""

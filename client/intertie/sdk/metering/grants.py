@@ -20,8 +20,11 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.files import make_private_directory, write_private
 from intertie.sdk.metering.client import MAX_GRANTS, MeteringClient, PublishedPrices
 from intertie.sdk.metering.directory import GRANTS, LogDirectory, read_file
+from intertie.sdk.metering.successions import update_successions
 
 KEYS = "grant.keys"
+_RENEWED = "renewed"
+"""Lists the revoked keys whose grants have been fetched again."""
 _KEY_LINE = re.compile(r"grant-key ([0-9a-f]{64})")
 _CITED = re.compile(rb'"grant_sha256":"([0-9a-f]{64})"')
 
@@ -37,10 +40,21 @@ async def fetch_grants(
     Raises:
         IntertieError: GRANT_INVALID if a grant is not signed by a key in the directory.
     """
-    keys = read_keys(directory / KEYS)
+    successions = await update_successions(client, directory)
+    keys = successions.statement_keys(read_keys(directory / KEYS))
     make_private_directory(directory / GRANTS)
-    for requested in _batches(sorted(path.stem for path in (directory / GRANTS).glob("*.open"))):
+    stale = {path.stem for path in (directory / GRANTS).glob("*.open")}
+    revoked = "".join(sorted(f"{key.vkey}\n" for key in successions.revoked)).encode()
+    renewed = directory / GRANTS / _RENEWED
+    has_revocation = revoked != (read_file(renewed) if renewed.exists() else b"")
+    if has_revocation:  # What a revoked key has signed no longer verifies.
+        stale.update(path.stem for path in (directory / GRANTS).glob("*.json"))
+        for path in (directory / "prices").glob("*.json"):
+            path.unlink()
+    for requested in _batches(sorted(stale)):
         await _fetch(client, directory, requested, keys)
+    if has_revocation:
+        write_private(renewed, revoked)
     fetched = 0
     for log in logs:
         size, has_all = log.cursor().size, True

@@ -31,7 +31,7 @@ from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.dsse import StatementKey, open_envelope
 from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log.merkle import CompactRange, leaf_hash
-from intertie.billing.metering.log.trust import Trust
+from intertie.billing.metering.log.trust import KEY_CHANGE_REMEDY, Trust
 from intertie.billing.metering.observation import RunObservation
 from intertie.billing.metering.verify import HiddenLeaf, Leaf, check_head, check_root, hash_of
 from intertie.billing.pricing.charges import Charge, ChargeKind
@@ -83,7 +83,8 @@ def read_invoice(path: Path, keys: Sequence[StatementKey]) -> Invoice:
     except IntertieError as exc:
         if exc.reason is not Reason.GRANT_INVALID:
             raise
-        raise error(Reason.DIGEST_MISMATCH, f"{path} cannot be verified: {exc.message}") from None
+        message = f"{path} cannot be verified: {exc.message}"
+        raise error(Reason.DIGEST_MISMATCH, message, remedy=KEY_CHANGE_REMEDY) from None
     if json.loads(payload) != shown:
         raise error(
             Reason.DIGEST_MISMATCH, f"{path} was changed: the invoice differs from the signed one."

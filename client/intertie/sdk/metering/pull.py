@@ -7,6 +7,7 @@ malicious server. `intertie.billing.metering.verify.verify_log` validates the re
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Protocol
 
 from intertie.billing.metering.cursor import Cursor
@@ -14,6 +15,7 @@ from intertie.billing.metering.log.trust import Trust, VerifiedCheckpoint
 from intertie.billing.metering.verify import Leaf, check_head, check_root, hash_of
 from intertie.errors import Reason, error
 from intertie.sdk.metering.client import MeteringClient
+from intertie.sdk.metering.successions import update_successions
 
 OnPullProgress = Callable[[int, int], None]
 """Progress callback, called with (entries pulled, entries in the log)."""
@@ -46,6 +48,8 @@ async def pull_log(
     sink: Sink,
     trust: Trust,
     on_pulled: OnPullProgress | None = None,
+    *,
+    directory: Path | None = None,
 ) -> PullResult:
     """Pull a log from a cursor to its newest cosigned checkpoint.
 
@@ -53,8 +57,10 @@ async def pull_log(
         client: The metering client.
         cursor: The position that the previous pull reached.
         sink: Receives the new leaves.
-        trust: The keys that must have signed the checkpoint.
+        trust: The keys that must have signed the checkpoint. Their successors count too.
         on_pulled: Progress callback.
+        directory: Where to remember the successions of keys between calls. Only then does the call
+            notice that a key has another successor than before.
 
     Raises:
         MeteringError: The checkpoint or root hash failed verification. Nothing is committed.
@@ -67,7 +73,11 @@ async def pull_log(
             f"There is no cosigned checkpoint of {cursor.origin}.",
             remedy="Wait until its region has cosigned records, or check the origin.",
         )
-    opened = check_head(notes[0], trust, cursor)
+    # This follows the checkpoint, so that no key is newer than the successions.
+    successions = await (
+        update_successions(client, directory) if directory else client.successions()
+    )
+    opened = check_head(notes[0], successions.trust(trust), cursor)
     size = opened.checkpoint.size
     tree = cursor.range
     if size > cursor.size:

@@ -14,6 +14,7 @@ from federation.server.billing.metering.logs import LogCatalog, MeteringLogs
 from federation.server.region.validation import origin_of
 from intertie.base.interfaces import ShardHead
 from intertie.base.logs import logger
+from intertie.billing.metering.succession import encode_statements
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.errors import IntertieError, Reason, error
 from serverlib.blobs.archive import Archive
@@ -94,6 +95,7 @@ class Archiver:
     async def _prune(self, archive: Archive, closed_ms: int, sizes: Mapping[str, int]) -> int:
         keys = self._grants.keys_file(self._origins.trust_domain)
         await archive.put([("trust.policy", self._origins.trust_file()), ("grant.keys", keys)])
+        await archive.put([("key.successions", encode_statements(self._origins.successions()))])
         await archive.put(
             (f"prices/{quote(version, safe='')}.json", signed.envelope)
             for version, signed in self._prices.items()

@@ -51,12 +51,11 @@ class Grants:
 
     def keys_file(self, trust_domain: str) -> bytes:
         """Return a text file with the public keys that sign grants and statements."""
-        key = self._signer.key
-        lines = (
-            f"# signs grants and statements of {trust_domain}  SHA256:{key.id}",
-            f"grant-key {key.public.hex()}",
-        )
-        return "".join(f"{line}\n" for line in lines).encode()
+        return "".join(
+            f"# signs grants and statements of {trust_domain}  SHA256:{key.id}\n"
+            f"grant-key {key.public.hex()}\n"
+            for key in self._signer.trusted
+        ).encode()
 
     async def signed(
         self, digests: Sequence[str], identity: Identity
@@ -138,8 +137,9 @@ class Grants:
 
     async def _archived(self, digest: str) -> RunObservation | None:
         data = await self._archive.get(_path(digest)) if self._archive else None
+        keys = self._signer.trusted + self._signer.revoked
         try:
-            return None if data is None else open_grant_file(data, digest, [self._signer.key])
+            return None if data is None else open_grant_file(data, digest, keys)
         except IntertieError as exc:
             raise error(
                 Reason.GRANT_INVALID,

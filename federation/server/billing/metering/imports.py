@@ -47,7 +47,9 @@ class InvoiceImporter:
                 void, or if an earlier document or a part of a log is missing.
         """
         try:
-            payload = open_envelope(envelope, PAYLOAD_TYPE, [self.issuer.signer.key], len(envelope))
+            payload = open_envelope(
+                envelope, PAYLOAD_TYPE, self.issuer.signer.trusted, len(envelope)
+            )
         except IntertieError:
             raise invalid("envelope", "is not an invoice that this federation has signed") from None
         document = decode_invoice(payload)

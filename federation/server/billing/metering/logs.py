@@ -14,8 +14,8 @@ from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.log.note import NoteKey
 from intertie.billing.metering.log.receipt import Receipt
-from intertie.billing.metering.log.trust import Trust, format_trust
-from intertie.billing.metering.log.witness import WitnessDecision
+from intertie.billing.metering.log.trust import Trust, WitnessGroup, format_trust
+from intertie.billing.metering.log.witness import WitnessDecision, WitnessKeys
 from intertie.billing.metering.verify import region_of
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.identity import Identity
@@ -127,12 +127,18 @@ class LogCatalog:
     Args:
         regions: Returns all regions that have ever connected.
         trust_domain: The federation's trust domain.
-        witness: The public key of the federation's witness.
+        witness: The keys of the federation's witness.
+        successions: Returns the successions of the federation's own keys.
     """
 
     def __init__(
-        self, regions: Callable[[], Iterable[RegionRecord]], trust_domain: str, witness: NoteKey
+        self,
+        regions: Callable[[], Iterable[RegionRecord]],
+        trust_domain: str,
+        witness: WitnessKeys,
+        successions: Callable[[], Iterable[str]],
     ) -> None:
+        self._successions = successions
         self._witness = witness
         self._regions = regions
         self.trust_domain = trust_domain
@@ -160,8 +166,18 @@ class LogCatalog:
     def trust_file(self) -> bytes:
         """Return the trust file (C2SP tlog-policy) with the past and current keys of all logs."""
         logs = [key for origin in self.all_origins() for key in self.keys(origin)]
-        trust = Trust(logs=tuple(logs), witnesses={WITNESS: self._witness}, quorum=WITNESS)
+        witnesses = {WITNESS: self._witness.trusted[0]}
+        groups = {}
+        if len(self._witness.trusted) > 1:  # The format gives each witness one key.
+            witnesses = {f"{WITNESS}-{key.id.hex()}": key for key in self._witness.trusted}
+            groups = {WITNESS: WitnessGroup(1, tuple(witnesses))}
+        trust = Trust(tuple(logs), witnesses, groups, quorum=WITNESS)
         return format_trust(trust, fingerprints=True).encode()
+
+    def successions(self) -> list[str]:
+        """Return the statements that lead to the newest keys of the federation and of all logs."""
+        of_logs = (note for record in self._regions() for note in record.log_key_rotations)
+        return [*self._successions(), *of_logs]
 
     def readable(self, origin: str, identity: Identity) -> list[str]:
         """Return `origin` after an access check or, if it is empty, all readable logs."""
@@ -195,10 +211,8 @@ class LogCatalog:
 
 def is_visible(leaf: bytes, identity: Identity) -> bool:
     """Return whether a caller may read the content of an entry, not only its hash."""
-    if (
-        identity.role in BILLING_READ_ROLES or identity.role in _OF_ONE_REGION
-    ):  # Access to the log is already checked.
-        return True
+    if identity.role in BILLING_READ_ROLES or identity.role in _OF_ONE_REGION:
+        return True  # Access to the log is already checked.
     if identity.role is not Role.PROJECT:
         return False
     record = parse_entry(leaf)

@@ -99,7 +99,7 @@ class PriceLists:
         versions = [version] if version else [common, *sorted(regions.keys() - {common})]
         return [
             pb.SignedPriceList(
-                envelope=self.all_versions[each].envelope,
+                envelope=self._signer.renewed(self.all_versions[each].envelope),
                 common=each == common,
                 regions=regions.get(each, ()),
             )

@@ -123,6 +123,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         return pb.GetTrustFileResponse(
             trust=self._origins.trust_file(),
             grant_keys=self._grants.keys_file(self._origins.trust_domain),
+            successions=self._origins.successions(),
         )
 
     async def GetGrants(
@@ -205,9 +206,12 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
             raise invalid("after_serial", f"{after} has not been issued", remedy=remedy)
         if number:
             after = serial_of(number) - 1
-        async for invoice, data in self._billing.store.invoices(request.period, payer, after=after):
+        async for invoice, stored in self._billing.store.invoices(
+            request.period, payer, after=after
+        ):
             if number not in ("", invoice.number):
                 break
+            data = self._signer.renewed(stored)
             for at in range(0, len(data), MAX_MESSAGE_BYTES):
                 end = at + MAX_MESSAGE_BYTES
                 yield pb.PullInvoicesResponse(data=data[at:end], last=end >= len(data))

@@ -29,4 +29,4 @@ def test_concurrent_replicas_use_the_same_keys(tmp_path: Path) -> None:
     assert ids.made == 5
     assert (second.tokens, second.principals) == (first.tokens, first.principals)
     assert second.tokens == (3).to_bytes(32)
-    assert second.witness.key == first.witness.key
+    assert second.first == first.first

@@ -75,12 +75,14 @@ class GetTrustFileRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class GetTrustFileResponse(_message.Message):
-    __slots__ = ("trust", "grant_keys")
+    __slots__ = ("trust", "grant_keys", "successions")
     TRUST_FIELD_NUMBER: _ClassVar[int]
     GRANT_KEYS_FIELD_NUMBER: _ClassVar[int]
+    SUCCESSIONS_FIELD_NUMBER: _ClassVar[int]
     trust: bytes
     grant_keys: bytes
-    def __init__(self, trust: _Optional[bytes] = ..., grant_keys: _Optional[bytes] = ...) -> None: ...
+    successions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, trust: _Optional[bytes] = ..., grant_keys: _Optional[bytes] = ..., successions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class GetGrantsRequest(_message.Message):
     __slots__ = ("sha256",)

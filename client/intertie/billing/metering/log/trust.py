@@ -21,6 +21,10 @@ from intertie.billing.metering.log.note import (
 )
 from intertie.errors import IntertieError, invalid
 
+KEY_CHANGE_REMEDY = (
+    "If the key was rotated, pull the logs again: `bill verify` follows their file key.successions "
+    "(--successions). If the key was revoked, also fetch the document again."
+)
 _K = re.compile(r"[1-9][0-9]{0,3}")
 
 
@@ -37,13 +41,14 @@ class WitnessGroup:
 
 @dataclass(frozen=True, slots=True)
 class Trust:
-    """A parsed trust file."""
+    """A parsed trust file. `followed` has the keys of each witness after its successions."""
 
     logs: tuple[NoteKey, ...] = ()
     witnesses: Mapping[str, NoteKey] = field(default_factory=dict)
     groups: Mapping[str, WitnessGroup] = field(default_factory=dict)
     quorum: str = "none"
     urls: Mapping[str, str] = field(default_factory=dict)
+    followed: Mapping[str, tuple[NoteKey, ...]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         known = {"none", *self.witnesses, *self.groups}
@@ -53,6 +58,10 @@ class Trust:
     def log_keys(self, origin: str) -> tuple[NoteKey, ...]:
         """Return the trusted keys of an origin, oldest first."""
         return tuple(key for key in self.logs if key.name == origin)
+
+    def witness_keys(self, name: str) -> tuple[NoteKey, ...]:
+        """Return the keys whose cosignature counts for a witness."""
+        return self.followed.get(name, (self.witnesses[name],))
 
     def is_met(self, cosigned: Iterable[str]) -> bool:
         """Return whether the named witnesses form a quorum."""
@@ -93,14 +102,14 @@ def open_checkpoint(signed: bytes, trust: Trust) -> VerifiedCheckpoint:
             remedy="Add the log's vkey, after comparing its fingerprint with the operator.",
         )
     log_key = _log_key(note, keys, checkpoint.origin)
-    names = {(key.name, key.id): name for name, key in trust.witnesses.items()}
-    signatures = note.verified(trust.witnesses.values())
-    assert len(signatures) <= len(trust.witnesses), "a witness counts once"
-    cosigned = tuple((names[key.name, key.id], by.time_s) for key, by in signatures)
+    names = {key: name for name in trust.witnesses for key in trust.witness_keys(name)}
+    cosigned = tuple({names[key]: by.time_s for key, by in note.verified(names)}.items())
     if not trust.is_met(name for name, _ in cosigned):
         got = ", ".join(name for name, _ in cosigned) or "no witness"
         raise MeteringError(
-            ErrorCode.QUORUM_NOT_MET, f"expected quorum {trust.quorum}, cosigned by {got}"
+            ErrorCode.QUORUM_NOT_MET,
+            f"expected quorum {trust.quorum}, cosigned by {got}",
+            remedy=KEY_CHANGE_REMEDY,
         )
     return VerifiedCheckpoint(checkpoint, log_key, cosigned, signed)
 
@@ -114,9 +123,7 @@ def _log_key(note: Note, keys: tuple[NoteKey, ...], origin: str) -> NoteKey:
         raise MeteringError(
             ErrorCode.BAD_LOG_SIG,
             f"expected a signature by a log key of {origin!r}, got none",
-            remedy="If the region has rotated its key, update your trust file from "
-            "`intertie bill metering trust`, and compare the new fingerprint with the region's "
-            "operator.",
+            remedy=KEY_CHANGE_REMEDY,
         )
     return signatures[-1][0]
 

@@ -99,6 +99,7 @@ def decide(
     *,
     witness: Signer,
     time_s: int,
+    other_keys: Iterable[NoteKey] = (),
 ) -> WitnessDecision:
     """Handle an add-checkpoint request.
 
@@ -108,6 +109,7 @@ def decide(
         body: The request as received.
         witness: The key to cosign with.
         time_s: Timestamp of the cosignature in POSIX seconds.
+        other_keys: Earlier and later keys of this witness, whose cosignatures it also honors.
     """
     empty = WitnessState()
     try:
@@ -123,7 +125,8 @@ def decide(
     if not _is_signed(signed, keys):
         return _reject(403, "no valid signature by a trusted log key", state)
     try:
-        state = adopt(state, request.signed, keys, witness.key)
+        for own_key in dict.fromkeys((witness.key, *other_keys)):
+            state = adopt(state, request.signed, keys, own_key)
     except MeteringError as exc:
         return _reject(403, exc.message, state)
     return _compare(request, new, signed, state, witness, time_s)
@@ -204,3 +207,28 @@ def request_origin(body: bytes) -> str:
         return LogCheckpoint.parse(Note.parse(parse_request(body).signed).text).origin
     except (MeteringError, UnicodeDecodeError):
         return ""
+
+
+@dataclass(slots=True)
+class WitnessKeys:
+    """The keys of a witness. A rotation changes them in place.
+
+    Attributes:
+        signer: Cosigns checkpoints.
+        trusted: All its keys that are not revoked, oldest first.
+        replacement: The key that has taken the place of revoked ones, if there are any.
+    """
+
+    signer: Signer
+    trusted: tuple[NoteKey, ...]
+    replacement: Signer | None = None
+
+    def renewed(self, signed: bytes) -> bytes:
+        """Cosign a checkpoint from the witness's own store again, if its key was revoked."""
+        if self.replacement is None or not signed:
+            return signed
+        stored = Note.parse(signed)
+        if any(line.is_by(key) for line in stored.signatures for key in self.trusted):
+            return signed
+        own = [line for line in stored.signatures if line.name == self.replacement.key.name]
+        return signed + self.replacement.cosign_line(stored.text, own[-1].time_s) if own else signed
