@@ -34,7 +34,7 @@ from typing import Annotated, Self
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError, model_validator
 
-from intertie.billing.pricing.prices import PriceList
+from intertie.billing.pricing.prices import DEFAULT_CREDIT_PERCENT, PriceList
 from intertie.errors import IntertieError, Reason, error
 from intertie.formats.policy_file import load_policy
 from intertie.model.grid import MAX_G_PER_KWH, MAX_PUE
@@ -91,7 +91,14 @@ class PricesPlan(_Strict):
             "cpu.held_core_ms": Money.parse(CURRENCY, self.core_hour),
             "mem.held_mib_ms": Money.parse(CURRENCY, self.gib_hour),
         }
-        return PriceList(version, CURRENCY, MINOR_DIGITS, rates)
+        return PriceList(
+            version,
+            CURRENCY,
+            MINOR_DIGITS,
+            rates,
+            reclaim_credit_percent=DEFAULT_CREDIT_PERCENT,
+            hardware_credit_percent=DEFAULT_CREDIT_PERCENT,
+        )
 
 
 class GridPlan(_Strict):

@@ -9,8 +9,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from intertie.api.metering.v1.key_service_pb2_grpc import add_KeyServiceServicer_to_server
-
 from federation.adapters.assignments import SpecCache
 from federation.adapters.dispatcher import EffectDispatcher
 from federation.adapters.enrollment import EnrollmentBackend, open_enrollment
@@ -73,6 +71,7 @@ from federation.server.task.filters import live_index_terms
 from federation.server.task.lists import decode_event
 from federation.server.task.payloads import rank_regions
 from federation.server.task.reader import TaskReader
+from intertie.api.metering.v1.key_service_pb2_grpc import add_KeyServiceServicer_to_server
 from intertie.base.codec import encode_body
 from intertie.base.interfaces import Clock, IdSource, Now, Store
 from intertie.base.logs import logger

@@ -8,9 +8,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import grpc.aio
-from intertie.api.metering.v1.key_service_pb2_grpc import KeyServiceStub
 
 from intertie.api.metering.v1 import key_service_pb2 as pb
+from intertie.api.metering.v1.key_service_pb2_grpc import KeyServiceStub
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.billing.metering.dsse import StatementKey

@@ -2,13 +2,12 @@
 
 from collections.abc import Sequence
 
-from intertie.api.metering.v1.key_service_pb2_grpc import KeyServiceStub
-
 from intertie.api.federation.v1.audit_service_pb2_grpc import AuditServiceStub
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
 from intertie.api.federation.v1.secret_service_pb2_grpc import SecretServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
+from intertie.api.metering.v1.key_service_pb2_grpc import KeyServiceStub
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.transport.channels import Channels
 

@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import msgspec
 
-from intertie.billing.pricing.prices import PriceList, PriceRule
+from intertie.billing.pricing.prices import DEFAULT_CREDIT_PERCENT, PriceList, PriceRule
 from intertie.billing.pricing.schedule import WEEK_MINUTES, Schedule
 from intertie.errors import invalid
 from intertie.formats import strictyaml
@@ -45,8 +45,8 @@ class _Rate(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Credits(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
-    reclaim_percent: _Percent = 100
-    hardware_percent: _Percent = 100
+    reclaim_percent: _Percent = DEFAULT_CREDIT_PERCENT
+    hardware_percent: _Percent = DEFAULT_CREDIT_PERCENT
 
 
 class _File(msgspec.Struct, forbid_unknown_fields=True):

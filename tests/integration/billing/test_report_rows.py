@@ -1,5 +1,6 @@
 """Reports on packages, credit notes, mixed currencies and energy, from a real charge store."""
 
+from collections import defaultdict
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from decimal import Decimal
@@ -7,11 +8,17 @@ from decimal import Decimal
 import pytest
 
 from federation.server.billing.reports.settlement import read_payback, read_period
-from federation.server.billing.reports.usage import ReportScope, focus_rows, usage_rows
+from federation.server.billing.reports.usage import (
+    ReportScope,
+    focus_rows,
+    usage_rows,
+    usage_rows_of_days,
+)
 from intertie.billing.charges.closing import close_period
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.reports import focus
 from intertie.billing.reports.settlement import SettlementTerms, by_operator
+from intertie.billing.reports.table import Row
 from intertie.billing.reports.usage import SUM_COLUMNS, Sold, Sums, payback_rows
 from intertie.model.account import BillingAccount, Package
 from serverlib.store.charges import open_charge_store
@@ -69,6 +76,30 @@ async def test_export_and_settlement_match_invoices_and_credit_notes(
 async def test_energy_is_reported_without_a_cost(store: ChargeStore) -> None:
     rows = [row async for row in usage_rows(store, ReportScope("2026-01"), "task")]
     assert {row[4 + SUM_COLUMNS.split().index("energy_kwh")] for row in rows} == {"", "0.5"}
+
+
+@pytest.mark.parametrize("by", ["project", "region", "task", "day", "name", "label:team"])
+async def test_days_add_up_to_the_billing_periods_with_late_corrections(
+    store: ChargeStore, by: str
+) -> None:
+    async def costs(*reports: AsyncIterator[Row]) -> dict[tuple[str, ...], Decimal]:
+        sums: dict[tuple[str, ...], Decimal] = defaultdict(Decimal)
+        width = len(SUM_COLUMNS.split())
+        for report in reports:
+            async for row in report:
+                sums[tuple(row[-width - 3 : -width])] += Decimal(row[-width])
+        return sums
+
+    def days(since: str, until: str) -> AsyncIterator[Row]:
+        return usage_rows_of_days(store, ReportScope(""), by, since, until)
+
+    billed = await costs(*(usage_rows(store, ReportScope(f"2026-0{n}"), by) for n in (1, 2)))
+    assert billed
+    assert await costs(days("2025-03-15", "2026-03-15")) == billed
+    halves = days("2025-12-31", "2026-01-15"), days("2026-01-15", "2026-02-02")
+    assert await costs(*halves) == billed
+    assert 0 < sum((await costs(days("2026-01-01", "2026-01-15"))).values()) < sum(billed.values())
+    assert await costs(days("2025-01-01", "2026-01-01")) == {}
 
 
 async def test_payback_includes_months_without_sales(store: ChargeStore) -> None:

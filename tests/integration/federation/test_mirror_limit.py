@@ -132,8 +132,12 @@ async def test_publisher_mirrors_a_backlog_larger_than_the_limit(
     calls.faults = [gone] * away
     log = LogStore(store, lambda: heads, ORIGIN, "eu")
     client = WitnessClient(
-        lambda: calls, FakeClock(), ORIGIN, lambda: [LOG.key], lambda: [WITNESS.key]
-    )  # type: ignore[arg-type,return-value] # answers as a stub does
+        lambda: calls,  # type: ignore[arg-type,return-value] # answers as a stub does
+        FakeClock(),
+        ORIGIN,
+        lambda: [LOG.key],
+        lambda: [WITNESS.key],
+    )
     cosigned: list[int] = []
 
     async def nothing(*_: int) -> None:

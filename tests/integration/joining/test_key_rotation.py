@@ -79,7 +79,7 @@ def verify(harness: JoinHarness, path: str, *options: str, expect: int = 0) -> s
 
 def signing_key_ids(harness: JoinHarness) -> list[str]:
     statement = harness.json("bill", "statement", "--payer", "demo")
-    return [each["keyid"] for each in json.loads(statement["envelope"])["signatures"]]
+    return [each["keyid"] for each in json.loads(b64decode(statement["envelope"]))["signatures"]]
 
 
 def key_id(rotation: dict[str, Any]) -> str:

@@ -15,13 +15,14 @@ from devcluster.contexts import write_contexts
 from devcluster.delays import write_delays
 from devcluster.identities import identity_specs, issue_all, self_renewing_processes
 from devcluster.layout import Layout, describe, describe_plan, with_free_telemetry
-from devcluster.plan import read_plan
+from devcluster.plan import PricesPlan, read_plan
 from federation.adapters.prices import read_prices
 from federation.config import Config as FederationConfig
 from intertie.base.clock import SystemClock
 from intertie.cli.workspaces import DEFAULT_SIZES
 from intertie.errors import IntertieError, Reason
 from intertie.formats.specfile import load_spec
+from intertie.formats.tariff_file import parse_tariff
 from intertie.model.money import Money
 from intertie.model.units import parse_bytes
 from intertie.sdk.contexts import load_contexts
@@ -314,3 +315,11 @@ def test_concurrent_changes_of_the_description_are_complete_and_kept(tmp_path: P
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(add, paths))
     assert sorted(layout.load().host_paths) == sorted(paths)
+
+
+def test_development_prices_credit_what_a_tariff_file_credits_by_default() -> None:
+    default = parse_tariff(b"{version: v1, currency: EUR, rates: []}", "tariff")
+    plan = PricesPlan(device_hour="2", core_hour="0.04", gib_hour="0.005")
+    written = parse_tariff(json.dumps(plan.to_price_list("dev").to_fields()).encode(), "prices")
+    assert written.hardware_credit_percent == default.hardware_credit_percent == 100
+    assert written.reclaim_credit_percent == default.reclaim_credit_percent == 100

@@ -30,6 +30,8 @@ TYPE = "intertie.prices/v1"
 PAYLOAD_TYPE = "application/vnd.intertie.prices+json"
 MAX_MINOR_DIGITS = 9
 MAX_RULES = 200
+DEFAULT_CREDIT_PERCENT = 100
+"""Both credits of a new tariff. In the signed form, a missing credit is 0."""
 MAX_QUOTE_NANOS = 10**26
 """Higher quotes are shown as this amount, so that no tariff can overflow `Money`."""
 

@@ -51,7 +51,7 @@ def usage(
     since: Annotated[
         str,
         typer.Option(
-            metavar="DATE", help="By home or user: the first day in UTC, as 2026-11-01 or 14d."
+            metavar="DATE", help="The first day in UTC, as 2026-11-01 or 14d. Replaces --month."
         ),
     ] = "",
     until: Annotated[
@@ -64,7 +64,7 @@ def usage(
         Path | None, typer.Option(help="File to write: Parquet if it ends in .parquet, else CSV.")
     ] = None,
 ) -> None:
-    """Show a month's hours and cost by project, user, name, task, region, day, hour or label.
+    """Show a period's hours and cost by project, user, name, task, region, day, hour or label.
 
     By name, a sweep or a service is one row. By hour, the rows follow FOCUS 1.2, for FinOps tools.
     By home, it shows the device-hours that a lab has used at home, lent, borrowed and lost.
@@ -72,16 +72,16 @@ def usage(
 
     Example: intertie bill usage --by home --since 14d
 
-    Example: intertie bill usage --month 2026-11 --by label:team -o csv > teams.csv
+    Example: intertie bill usage --by label:team --since 2026-01-01 --until 2027-01-01 -o csv
 
     Example: intertie bill usage --month 2026-11 --by hour --out focus.parquet
     """
     kind: ReportKind = "focus" if by == "hour" else "usage"
     query = {"month": month, "payer": payer, "group_by": "" if by == "hour" else by}
-    if by in ("home", "user"):
-        query |= _whole_days(since, until)
+    if by == "hour":
+        reject_options(ctx, "--since", "--until", why="with --by hour, which exports one --month")
     else:
-        reject_options(ctx, "--since", "--until", why="without --by home or --by user")
+        query |= _whole_days(since, until)
     if out is None:
         _show(ctx, kind, output, **query)
     elif output is ReportFormat.TABLE:

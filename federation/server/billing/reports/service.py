@@ -16,6 +16,7 @@ from federation.server.billing.reports.usage import (
     ReportScope,
     focus_rows,
     usage_rows,
+    usage_rows_of_days,
 )
 from federation.server.billing.reports.users import UserReport
 from federation.server.task.files import RegionReader
@@ -81,8 +82,8 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         if report is None:
             raise invalid("kind", "must be given")
         usage_by = request.group_by if request.kind == pb.REPORT_KIND_USAGE else ""
-        if (request.since or request.until) and usage_by not in ("home", "user"):
-            raise invalid("since", "applies only to usage by home or user", remedy="Use --month.")
+        if (request.since or request.until) and request.kind != pb.REPORT_KIND_USAGE:
+            raise invalid("since", "applies only to usage reports", remedy="Use --month.")
         if usage_by == "user":
             report = self._users
         if usage_by == "home":
@@ -123,9 +124,16 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
                 "Use project, user, name, task, region, day, home or label:KEY, such as label:team."
             )
             raise invalid("group_by", f"cannot group by {by[:80]!r}", remedy=remedy)
-        columns = columns_of(text=f"month payer {by} currency", decimal=SUM_COLUMNS)
-        pages = _pages(columns, usage_rows(self._store, self._scope(request.payer, month), by))
-        if is_label or by in GROUP_LABELS:
+        scope = self._scope(request.payer, month)
+        has_days = bool(request.since or request.until)
+        period = "since until" if has_days else "month"
+        columns = columns_of(text=f"{period} payer {by} currency", decimal=SUM_COLUMNS)
+        if has_days:
+            rows = usage_rows_of_days(self._store, scope, by, *self._days(request, month))
+        else:
+            rows = usage_rows(self._store, scope, by)
+        pages = _pages(columns, rows)
+        if has_days or is_label or by in GROUP_LABELS:
             # It subtracts one query from another, so both must see the same charges.
             async with self._billing.snapshot():
                 complete = [page async for page in pages]

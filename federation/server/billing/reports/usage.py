@@ -11,6 +11,7 @@ from intertie.billing.pricing.invoice import Invoice
 from intertie.billing.reports.focus import Exporter
 from intertie.billing.reports.table import Row
 from intertie.billing.reports.usage import SUM_COLUMNS, Sums
+from intertie.model.days import day_of, month_after
 from intertie.model.names import NAME_LABEL
 
 GROUP_LABELS = {"name": NAME_LABEL, "day": DAY_LABEL}
@@ -40,7 +41,7 @@ async def usage_rows(store: ChargeStore, scope: ReportScope, group_by: str) -> A
     on the number of records. Usage without the label has an empty group.
     """
     groups: _Groups = defaultdict(Sums)
-    label = GROUP_LABELS.get(group_by, group_by.partition(":")[2])
+    label = _label_of(group_by)
     if label:
         async for charge in store.totals(scope.period, scope.payer, label=label, kinds=USAGE_KINDS):
             if scope.includes(charge):
@@ -49,19 +50,80 @@ async def usage_rows(store: ChargeStore, scope: ReportScope, group_by: str) -> A
     read, task = store.charges if group_by == "task" else store.totals, ""
     async for charge in read(scope.period, scope.payer, kinds=USAGE_KINDS):
         if charge.task != task:  # Charges are ordered by task, so the previous one is complete.
-            for row in _rows(scope.period, groups):
+            for row in _rows(groups, scope.period):
                 yield row
             groups, task = defaultdict(Sums), charge.task
         if scope.includes(charge):
             group = "" if label else getattr(charge, group_by)
             groups[charge.payer, group, charge.currency].add(charge)
-    for row in _rows(scope.period, groups):
+    for row in _rows(groups, scope.period):
         yield row
 
 
-def _rows(period: str, groups: _Groups) -> list[Row]:
+async def usage_rows_of_days(
+    store: ChargeStore, scope: ReportScope, group_by: str, since: str, until: str
+) -> AsyncIterator[Row]:
+    """Like `usage_rows`, for the usage of the days from `since` up to, but without, `until`.
+
+    The rows start with these two dates. Call it in a snapshot of the charges.
+    """
+    groups: _Groups = defaultdict(Sums)
+    days = _Days(store, scope.payer, group_by, since, until)
+    # Usage that arrives after its month is closed is in a later period.
+    for period in await store.periods_since(since[:7]):
+        async for charge, group, sign in days.read(period):
+            if scope.includes(charge):
+                groups[charge.payer, group, charge.currency].add(charge, sign)
+    for row in _rows(groups, since, until):
+        yield row
+
+
+@dataclass(frozen=True, slots=True)
+class _Days:
+    """Reads whole months from the totals, and only the other days from the hourly charges."""
+
+    store: ChargeStore
+    payer: str
+    group_by: str
+    since: str
+    until: str
+
+    async def read(self, period: str) -> AsyncIterator[tuple[Charge, str, int]]:
+        """Yield a billing period's charges for the days, each with its group and its sign."""
+        label = _label_of(self.group_by)
+        needs_hours = False
+        async for total in self.store.totals(period, self.payer, kinds=USAGE_KINDS):
+            if self._has_totals(total.month):
+                yield total, "" if label else getattr(total, self.group_by), 1
+            elif self.since[:7] <= total.month and f"{total.month}-01" < self.until:
+                needs_hours = True
+        if label:
+            async for total in self.store.totals(
+                period, self.payer, label=label, kinds=USAGE_KINDS
+            ):
+                if self._has_totals(total.month):
+                    yield total, total.labels[label], 1
+                    yield total, "", -1
+        if not needs_hours:
+            return
+        async for charge in self.store.charges(period, self.payer, kinds=USAGE_KINDS):
+            day = day_of(charge.hour_ms)
+            if self.since <= day < self.until and not self._has_totals(charge.month):
+                labels = {**charge.labels, DAY_LABEL: day}
+                yield charge, labels.get(label, "") if label else getattr(charge, self.group_by), 1
+
+    def _has_totals(self, month: str) -> bool:
+        is_whole = self.since <= f"{month}-01" and f"{month_after(month)}-01" <= self.until
+        return is_whole and self.group_by != "task"
+
+
+def _label_of(group_by: str) -> str:
+    return GROUP_LABELS.get(group_by, group_by.partition(":")[2])
+
+
+def _rows(groups: _Groups, *period: str) -> list[Row]:
     return [
-        [period, *key, *(sums.cell(column) for column in SUM_COLUMNS.split())]
+        [*period, *key, *(sums.cell(column) for column in SUM_COLUMNS.split())]
         for key, sums in sorted(groups.items())
         if any(sums.values.values())
     ]

@@ -62,6 +62,16 @@ def test_each_run_counts_for_the_home_that_it_had(billed: BilledMonth) -> None:
     assert billed.rows("reconcile") == []
 
 
+def test_any_group_has_any_period(billed: BilledMonth) -> None:
+    def device_hours(*period: str) -> dict[str, str]:
+        rows = billed.harness.json("bill", "usage", *period, identity=BILLING)["rows"]
+        return {row["project"]: row["device_hours"] for row in rows}
+
+    assert device_hours("--since=365d") == device_hours("--month", billed.month.period)
+    days = (f"--since={billed.month.period}-09", f"--until={billed.month.period}-13")
+    assert list(device_hours(*days).values()) == ["3"]
+
+
 def test_a_project_that_only_claims_a_home_sees_only_its_own_hours(billed: BilledMonth) -> None:
     billed.harness.ok("project", "update", "beta", "--home", "us", identity="admin/root")
     assert hours(billed, "project/beta/ann") == {"us": ["3", None, "3", "1", None]}
@@ -71,7 +81,8 @@ def test_a_project_that_only_claims_a_home_sees_only_its_own_hours(billed: Bille
 @pytest.mark.parametrize(
     ("options", "problem"),
     [
-        ("--by=name --since=7d", "--by home"),
+        ("--by=hour --since=7d", "--month"),
+        ("--by=name --until=2026-01-01", "since"),
         ("--by=home --since=7d --month=2026-01", "month"),
         ("--by=home --until=2026-01-01", "since"),
         ("--by=home --since=2026-01-02 --until=2026-01-02", "is not after"),
