@@ -85,3 +85,15 @@ def test_the_audit_log_names_each_task_of_another_person(harness: CliHarness) ->
     recorded = {(entry.get("action"), entry.get("subject")) for entry in entries}
     assert {("Access/Change", name) for name in names} <= recorded
     assert ("TaskService/BatchCancelTasks", "projects/demo") in recorded
+
+
+def test_a_task_cannot_be_deleted_while_a_live_one_depends_on_it(harness: CliHarness) -> None:
+    upstream = harness.submit("upstream")
+    harness.wait_for_run(upstream)
+    harness.end(upstream)
+    harness.wait_until_final(upstream)
+    dependent = submit(harness, f"depends_on=[{upstream.rpartition('/')[2]}]")
+
+    assert "depends on it" in harness.cli("task", "delete", upstream).stderr
+    harness.ok("task", "cancel", dependent)
+    harness.ok("task", "delete", upstream)
