@@ -40,6 +40,9 @@ func watch(s *session, task *pb.Task) (*pb.Task, error) {
 				log.Printf("%s %s", event.Reason, event.Message)
 			}
 			for _, changed := range changes.Tasks {
+				if changed.State != task.State {
+					log.Print(changed.State)
+				}
 				task = changed
 			}
 			if detail := task.Wait.GetDetail(); detail != "" && detail != waitsFor {
@@ -48,6 +51,7 @@ func watch(s *session, task *pb.Task) (*pb.Task, error) {
 			}
 			if changes.ResumeToken != "" {
 				request.ResumeToken = changes.ResumeToken
+				request.SendInitial = false
 			}
 		}
 		return nil

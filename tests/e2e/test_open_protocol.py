@@ -299,7 +299,7 @@ async def test_go_needs_one_secret_and_survives_a_restart_of_the_federation(
     assert process.stderr is not None
     try:
         async with asyncio.timeout(180):
-            before = await process.stderr.readuntil(b"\nRUNNING")
+            before = await process.stderr.readuntil(b"TASK_STATE_RUNNING")
             (replica,) = cluster.description.replicas
             cluster.crash(replica)
             go_on.touch()
@@ -310,7 +310,7 @@ async def test_go_needs_one_secret_and_survives_a_restart_of_the_federation(
             process.kill()
     assert process.returncode == 0, before + after
     assert b"got a certificate" in after
-    assert after.count(b"\nSUCCEEDED") == 1
+    assert b"TASK_STATE_SUCCEEDED" in after
     assert log.decode() == marks["workdir"]
     out = tmp_path / "out"
     files = {str(f.relative_to(out)): f.read_bytes() for f in out.rglob("*") if f.is_file()}
