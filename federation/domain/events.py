@@ -139,6 +139,7 @@ class PlanTask(Value, frozen=True, kw_only=True):
     project: str = ""
     what_if: WhatIf = NO_WHAT_IF
     source_digests: Mapping[str, str] | None = None
+    payload_features: tuple[str, ...] = ()
     principal: str = ""
 
 

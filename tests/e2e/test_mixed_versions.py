@@ -59,9 +59,10 @@ def test_a_new_field_needs_no_compatibility_code(federation: MixedFederation) ->
         result = newer.run(arguments, old=True)
         return " ".join((result.stdout + result.stderr).split())
 
-    assert "federation has version 0.6.1, which lacks `run.invented`" in printed(
-        "submit", *invented
-    )
+    for verb in ("submit", "plan"):
+        assert "federation has version 0.6.1, which lacks `run.invented`" in printed(
+            verb, *invented
+        )
     federation.upgrade("federation", to=newer)
     newer.cli("submit", *invented, "--name", "new", old=True)
     newer.cli("submit", *east, "--wait", old=True)

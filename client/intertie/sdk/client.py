@@ -65,7 +65,7 @@ from intertie.model.validate import with_defaults
 from intertie.rules.latency import Stats
 from intertie.rules.residency import Policy
 from intertie.rules.residency.cache_keys import source_digests
-from intertie.rules.residency.payload import with_payload, without_payload
+from intertie.rules.residency.payload import payload_features, with_payload, without_payload
 from intertie.sdk.calls.batches import BatchSubmitter
 from intertie.sdk.calls.cancel import BatchCanceller
 from intertie.sdk.calls.checkpoints import Checkpoint, open_trees, read_checkpoint
@@ -90,7 +90,7 @@ from intertie.sdk.calls.records import RecordedTask, read_run_record, read_task_
 from intertie.sdk.calls.save import SAVE_TIMEOUT_S, CheckpointSave
 from intertie.sdk.calls.secrets import attach_secrets, set_secret
 from intertie.sdk.calls.services import ServiceCalls
-from intertie.sdk.calls.status import get_pool_overview, get_status, get_storage
+from intertie.sdk.calls.status import ServerFeatures, get_pool_overview, get_status, get_storage
 from intertie.sdk.calls.submit import submit
 from intertie.sdk.calls.sweeps import read_sweep
 from intertie.sdk.calls.task_log import (
@@ -802,6 +802,7 @@ class Client(WorkspaceCalls, ServiceCalls):
             The chosen region, if any, and the checks for each region.
         """
         packed = pack(await self._resolve(spec), base or Path())
+        await ServerFeatures(self.connection).check(packed.spec)
         what_if = pb.WhatIf(
             regions_down=regions_down,
             reclaims=[WHAT_IF_RECLAIM.to_pb(reclaim) for reclaim in reclaims],
@@ -812,6 +813,7 @@ class Client(WorkspaceCalls, ServiceCalls):
             spec=spec_to_pb(without_payload(packed.spec)),
             what_if=what_if,
             source_digests=source_digests(with_defaults(packed.spec)),
+            payload_features=payload_features(packed.spec),
         )
         plan = plan_from_pb(await self.connection.unary(TaskServiceStub, "PlanTask", request))
         return changed(plan, warnings=(*plan.warnings, *launcher_warnings(spec, base)))

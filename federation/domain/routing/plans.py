@@ -104,6 +104,7 @@ class Planner:
             source_digests=event.source_digests,
         )
         scheduling_class = self._router.classes.of_user(scheduling_class, event.principal)
+        scheduling_class = scheduling_class.with_features(event.payload_features)
         facts = self._router.facts(now, what_if)
         members = sorted(what_if.members(self._fleet.members).items())
         verdicts = [verdict(scheduling_class, member, facts) for _, member in members]

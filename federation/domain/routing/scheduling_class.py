@@ -177,6 +177,13 @@ class SchedulingClass:
         """The indexes of the requests that a run may use."""
         return range(len(self.requests)) if self.pinned is None else (self.pinned,)
 
+    def with_features(self, more: Sequence[str]) -> "SchedulingClass":
+        """Return the class of a task that uses more features. The result is not interned."""
+        if not more:
+            return self
+        features = tuple(sorted({*self.requests[0].features, *more}))
+        return replace(self, requests=tuple(changed(r, features=features) for r in self.requests))
+
     def of_variant(self, index: int) -> "SchedulingClass":
         """Return the class with only one of its variants. The result is not interned."""
         if len(self.requests) == 1:

@@ -37,6 +37,7 @@ from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, invalid
 from intertie.identity.identity import Identity
+from intertie.model.features import are_features_valid
 from intertie.model.gateway import PAYLOAD_COPIES
 from intertie.model.names import TaskName
 from intertie.model.spec import PayloadRef, TaskSpec
@@ -255,6 +256,8 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             )
         if any(len(digest) != KEY_LENGTH for digest in request.source_digests.values()):
             raise invalid("source_digests", f"each must have {KEY_LENGTH} characters")
+        if not are_features_valid(request.payload_features):
+            raise invalid("payload_features", "has too many entries, or an invalid one")
         spec = await _valid_spec(request.spec)
         check_spec_project(spec, project)
         spec = self._submissions.with_project_residency(project, with_defaults(spec))
@@ -282,6 +285,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
                 project=project,
                 what_if=what_if,
                 source_digests=dict(request.source_digests),
+                payload_features=tuple(request.payload_features),
                 principal=self._principal_of(caller()),
             )
         )

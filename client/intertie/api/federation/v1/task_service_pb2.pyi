@@ -300,7 +300,7 @@ class FenceRunRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., attestation: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ...) -> None: ...
 
 class PlanTaskRequest(_message.Message):
-    __slots__ = ("parent", "spec", "what_if", "source_digests")
+    __slots__ = ("parent", "spec", "what_if", "source_digests", "payload_features")
     class SourceDigestsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -312,11 +312,13 @@ class PlanTaskRequest(_message.Message):
     SPEC_FIELD_NUMBER: _ClassVar[int]
     WHAT_IF_FIELD_NUMBER: _ClassVar[int]
     SOURCE_DIGESTS_FIELD_NUMBER: _ClassVar[int]
+    PAYLOAD_FEATURES_FIELD_NUMBER: _ClassVar[int]
     parent: str
     spec: _task_spec_pb2.TaskSpec
     what_if: WhatIf
     source_digests: _containers.ScalarMap[str, str]
-    def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., what_if: _Optional[_Union[WhatIf, _Mapping]] = ..., source_digests: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    payload_features: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., what_if: _Optional[_Union[WhatIf, _Mapping]] = ..., source_digests: _Optional[_Mapping[str, str]] = ..., payload_features: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WhatIf(_message.Message):
     __slots__ = ("regions_down", "reclaims", "policy")
