@@ -27,8 +27,8 @@ if _version_not_supported:
 
 class KeyServiceStub(object):
     """Rotates the grant key, which also signs statements and invoices, and the witness key. Callers:
-    administrators rotate, and regions report which keys they trust. Verifiers do not need this
-    service: they read `GetTrustFileResponse.successions`.
+    administrators. Verifiers do not need this service: they read
+    `GetTrustFileResponse.successions`.
     """
 
     def __init__(self, channel):
@@ -56,8 +56,8 @@ class KeyServiceStub(object):
 
 class KeyServiceServicer(object):
     """Rotates the grant key, which also signs statements and invoices, and the witness key. Callers:
-    administrators rotate, and regions report which keys they trust. Verifiers do not need this
-    service: they read `GetTrustFileResponse.successions`.
+    administrators. Verifiers do not need this service: they read
+    `GetTrustFileResponse.successions`.
     """
 
     def GetSigningKeys(self, request, context):
@@ -111,8 +111,8 @@ def add_KeyServiceServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class KeyService(object):
     """Rotates the grant key, which also signs statements and invoices, and the witness key. Callers:
-    administrators rotate, and regions report which keys they trust. Verifiers do not need this
-    service: they read `GetTrustFileResponse.successions`.
+    administrators. Verifiers do not need this service: they read
+    `GetTrustFileResponse.successions`.
     """
 
     @staticmethod
