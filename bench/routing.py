@@ -197,14 +197,11 @@ class Setup:
         routable = 0
         for scheduling_class, tasks in by_class.items():
             found = router.candidate_set(scheduling_class, self.now)
-            safe = router.low_risk_rows(scheduling_class, found.rows, self.now)
-            is_all = safe is found.rows
-            ends = found.ends if is_all else found.weight[safe].cumsum().data
             for _ in tasks:
-                sampled = sample_cumulative(ends, rng.getrandbits(63), 2)
+                sampled = sample_cumulative(found.ends, rng.getrandbits(63), 2)
                 if sampled:
                     routable += 1
-                    row = safe.item(sampled[0])
+                    row = found.rows.item(sampled[0])
                     sent[row] = sent.get(row, 0) + 1
         regions = router.regions
         for row, count in sent.items():

@@ -232,7 +232,7 @@ class RouterSection(Section):
         default=DEFAULT_WEIGHTS.risk_penalty,
         ge=1,
         le=100,
-        description="Cost of a loss or a late end, in run times.",
+        description="Cost of a missed deadline, in run times.",
     )
 
     def as_weights(self) -> RouterWeights:
@@ -476,7 +476,7 @@ class Config(ServiceSettings):
         "router.budget_penalty": "0.5",
         "router.full_share": "0.05",
         "router.health_exponent": "1",
-        "router.max_queue_wait": "10s",
+        "router.max_queue_wait": "a limit that follows from the score",
         "router.success_exponent": "1",
         "timing.inventory_interval": "1m",
         "timing.offer_hold": "three times timing.offer_timeout",

@@ -447,7 +447,15 @@ class FederationCore:
             self._links,
         )
         self.explainer = Explainer(
-            effects, fleet, registry, tasks, self.arrays, self.queue, router, self.projects
+            effects,
+            fleet,
+            registry,
+            tasks,
+            self.arrays,
+            self.queue,
+            router,
+            self.projects,
+            self._moves,
         )
         self._notifications = NotificationOutbox(
             effects,

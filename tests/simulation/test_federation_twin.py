@@ -31,7 +31,7 @@ from intertie.model.spec import (
 from intertie.model.states import OnDisconnect
 from intertie.rules.residency import OnDeny, Policy, Zone
 from intertie.rules.scheduling.rehearsal import Change
-from intertie.rules.scheduling.settings import QueuePolicy, RouterWeights, SchedulerSettings
+from intertie.rules.scheduling.settings import QueuePolicy, SchedulerSettings
 from intertie.rules.scheduling.snapshot import Arrival, NodeGroup, RegionSnapshot, TwinSnapshot
 from twin.workload.federation import FederationSimulation
 from twin.workload.idle import IdleRounds
@@ -143,16 +143,6 @@ def test_scheduler_settings_decide_whether_a_higher_priority_preempts() -> None:
     settings = SchedulerSettings(queue=QueuePolicy(preemption=frozenset()))
     assert ends(simulate(given)) == [90, 30]
     assert ends(simulate(given, scheduler={"de": settings})) == [60, 70]
-
-
-def test_router_weights_decide_how_long_a_task_waits_outside_regions() -> None:
-    tasks = [running(90), task(90, region="us", is_native=True), task(5, at=1)]
-    given = snapshot([region(), region("us")], tasks)
-    for wait_ms, queued in ((10_000, 1), (40_000, 0)):
-        change = Change(router=RouterWeights(max_queue_wait_ms=wait_ms))
-        simulation = FederationSimulation(given, change, seed=1)
-        simulation.run_until(MINUTE + 20_000)
-        assert sum(len(simulation.regions[name].pool.queue) for name in ("de", "us")) == queued
 
 
 def test_project_weights_and_quotas_apply() -> None:

@@ -25,7 +25,6 @@ RESNET = {V100: 1.0, P100: 0.565, K80: 0.18}
 """The speeds of one training, in the range that Gavel (OSDI 2020) has measured."""
 MBIT = 125_000
 TB = 10**12
-needs_score = pytest.mark.xfail(strict=False, reason="fixed rules overrule the estimate")
 
 
 def lab(name: str, model: str = V100, usd: float = 0, **fields: Any) -> RegionSnapshot:
@@ -91,21 +90,18 @@ def test_the_twin_slows_a_run_by_its_device_and_by_saturation() -> None:
     assert hours(result) == 300
 
 
-@needs_score
 def test_a_task_waits_for_the_busy_region_that_has_its_data() -> None:
     regions = [lab("de", bandwidth=100 * MBIT), lab("us", bandwidth=100 * MBIT)]
     (result,) = simulate(regions, [busy("us", 2), ours(4, data=data("us"))], home="")
     assert hours(result) == 6
 
 
-@needs_score
 def test_a_task_leaves_an_idle_home_for_its_data() -> None:
     regions = [lab("de", bandwidth=100 * MBIT), lab("us", bandwidth=100 * MBIT)]
     (result,) = simulate(regions, [ours(4, data=data("de"))])
     assert hours(result) == 4
 
 
-@needs_score
 @pytest.mark.parametrize("is_stated", [True, False])
 def test_one_transfer_shows_that_an_undeclared_link_is_slow(is_stated: bool) -> None:
     earlier = ours(0.1, data=data("us", TB // 1000, "small"), placement=Placement(only=("de",)))
@@ -114,13 +110,11 @@ def test_one_transfer_shows_that_an_undeclared_link_is_slow(is_stated: bool) -> 
     assert hours(results[1]) == 15.5
 
 
-@needs_score
 def test_a_short_wait_at_home_beats_an_idle_slow_device() -> None:
     (result,) = simulate([lab("de", K80), lab("us")], [busy("us", 0.5), ours(10)])
     assert hours(result) == 10.5
 
 
-@needs_score
 @pytest.mark.parametrize("slow", [P100, K80])
 def test_a_named_job_runs_on_the_faster_model(slow: str) -> None:
     tasks = [ours(10, 1, at=60 * n, name="train") for n in range(30)]
@@ -128,7 +122,6 @@ def test_a_named_job_runs_on_the_faster_model(slow: str) -> None:
     assert {hours(each) for each in results[10:]} == {10}
 
 
-@needs_score
 def test_the_cheapest_run_is_not_on_the_cheapest_device() -> None:
     tasks = [ours(10, 1, at=60 * n, name="train", objective=Objective.COST) for n in range(30)]
     results = simulate([lab("de", K80, usd=0.9), lab("us", usd=2.5)], tasks, home="")
@@ -136,20 +129,17 @@ def test_the_cheapest_run_is_not_on_the_cheapest_device() -> None:
     assert {cost and round(cost.total_nanos / NANOS) for cost in costs} == {25}
 
 
-@needs_score
 def test_tasks_leave_a_home_that_loses_most_runs() -> None:
-    tasks = [ours(10, at=40 * n, name="train") for n in range(30)]
+    tasks = [ours(10, 1, at=4 * n, name="train") for n in range(30)]
     results = simulate([lab("de"), lab("us", failures_per_hour=0.2)], tasks)
     assert sum(run.outcome == Outcome.LOST for each in results[10:] for run in each.runs) == 0
 
 
-@needs_score
 def test_a_task_leaves_a_saturated_home() -> None:
     (result,) = simulate([lab("de"), lab("us")], [ours(4)], saturated={"us": 1.25})
     assert [run.region for run in result.runs] == ["de"]
 
 
-@needs_score
 def test_a_short_job_borrows_instead_of_destroying_days_of_a_guest() -> None:
     guest = task(60 * 60, spec(8, placement=Placement(only=("us",))), project="theirs")
     (result,) = simulate([lab("de"), lab("us")], [guest, ours(0.1, at=40)])

@@ -244,7 +244,7 @@ def weight(world: World, spec: TaskSpec, region: Region) -> float:
     units = [_free_and_capacity(each, region, _variants(each)[0]) for each in feasible]
     free = max(free for free, _ in units)
     capacity = max(capacity for _, capacity in units)
-    value = max(free - region.inflight, 0.05 * capacity) * 0.1 * region.summary.health
+    value = max(free - region.inflight, 0.05 * capacity) * 0.5 * region.summary.health
     if spec.latency is not None:
         p95, _ = _round_trips(world, spec, region)[region.id]
         bound = spec.latency.max_rtt
@@ -252,35 +252,3 @@ def weight(world: World, spec: TaskSpec, region: Region) -> float:
     moved = _moved(spec, region)
     work_s = _work_ms(spec) / 1e3
     return value / (1 + moved / (world.bandwidths.get(region.id, 125e6) * work_s))
-
-
-@dataclass
-class Past:
-    """The successful and failed runs of a region, and their total hours."""
-
-    good: int
-    bad: int
-    hours: float
-
-
-def lost(past: Past, others: list[Past], work_h: float, attempts: int) -> float:
-    """Return the probability that all remaining attempts fail."""
-    good, bad = sum(p.good for p in others), sum(p.bad for p in others)
-    usual = (9 + good) / (10 + good + bad)
-    share = (2 * usual + past.good) / (2 + past.good + past.bad)
-    # The probability of no failure if the rate follows Gamma(failures, hours).
-    quiet = ((720 + past.hours) / (720 + past.hours + work_h)) ** (2.7e-4 * 720 + past.bad)
-    chance = 1.0
-    for _ in range(attempts):
-        chance *= 1 - share * quiet
-    return chance
-
-
-def safe(chances: dict[str, float], work_h: float, waited_h: float) -> set[str]:
-    """Return the regions whose extra risk is small, or is covered by the time already waited."""
-    result = set()
-    for region, chance in chances.items():
-        more = chance - min(chances.values())
-        if more <= 0.05 or min(work_h * more, 24) <= waited_h:
-            result.add(region)
-    return result

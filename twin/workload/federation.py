@@ -14,6 +14,7 @@ from federation.domain.core import FederationCore
 from federation.domain.effects import Send, SendAssignment
 from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.routing.prices import Prices
+from federation.domain.routing.ranking import REROUTE_MS
 from federation.domain.routing.reclaims import is_reclaimable
 from federation.domain.tasks import lifecycle
 from federation.domain.timing import Timing
@@ -341,11 +342,10 @@ class FederationSimulation:
 
     def _report_waits(self, round_id: str, movable: list[str]) -> None:
         """Update the start estimates of queued runs, but only if an offer could move them."""
-        limit_ms = self.router.weights.max_queue_wait_ms
         messages = (e.message for e in self._inbox if isinstance(e, events.MessageReceived))
         offers = (m for m in messages if isinstance(m, protocol.Offer) and m.id == round_id)
         if any(
-            o.units_now or (o.units and o.expected_wait_ms <= limit_ms) or o.preempts
+            o.units_now or (o.units and o.expected_wait_ms <= REROUTE_MS) or o.preempts
             for o in offers
         ):
             offered, self._inbox = self._inbox, deque()

@@ -14,17 +14,14 @@ from dataclasses import dataclass, field
 
 from federation.domain.core import FederationCore
 from federation.domain.routing.offers import MAX_CLASSES_AHEAD
-from federation.domain.routing.router import RegionSample
 from federation.domain.routing.scheduling_class import SchedulingClass
-from federation.domain.tasks.queue import NEVER, ClassQueue, OfferRound
+from federation.domain.tasks.queue import ClassQueue, OfferRound
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
 from twin.workload.pool import SimulatedPool
 from twin.workload.region import SimulatedRegion
 
 _SHORT_WAIT_MS = 60_000
 """If a region expects waits this short, any change can make its next offer acceptable."""
-_MAX_POLLED_REGIONS = 8
-"""Among more regions, it takes the router too many rounds to find the one that has changed."""
 _SUMMARY_NS = SimulatedPool.timing.summary_every_ms * NS_PER_MS * 7 // 8
 
 
@@ -56,8 +53,6 @@ class IdleRounds:
         self._rng = random.Random(seed)
         self._stale: set[str] = set()
         """The regions that have changed since their last summary."""
-        self._is_static = False
-        """Whether neither failures nor lending hours can make the router avoid a region."""
         self._sleepers: dict[ClassQueue, _Sleeper] = {}
         self._feasible: dict[SchedulingClass, list[str]] = {}
         self._wait_ms = dict.fromkeys(regions, 0)
@@ -70,27 +65,11 @@ class IdleRounds:
         if sleeper.timer_ns <= now_ns:
             sleeper.refused.clear()
             self._set_timer(sleeper)  # It can take several rounds to ask all regions.
-        router, key = self._core.router, queue.scheduling_class
-        to_ask = list(self._worth_asking(sleeper))
-        has_preference = router.has_preference(key) and not queue.has_spilled(now_ns)
-        feasible = len(self._feasible[key])
-        if is_first and queue.tasks:
-            to_ask = self._feasible[key]
-        if has_preference and not queue.preferred_empty_since_ns:
-            to_ask = self._feasible[key]  # Only an empty round starts `spill_after`.
-        is_polling = feasible > 1 and any(self._wait_ms[name] < _SHORT_WAIT_MS for name in to_ask)
-        if to_ask:
-            is_small = feasible <= _MAX_POLLED_REGIONS
-            if is_small or has_preference or (is_polling and not key.home):
-                self.send_summaries()
-                queue.sample = None
-            elif self._is_static and len(to_ask) <= key.sample_size and not key.home:
-                queue.sample = RegionSample(0, tuple(to_ask), (), feasible=feasible)
-            else:
-                self.send_summaries()
-                waited_ms = (now_ns - next(iter(queue.tasks.values()), now_ns)) // NS_PER_MS
-                now = self._core.effects.now
-                queue.sample = router.sample(key, now, waited_ms=waited_ms, among=to_ask)
+        may_assign = any(self._worth_asking(sleeper))
+        # Only an empty round starts `spill_after`.
+        starts_spill = queue.scheduling_class.has_preference and not queue.preferred_empty_since_ns
+        if may_assign or starts_spill or (is_first and queue.tasks):
+            self.send_summaries()
             return True
         self._core.offers.update_order(queue)
         queue.empty_rounds = max(queue.empty_rounds, 1)
@@ -113,6 +92,8 @@ class IdleRounds:
         ):
             sleeper.refused.clear()
             return  # It asks the other regions at once.
+        if round_ is not None and queue.empty_rounds == 1 and queue.tasks:
+            return  # A task enters a long queue only in its second round.
         if round_ is None or round_.preferred or round_.sample.deferred:  # It may not ask them all.
             sleeper.refused.update(self._regions)
         sleeper.refused.update(offers)
@@ -132,10 +113,6 @@ class IdleRounds:
         if has_new_terms:
             self.send_summaries()
             self._feasible.clear()
-            everywhere = self._regions.values()
-            self._is_static = not any(
-                r.pool.policy.hours or r.snapshot.failures_per_hour for r in everywhere
-            )
         self._sleepers = {q: s for q, s in self._sleepers.items() if q.tasks or q.movable}
         woken = []
         for sleeper in self._sleepers.values():
@@ -167,22 +144,14 @@ class IdleRounds:
         queue, now_ns = sleeper.queue, self._core.effects.now.boot_ns
         if sleeper.timer_ns <= now_ns:
             sleeper.timer_ns = now_ns + max(10 * NS_PER_S, (now_ns - sleeper.since_ns) // 4)
-        for at_ns in (self._accepts_any_ns(queue), queue.spill_at_ns):
-            if now_ns < at_ns < sleeper.timer_ns:
-                sleeper.timer_ns = at_ns
+        if now_ns < queue.spill_at_ns < sleeper.timer_ns:
+            sleeper.timer_ns = queue.spill_at_ns
 
     def _sleep(self, sleeper: _Sleeper) -> None:
         queue = sleeper.queue
         self._set_timer(sleeper)
         queue.due_ns = queue.min_due_ns = max(sleeper.timer_ns, sleeper.poll_ns)
         queue.lacks_capacity = False  # It would gain nothing from asking before other classes.
-
-    def _accepts_any_ns(self, queue: ClassQueue) -> int:
-        """Return the time from which a class accepts a long wait in the queue of a region."""
-        if not queue.tasks or (queue.movable and not queue.scheduling_class.home):
-            return NEVER
-        max_wait_ms = self._core.router.weights.max_queue_wait_ms
-        return next(iter(queue.tasks.values())) + max_wait_ms * NS_PER_MS
 
     def _worth_asking(self, sleeper: _Sleeper, changed: Collection[str] = ()) -> Iterator[str]:
         """Yield the regions whose offer a class might accept. `changed` limits the search."""
@@ -193,7 +162,8 @@ class IdleRounds:
         if (feasible := self._feasible.get(key)) is None:
             rows = router.candidate_set(key, now).rows
             feasible = self._feasible[key] = [router.regions[row] for row in rows]
-        takes_any = len(feasible) < 2 or self._accepts_any_ns(queue) <= now.boot_ns
+        enters_queue = bool(queue.tasks) and (not queue.movable or bool(key.home))
+        takes_any = len(feasible) < 2 or enters_queue
         if takes_any or queue.blocked is not None:
             changed = ()  # A run that starts or ends anywhere can be the reason.
         # A run cannot move to the queue in which it waits, except as another variant.

@@ -106,6 +106,8 @@ class Offer(Value, frozen=True, kw_only=True):
     pilot_grace_ms: int = 0
     is_storage_full: bool = False
     known_wait_ms: int = 0
+    destroyed_ms: int = 0
+    """The victims' unsaved device time, divided by the devices of the units that preempt them."""
 
 
 class AssignAck(Value, frozen=True, kw_only=True):

@@ -54,6 +54,7 @@ class Objective(StrEnum):
     TIME = "time"
     COST = "cost"
     CARBON = "carbon"
+    LATENCY = "latency"
 
 
 class Isolation(StrEnum):

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 
 from intertie.base.values import Value, changed, field
-from intertie.model.decision import Decision
+from intertie.model.decision import Decision, Score
 from intertie.model.failure import Attestation, Failure, Held
 from intertie.model.money import Money
 from intertie.model.move_cost import MoveCost, RunInterruption
@@ -703,6 +703,7 @@ class Verdict(Value, frozen=True, kw_only=True):
     staging_ms: int = 0
     """The expected time to fetch and install what the region lacks. `cost` excludes it."""
     variants: tuple[VariantVerdict, ...] = ()
+    score: Score | None = None
 
     def factor(self, name: str) -> float:
         """Return the value of a weight factor, or 0 if it is missing."""
@@ -764,6 +765,7 @@ class Plan(Value, frozen=True, kw_only=True):
     on_disconnect: str = ""
     sizes: tuple[str, ...] = ()
     move_pause: str = ""
+    conclusion: str = ""
     copies: str = ""
     callers: str = ""
     moves: tuple[str, ...] = ()

@@ -145,6 +145,16 @@ def format_millis(ms: int) -> str:
     return "".join(parts) or "0s"
 
 
+def format_estimate(ms: float) -> str:
+    """Format an expected duration with two digits or more: `40 s`, `12 min`, `2.5 h` or `44 h`."""
+    if ms < 90_000:
+        return f"{ms / 1000:.0f} s"
+    if ms < 90 * MINUTE_MS:
+        return f"{ms / MINUTE_MS:.0f} min"
+    hours = ms / HOUR_MS
+    return f"{hours:.1f}".removesuffix(".0") + " h" if hours < 20 else f"{hours:.0f} h"
+
+
 def format_milli(milli: int) -> str:
     """Format thousandths exactly, for example as `0.5`."""
     assert milli >= 0, milli

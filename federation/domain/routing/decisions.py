@@ -11,7 +11,6 @@ from federation.domain.routing.ranking import rank
 from federation.domain.routing.sampling import sample
 from intertie.model.decision import Decision
 from intertie.model.spec import Objective
-from intertie.rules.scheduling.settings import RouterWeights
 
 DECISION = "decision"
 """Row kind of decisions, in the shard of the first assigned task. The key is `ID/RUN`."""
@@ -26,8 +25,9 @@ def replay_differences(decision: Decision) -> tuple[str, ...]:
     replayed = tuple(decision.candidates[index].region for index in indices)
     if replayed != decision.sampled:
         notes.append(f"sampled regions: {_join(decision.sampled)} then, {_join(replayed)} now")
-    used = RouterWeights(budget_penalty=decision.budget_penalty, risk_penalty=decision.risk_penalty)
-    order = rank(decision.offer_parts, Objective(decision.objective), decision.work_ms, used)
+    if not all(part.score.run_ms for part in decision.offer_parts):
+        return (*notes, "order of offers: version 0.6 ranked them by other rules")
+    order = rank(decision.offer_parts, Objective(decision.objective))
     if tuple(order) != decision.offer_parts:
         then, now = (
             _join(part.region for part in parts) for parts in (decision.offer_parts, order)

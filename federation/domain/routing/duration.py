@@ -1,10 +1,7 @@
-"""Estimate the time E until a task succeeds at a region (docs/reference/routing.md).
+"""Estimate how long a run takes in a region, and what it loses (docs/reference/routing.md).
 
-    E = wait + transfer + (work / speed) * (1 + w/tau + lambda * (tau/2 + restart)) + interruption
-
-`lambda` is the failure rate, `tau` the checkpoint interval (the whole run without checkpoints), and
-`w` the time to write a checkpoint. `restart` includes reading the checkpoint. `interruption`
-is the time lost if the lending hours end before the run does, plus the expected loss by reclaims.
+Failures and reclaims stop a run at the rate `lambda`, and each costs the work since the last
+checkpoint. So `tau` of work takes `(exp(lambda * tau) - 1) / lambda` on average (Daly, FGCS 2006).
 The estimate lists its assumptions, so that a plan can print them.
 """
 
@@ -12,40 +9,84 @@ import math
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
+from federation.domain.routing.history import RegionReliability
 from federation.domain.routing.lending import guest_terms, is_home
 from federation.domain.routing.move_time import resume_steps, steps_ms
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.speeds import MAX_ESTIMATE_MS, speed_of
-from federation.domain.routing.transfers import bandwidth_of, transfer_time
+from federation.domain.routing.transfers import transfer_time
 from intertie.base.values import Value, changed
 from intertie.model.pool import NodeClass
-from intertie.model.units import HOUR_MS
+from intertie.model.spec import Kind
+from intertie.model.units import HOUR_MS, format_estimate
 
 SPREAD_GANG_SLOWDOWN = 1.25
 """The assumed factor on the run time of a gang that does not get the topology that it prefers."""
 RESTART_MS = 30_000
-_MIN_EXPOSED_MS = HOUR_MS
-"""Work of unknown length risks at least this much, because the long tasks cause most losses."""
+UNKNOWN_RUN_MS = 8 * HOUR_MS
+"""With a short assumed run, every difference in speed or risk would look like nothing."""
+MAX_LOST_RUNS = 4
+"""Other parties feed the rates, so the lost work counts as at most this many run times."""
+_HEALTH_HOURS = 24
+"""A health of 0.9 counts as one failure in ten periods of this length."""
 
 
-class TimeEstimate(Value, frozen=True):
-    """The terms of E. `rework` is the factor in brackets, and `assumed` lists the assumptions."""
+class TimeEstimate(Value, frozen=True, kw_only=True):
+    """What a run in one region is expected to take. Times are in ms, and rates per hour.
+
+    Attributes:
+        transfer_ms: The time to fetch and install the inputs.
+        resume_ms: The time to bring the task's checkpoint to the nodes.
+        run_ms: The work on the region's devices.
+        overhead: The factor on `run_ms` for writing checkpoints and for a gang that is spread out.
+        checkpoint_ms: The checkpoint interval, or 0.
+        restart_ms: What a restart costs besides the unsaved work.
+        ends_ms: When the lending hours end, or 0 if they do not.
+        min_failure_rate: What follows from the health that the region reports.
+    """
 
     transfer_ms: float
+    resume_ms: float
     run_ms: float
-    rework: float
+    overhead: float
+    checkpoint_ms: int
+    restart_ms: float
+    ends_ms: int
+    reliability: RegionReliability
+    min_failure_rate: float
+    reclaim_rate: float
+    is_speed_guessed: bool
     assumed: tuple[str, ...]
-    interruption_ms: float = 0.0
-    resume_ms: float = 0.0
-    """The part of the transfer that brings the task's checkpoint. It is not in `transfer_ms`."""
-    reclaim_ms: float = 0.0
-    """The time that it is expected to lose as a guest."""
+
+    @property
+    def failure_rate(self) -> float:
+        """The expected failures per hour."""
+        return max(self.reliability.rate(self.run_ms / HOUR_MS), self.min_failure_rate)
+
+    @property
+    def failure_probability(self) -> float:
+        """The probability that a run fails, which uses an attempt."""
+        return -math.expm1(-self.failure_rate * self.run_ms / HOUR_MS)
+
+    @property
+    def lost_ms(self) -> float:
+        """The expected time for repeated work and for restarts."""
+        run_ms = self.run_ms * self.overhead
+        unsaved_ms = min(run_ms, self.checkpoint_ms or run_ms)
+        rate_per_ms = (self.failure_rate + self.reclaim_rate) / HOUR_MS
+        rate_per_ms = min(rate_per_ms, 10 / unsaved_ms)  # Larger values could overflow.
+        stops = math.expm1(rate_per_ms * unsaved_ms) * run_ms / unsaved_ms
+        lost_ms = max(0.0, stops / rate_per_ms - run_ms) + stops * self.restart_ms
+        lost_ms = min(lost_ms, MAX_LOST_RUNS * (run_ms + RESTART_MS))
+        if 0 < self.ends_ms < self.transfer_ms + run_ms:
+            lost_ms += min(self.ends_ms, self.checkpoint_ms / 2 or self.ends_ms) + self.restart_ms
+        return lost_ms
 
     def total_ms(self, wait_ms: float) -> float:
-        """Return E for a given wait."""
+        """Return the expected time until the task succeeds, after a given wait."""
         assert wait_ms >= 0, "a wait cannot be negative"
-        total_ms = wait_ms + self.transfer_ms + self.run_ms * self.rework + self.interruption_ms
-        return min(total_ms + self.resume_ms + self.reclaim_ms, MAX_ESTIMATE_MS)
+        start_ms = wait_ms + self.transfer_ms + self.resume_ms
+        return min(start_ms + self.run_ms * self.overhead + self.lost_ms, MAX_ESTIMATE_MS)
 
     def miss_probability(self, wait_ms: float, deadline_ms: float) -> float:
         """Return the probability of missing a deadline (log-normal, wider with assumptions)."""
@@ -59,7 +100,7 @@ class TimeEstimate(Value, frozen=True):
 def without_preferred_topology(estimate: TimeEstimate) -> TimeEstimate:
     """Return the estimate for a region that has no domain of the level that a gang prefers."""
     assumed = (*estimate.assumed, f"{SPREAD_GANG_SLOWDOWN - 1:.0%} slower without its topology")
-    return changed(estimate, rework=estimate.rework * SPREAD_GANG_SLOWDOWN, assumed=assumed)
+    return changed(estimate, overhead=estimate.overhead * SPREAD_GANG_SLOWDOWN, assumed=assumed)
 
 
 def lending_ends_ms(scheduling_class: SchedulingClass, member: FleetMember) -> int:
@@ -68,24 +109,15 @@ def lending_ends_ms(scheduling_class: SchedulingClass, member: FleetMember) -> i
     return terms.closes_in_ms if terms is not None else 0
 
 
-def _reclaim_loss_ms(
-    single: SchedulingClass, member: FleetMember, facts: RoutingInputs, run_ms: float
-) -> float:
-    """Return the time that a guest is expected to lose because the owner takes machines back."""
-    region = member.hello.region
-    rate = facts.history.reclaims_per_hour(region, facts.now.utc_ms)
-    if not rate or is_home(single, region, member.terms):
-        return 0.0
-    exposed_ms = run_ms
-    if single.work.is_guess:
-        exposed_ms = max(run_ms, min(_MIN_EXPOSED_MS, single.timeout_ms or _MIN_EXPOSED_MS))
-    unsaved_ms = min(exposed_ms, single.checkpoint_ms or exposed_ms) / 2
-    move_ms = 1000 * single.checkpoint_bytes / bandwidth_of(region, facts)[0]
-    return rate * run_ms / HOUR_MS * (unsaved_ms + move_ms + RESTART_MS)
-
-
-def _format_duration(ms: int) -> str:
-    return f"{ms // 60_000} min" if ms >= 60_000 else f"{ms / 1000:g} s"
+def scored_work_ms(scheduling_class: SchedulingClass) -> int:
+    """Return the length of the work in the score. Quotes assume less for work of unknown length."""
+    work = scheduling_class.work
+    # A service or a workspace does not end sooner on a faster device, and the peers of a task with
+    # links are billed while it waits. So these do not wait long for a better region.
+    is_urgent = scheduling_class.links or scheduling_class.kind in (Kind.SERVICE, Kind.WORKSPACE)
+    if is_urgent or not work.is_guess:
+        return work.ms
+    return max(work.ms, min(UNKNOWN_RUN_MS, scheduling_class.timeout_ms or UNKNOWN_RUN_MS))
 
 
 def estimate_time(
@@ -101,37 +133,36 @@ def estimate_time(
     transfer_ms, is_assumed = transfer_time(scheduling_class, member, facts)
     if is_assumed:
         assumed.append("bandwidth 1 Gbit/s")
-    speed, is_assumed = speed_of(scheduling_class, node, facts)
-    if is_assumed:
+    speed, is_speed_guessed = speed_of(scheduling_class, node, facts)
+    if is_speed_guessed:
         reference = scheduling_class.work.on or "its usual model"
         assumed.append(f"{speed:.2g} times the speed of {reference}, by compute units")
     if scheduling_class.work.is_guess:
-        assumed.append(f"duration {_format_duration(scheduling_class.work.ms)}")
+        assumed.append(f"duration {format_estimate(scored_work_ms(scheduling_class))}")
     run_ms = min(scheduling_class.work.ms / speed, MAX_ESTIMATE_MS)
     assert run_ms > 0, "the run time must be positive"
-    interval_ms = scheduling_class.checkpoint_ms or run_ms
-    rate = facts.history.reliability(region, scheduling_class.kind, facts.now.utc_ms).rate
     restart_ms = float(RESTART_MS)
     resume_ms = 0.0
     if size := scheduling_class.checkpoint_bytes:
         restart_ms += steps_ms(resume_steps(scheduling_class, size, region, member, facts))
     if source := scheduling_class.checkpoint_region:
         resume_ms = steps_ms(resume_steps(scheduling_class, size, source, member, facts))
-    write_overhead = (
-        scheduling_class.write_ms / scheduling_class.checkpoint_ms
-        if scheduling_class.checkpoint_ms
-        else 0.0
-    )
-    rework = 1.0 + write_overhead + rate * (interval_ms / 2 + restart_ms) / HOUR_MS
-    assert rework >= 1.0, "rework cannot shorten a run"
-    transfer_ms = min(transfer_ms, MAX_ESTIMATE_MS)
-    interruption_ms = 0.0
-    if 0 < ends_ms < transfer_ms + run_ms * rework:
-        lost_ms = (
-            scheduling_class.checkpoint_ms / 2 if scheduling_class.checkpoint_ms else float(ends_ms)
-        )
-        interruption_ms = min(lost_ms, ends_ms) + restart_ms
-    reclaim_ms = _reclaim_loss_ms(scheduling_class, member, facts, run_ms)
+    interval_ms = scheduling_class.checkpoint_ms
+    reclaim_rate = member.pressure(devices=scheduling_class.uses_devices).reclaim_risk
+    if not is_home(scheduling_class, region, member.terms):
+        reclaim_rate = max(reclaim_rate, facts.history.reclaims_per_hour(region, facts.now.utc_ms))
+    health = member.summary.health if member.summary is not None else 1.0
     return TimeEstimate(
-        transfer_ms, run_ms, rework, tuple(assumed), interruption_ms, resume_ms, reclaim_ms
+        transfer_ms=min(transfer_ms, MAX_ESTIMATE_MS),
+        resume_ms=resume_ms,
+        run_ms=run_ms,
+        overhead=1.0 + (scheduling_class.write_ms / interval_ms if interval_ms else 0.0),
+        checkpoint_ms=interval_ms,
+        restart_ms=restart_ms,
+        ends_ms=ends_ms,
+        reliability=facts.history.reliability(region, scheduling_class.kind, facts.now.utc_ms),
+        min_failure_rate=(1.0 - health) / _HEALTH_HOURS,
+        reclaim_rate=reclaim_rate,
+        is_speed_guessed=is_speed_guessed,
+        assumed=tuple(assumed),
     )

@@ -6,7 +6,6 @@ stores them. Many parties feed these numbers, so they rank regions and never exc
 """
 
 import math
-from functools import lru_cache
 from statistics import median_high
 from typing import NamedTuple
 
@@ -19,22 +18,20 @@ from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.task import Run
 
 HALF_LIFE_MS = 7 * 24 * 3_600_000
-QUANTILE = 0.1
-PRIOR_RATE, PRIOR_HOURS = 2.7e-4, 720.0
-"""The prior failure rate per hour, and its weight in hours (docs/reference/routing.md)."""
+PRIOR_RATE = 2.7e-4
+"""The failures per hour of a region without a history (docs/reference/routing.md)."""
+_PRIOR_HOURS, _PRIOR_RUNS = 72.0, 9
+"""The prior weighs as much as this many hours, or runs of the task's length if that is less."""
 _RECLAIM_PRIOR_HOURS = 4.0
 """A region starts as if guests had run there for this long without a reclaim."""
 CACHE_MS = 60_000
-"""How long a computed reliability is cached. This is tiny compared with the half-life."""
+"""How long candidate sets keep a reliability. This is tiny compared with the half-life."""
 MAX_RECORDS = 100_000
 """The maximum number of records. The least recently updated one is evicted first."""
 MAX_DOWNLOADS = 5
 """How many downloads from one source into one region count."""
 DOWNLOAD_TTL_MS = 30 * 24 * 3_600_000
 """A source that seems slow is no longer used. After this time it gets another chance."""
-
-ANYWHERE = "*"
-"""The region name in the records that aggregate all regions."""
 
 _USER_FAILURES = frozenset(
     {
@@ -70,9 +67,13 @@ class HistoryRecord(Value, frozen=True, kw_only=True):
     runs: tuple[FinishedRun, ...] = ()
     rates: tuple[int, ...] = ()
 
+    def remaining_share(self, now_ms: int) -> float:
+        """Return the factor by which the values have decayed."""
+        return float(2.0 ** (-max(0, now_ms - self.at_ms) / HALF_LIFE_MS))
+
     def decayed(self, now_ms: int) -> "HistoryRecord":
         """Return the record with its decay applied up to `now_ms`."""
-        share = 2.0 ** (-max(0, now_ms - self.at_ms) / HALF_LIFE_MS)
+        share = self.remaining_share(now_ms)
         return changed(
             self,
             at_ms=now_ms,
@@ -85,26 +86,24 @@ class HistoryRecord(Value, frozen=True, kw_only=True):
 
 
 class RegionReliability(NamedTuple):
-    """The reliability of a region for one kind of task.
+    """The recent runs of one kind of task in a region, and their run time in `hours`."""
 
-    Attributes:
-        low: A low quantile of the success rate, S in docs/reference/routing.md.
-        share: The mean success rate.
-        failures: The number of failures in `hours`, including the prior.
-        hours: The observed run time, including the prior.
-        assumed: Whether no such run has ended in the region yet.
-    """
-
-    low: float
-    share: float
-    failures: float
-    hours: float
-    assumed: bool
+    successes: float = 0.0
+    failures: float = 0.0
+    hours: float = 0.0
 
     @property
-    def rate(self) -> float:
-        """Failures per hour."""
-        return self.failures / self.hours
+    def share(self) -> float:
+        """The expected share of runs that succeed (Laplace's rule of succession)."""
+        return (1 + self.successes) / (2 + self.successes + self.failures)
+
+    def rate(self, run_hours: float) -> float:
+        """Return the expected failures per hour for a run of a given length.
+
+        Short runs add few hours. A fixed prior would hide a region that fails all of them.
+        """
+        prior_hours = min(_PRIOR_HOURS, _PRIOR_RUNS * run_hours)
+        return (PRIOR_RATE * prior_hours + self.failures) / (prior_hours + self.hours)
 
 
 class RunHistory:
@@ -113,7 +112,6 @@ class RunHistory:
     def __init__(self) -> None:
         self._records: dict[str, HistoryRecord] = {}
         self._changed: set[str] = set()
-        self._reliability: dict[str, tuple[RegionReliability, int]] = {}
         self._times: dict[str, tuple[tuple[int, int], LearnedTimes | None]] = {}
         self.revision = 0
 
@@ -144,8 +142,7 @@ class RunHistory:
             self._add(f"lends/{run.region}", now_ms, not was_reclaimed(run), ran_ms / 3.6e6)
         if not (good or counts_against(run)):
             return
-        for where in (run.region, ANYWHERE):
-            self._add(f"keeps/{where}/{kind}", now_ms, good, ran_ms / 3.6e6)
+        self._add(f"keeps/{run.region}/{kind}", now_ms, good, ran_ms / 3.6e6)
 
     def record_time(self, kind: Kind, name: str, run: FinishedRun, now_ms: int) -> None:
         """Record how long the work with a `work_name` took."""
@@ -179,44 +176,20 @@ class RunHistory:
             oldest = next(iter(self._records))
             del self._records[oldest]
             self._changed.add(oldest)
-            self._reliability.pop(oldest, None)
             self._times.pop(oldest, None)
         self._records[key] = record
         self._changed.add(key)
-        self._reliability.pop(key, None)
         self.revision += 1
 
     # --- estimates ---
 
     def reliability(self, region: str, kind: Kind, now_ms: int) -> RegionReliability:
-        """Return a region's reliability for a kind of task. The result is cached for `CACHE_MS`.
-
-        The mean starts from the rate of all regions, with the weight of two runs. A new region is
-        therefore ranked as average, but sampled with caution. The overall rate starts from nine in
-        ten, so a single success does not set a region apart.
-        """
-        assert region, "the region name is empty"
-        key = f"keeps/{region}/{kind}"
-        cached = self._reliability.get(key)
-        if cached is None or now_ms > cached[1]:
-            cached = self._reliability[key] = (
-                self._compute_reliability(key, kind, now_ms),
-                now_ms + CACHE_MS,
-            )
-        return cached[0]
-
-    def _compute_reliability(self, key: str, kind: Kind, now_ms: int) -> RegionReliability:
-        empty = HistoryRecord(key="", at_ms=now_ms)
-        overall = self._records.get(f"keeps/{ANYWHERE}/{kind}", empty).decayed(now_ms)
-        regional = self._records.get(key, empty).decayed(now_ms)
-        overall_rate = (9.0 + overall.good) / (10.0 + overall.good + overall.bad)
-        return RegionReliability(
-            low=beta_quantile(_round_count(1 + regional.good), _round_count(1 + regional.bad)),
-            share=(2.0 * overall_rate + regional.good) / (2.0 + regional.good + regional.bad),
-            failures=PRIOR_RATE * PRIOR_HOURS + regional.bad,
-            hours=PRIOR_HOURS + regional.hours,
-            assumed=key not in self._records,
-        )
+        """Return a region's reliability for a kind of task."""
+        record = self._records.get(f"keeps/{region}/{kind}")
+        if record is None:
+            return RegionReliability()
+        share = record.remaining_share(now_ms)
+        return RegionReliability(record.good * share, record.bad * share, record.hours * share)
 
     def reclaims_per_hour(self, region: str, now_ms: int) -> float:
         """Return how often a region has taken its resources back, per hour of a guest's run."""
@@ -259,53 +232,3 @@ def counts_against(run: Run) -> bool:
         return False
     was_withdrawn = run.cause is Party.FEDERATION and not run.started_ms
     return run.outcome in _FAILED and run.failure_class not in _USER_FAILURES and not was_withdrawn
-
-
-def _round_count(count: float) -> float:
-    """Round a count to steps of 2%, so that similar histories share a cached quantile."""
-    assert count >= 1.0, "a count includes the prior"
-    return float(1.02 ** round(math.log(count) / math.log(1.02)))
-
-
-@lru_cache(maxsize=65_536)
-def beta_quantile(a: float, b: float, share: float = QUANTILE) -> float:
-    """Return a quantile of Beta(a, b), by bisection to 1e-6."""
-    assert a > 0 < b, "both parameters must be positive"
-    if b == 1.0:
-        return float(share ** (1.0 / a))
-    if a == 1.0:
-        return float(1.0 - (1.0 - share) ** (1.0 / b))
-    low, high = 0.0, 1.0
-    while high - low > 1e-6:
-        middle = (low + high) / 2
-        low, high = (middle, high) if _beta_cdf(middle, a, b) < share else (low, middle)
-    return (low + high) / 2
-
-
-def _beta_cdf(x: float, a: float, b: float) -> float:
-    """Regularised incomplete beta by its continued fraction (DLMF 8.17.22)."""
-    assert 0.0 < x < 1.0, "x must be between 0 and 1"
-    if x > (a + 1) / (a + b + 2):
-        return 1.0 - _beta_cdf(1.0 - x, b, a)
-    front = math.exp(
-        math.lgamma(a + b) - math.lgamma(a) - math.lgamma(b) + a * math.log(x) + b * math.log1p(-x)
-    )
-    return front * _fraction(x, a, b) / a
-
-
-def _fraction(x: float, a: float, b: float) -> float:
-    """Evaluate the continued fraction with Lentz's method."""
-    c, d = 1.0, 1.0 - (a + b) * x / (a + 1)
-    d = 1.0 / (d or 1e-30)
-    result = d
-    for m in range(1, 300):
-        for term in (
-            m * (b - m) * x / ((a + 2 * m - 1) * (a + 2 * m)),
-            -(a + m) * (a + b + m) * x / ((a + 2 * m) * (a + 2 * m + 1)),
-        ):
-            d = 1.0 / ((1.0 + term * d) or 1e-30)
-            c = (1.0 + term / c) or 1e-30
-            result *= c * d
-        if abs(c * d - 1.0) < 1e-12:
-            break
-    return result

@@ -1,17 +1,23 @@
 """Move a run from the queue of one region to a region, or a variant, that can start it sooner.
 
 A run that has waited in a region's queue for a while joins its class queue again as a movable run,
-so offer rounds continue for it. When a round finds free resources elsewhere, the first region is
+so offer rounds continue for it. When a round finds a better offer, the first region is
 asked to give the run back. It does so only if the run has not started, so no work is lost.
+
+The run leaves only if the score that placed it now prefers another offer. Each time that a task
+leaves a queue, it must stay twice as long in the next one, so it cannot bounce between them.
 """
 
 from collections import OrderedDict
+from collections.abc import Sequence
 from itertools import islice
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
-from federation.domain.routing.ranking import REROUTE_MS
+from federation.domain.routing.ranking import REROUTE_MS, count_waiting, first_choice, starts_soon
 from federation.domain.routing.router import Router
+from federation.domain.routing.scheduling_class import withdrawn_runs
+from federation.domain.routing.score import RegionOffer, Scorer, assumed_offer
 from federation.domain.tasks.lifecycle import follows_move, is_fetching_checkpoint, spec_of
 from federation.domain.tasks.queue import ClassQueue, TaskQueue
 from federation.domain.tasks.store import TaskStore
@@ -20,13 +26,15 @@ from intertie.base.values import changed
 from intertie.model.decision import OfferPart
 from intertie.model.federation_session import CancelRun
 from intertie.model.queueing import UNKNOWN_WAIT_MS
-from intertie.model.states import Outcome, RunState, TaskState, WaitReason
+from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import Run, Task
 
 MOVE_PAUSE_MS = 1_000
 """How long resources are left free for runs that were withdrawn from another region."""
-_TRUST_ESTIMATE_MS = 60_000
-"""A run that has waited this long moves to free resources, whatever start its region promises."""
+_MAX_STAYING = 16
+"""Once this many runs of a class have declined an offer, the younger ones are not compared."""
+_RETURN_HOME_MS = 60_000
+"""A run that has waited this long as a guest goes back to the queue of its home."""
 
 
 class Moves:
@@ -47,6 +55,8 @@ class Moves:
         self._queue = queue
         self._due_ns: OrderedDict[str, int] = OrderedDict()
         """When each queued run becomes movable, by task ID. The earliest comes first."""
+        self._since_ns: dict[str, int] = {}
+        """When each queued run began to wait, by task ID."""
         self._promised_ns: dict[str, int] = {}
         """Until when the free resources of a region are meant for runs that were withdrawn."""
 
@@ -59,10 +69,12 @@ class Moves:
         """Start the timer of a run that waits in a region, and stop it when the wait ends."""
         if before is not None and before.update != task.update:
             self._queue.remove_movable(task.id)  # Its scheduling class may have changed.
-        if not _waits_in_region(task):
+        if not waits_in_region(task):
             self._due_ns.pop(task.id, None)
+            self._since_ns.pop(task.id, None)
             self._queue.remove_movable(task.id)
         elif task.id not in self._due_ns and not self._queue.is_movable(task.id):
+            self._since_ns.setdefault(task.id, self._effects.now.boot_ns)
             self._start_timer(task.id)
 
     def tick(self) -> None:
@@ -86,84 +98,90 @@ class Moves:
                 self._queue.add_movable(task_id, scheduling_class, self._effects.now.boot_ns)
 
     def waited_ms(self, queue: ClassQueue) -> int:
-        """Return the time since the first task of a class entered a region's queue, or 0.
-
-        The time still counts after a withdrawal. Otherwise the task could reject the region for
-        which it was withdrawn as too risky.
-        """
-        now_ms = since_ms = self._effects.now.utc_ms
-        for task_id in (*islice(queue.tasks, 1), *islice(queue.movable, 1)):
-            run = self._tasks.live[task_id].run
-            if run is None or run.started_ms:
-                continue
-            if task_id in queue.movable or run.outcome is Outcome.EVICTED:
-                since_ms = min(since_ms, run.assigned_ms)
-        return now_ms - since_ms
-
-    def withdraw(self, queue: ClassQueue, part: OfferPart) -> int:
-        """Withdraw the runs of a class that an offer starts much sooner. Return how many."""
-        to = part.region
+        """Return how long the first task or movable run of a class has waited."""
         now_ns = self._effects.now.boot_ns
-        if now_ns < self._promised_ns.get(to, 0):
+        since_ns = next(iter(queue.tasks.values()), now_ns)
+        waits_ms = map(self.run_waited_ms, islice(queue.movable, 1))
+        return max((now_ns - since_ns) // NS_PER_MS, next(waits_ms, 0))
+
+    def run_waited_ms(self, task_id: str) -> int:
+        """Return how long a task's run has waited in its region."""
+        now_ns = self._effects.now.boot_ns
+        return (now_ns - self._since_ns.get(task_id, now_ns)) // NS_PER_MS
+
+    def withdraw(
+        self, queue: ClassQueue, scorer: Scorer, ranked: Sequence[OfferPart]
+    ) -> tuple[list[OfferPart], int]:
+        """Give the offers first to the movable runs that gain by them and are older than the tasks.
+
+        Returns:
+            The offer parts with the units that remain, and the number of withdrawn runs.
+        """
+        remaining, moved = [], 0
+        for part in ranked:
+            is_usable = queue.movable and (starts_soon(part) or part == first_choice(ranked))
+            count = self._withdraw_for(queue, scorer, ranked, part) if is_usable else 0
+            remaining.append(changed(part, units=part.units - count) if count else part)
+            moved += count
+        return remaining, moved
+
+    def _withdraw_for(
+        self, queue: ClassQueue, scorer: Scorer, ranked: Sequence[OfferPart], part: OfferPart
+    ) -> int:
+        now_ns = self._effects.now.boot_ns
+        if not part.units or now_ns < self._promised_ns.get(part.region, 0):
             return 0  # Otherwise every class would give up its place for the same resources.
-        withdrawn = []
+        withdrawn: list[str] = []
+        staying = 0
         first = self._tasks.live[next(iter(queue.tasks))] if queue.tasks else None
-        assert queue.round is not None, "the offer belongs to a round"
         requests = queue.scheduling_class.requests
-        offered = requests[max(queue.round.offers[to].variant, 0)]
+        offer = part.region, dict(queue.offers)[part.region]
         for task_id in queue.movable:
             task = self._tasks.live[task_id]
-            run = task.run
-            assert run is not None, "a movable task has a run"
+            run = task.runs[-1]
             if first is not None and (first.created_ms, first.id) < (task.created_ms, task.id):
                 continue  # The offer is for the older task, which may have just been withdrawn.
-            is_same_place = run.region == to and requests[max(run.variant, 0)] == offered
-            if is_same_place or _keeps_fetching(task, part):
+            is_same_request = requests[max(run.variant, 0)] == requests[part.variant]
+            if (run.region == part.region and is_same_request) or _keeps_fetching(task, part):
                 continue
-            if not self._gains(queue, part, run):
-                continue
-            by = "another variant" if run.region == to else to
-            reason = f"moved out of the queue of {run.region}, because {by} can start it sooner"
-            if run.failures:
-                last = run.failures[-1]
-                what = "was lost" if last.outcome is Outcome.LOST else "failed"
-                reason = f"it {what} on {last.node}, and {by} can restart it sooner"
-            elif run.started_ms:
-                reason = f"it had to leave its node, and {by} can restart it sooner"
-            request = CancelRun(
-                task=str(task.name),
-                epoch=run.token.epoch,
-                reason=reason,
-                evict=True,
-                if_queued=True,
-            )
-            self._effects.send(run.region, request)
-            withdrawn.append(task_id)
-            if len(withdrawn) == part.units:
+            # The first runs stay if a third region will soon be free, and is better than this one.
+            elsewhere = [each for each in ranked if each.region != run.region or each is part]
+            if count_waiting(elsewhere, part, {}) > staying or not self._gains(
+                task, scorer, part, offer
+            ):
+                staying += 1
+            else:
+                self._effects.send(run.region, _withdrawal(task, part.region))
+                withdrawn.append(task_id)
+            if staying == _MAX_STAYING or len(withdrawn) == (
+                part.units if starts_soon(part) else 1
+            ):
                 break
         for task_id in withdrawn:  # The timer repeats the request if the region does not answer.
             self._queue.remove_movable(task_id)
             self._start_timer(task_id)
         if withdrawn:
-            self._promised_ns[to] = now_ns + MOVE_PAUSE_MS * NS_PER_MS
+            self._promised_ns[part.region] = now_ns + MOVE_PAUSE_MS * NS_PER_MS
         return len(withdrawn)
 
-    def _gains(self, queue: ClassQueue, part: OfferPart, run: Run) -> bool:
-        """Return whether a queued run should leave for an offer. A long wait is best at home."""
-        assert queue.round is not None, "the offer belongs to a round"
-        now = self._effects.now
-        home = queue.round.sample.home
-        waited_ms = now.utc_ms - run.assigned_ms
-        wait_ms = _expected_wait_ms(run, now.utc_ms)
-        if run.region == home != part.region:
-            limit_ms = self._router.max_home_wait_ms(queue.scheduling_class, home, part.region, now)
-            if max(wait_ms, waited_ms) <= limit_ms:
-                return False
-        elif part.region == home != run.region and not queue.round.preferred:
-            is_queued = run.wait is not None and run.wait.reason is not WaitReason.CHECKPOINT
-            if is_queued and min(wait_ms, waited_ms) > _TRUST_ESTIMATE_MS:
-                return True
-        return _starts_sooner(part, run, now.utc_ms)
+    def _gains(self, task: Task, scorer: Scorer, part: OfferPart, offer: RegionOffer) -> bool:
+        """Return whether a queued run should leave for an offer part."""
+        run = task.runs[-1]
+        waited_ms = self.run_waited_ms(task.id)
+        if waited_ms < REROUTE_MS * (2 ** len(withdrawn_runs(task)) - 1):
+            return False
+        wait_ms = max(waited_ms, expected_wait_ms(run, self._effects.now.utc_ms))
+        # A move takes time, and a wait elsewhere is only an estimate, so it counts twice.
+        margin_ms = REROUTE_MS + (0 if part.preempts else part.wait_ms)
+        is_return = part.is_home and not starts_soon(part)
+        if is_return and min(wait_ms, waited_ms) > _RETURN_HOME_MS:
+            margin_ms = 0
+        elif is_return or wait_ms <= margin_ms:
+            return False
+        stay = run.region, assumed_offer(run.variant, wait_ms - margin_ms)
+        ranked = scorer.rank([stay, offer])
+        best = first_choice(ranked)
+        return (best.region, best.variant) == (part.region, part.variant)
 
     def _start_timer(self, task_id: str) -> None:
         self._due_ns[task_id] = self._effects.now.boot_ns + REROUTE_MS * NS_PER_MS
@@ -180,25 +198,29 @@ def _keeps_fetching(task: Task, part: OfferPart) -> bool:
     return is_fetching_checkpoint(task) and origin is not None and origin.region != part.region
 
 
-def _expected_wait_ms(run: Run, now_ms: int) -> int:
+def _withdrawal(task: Task, to: str) -> CancelRun:
+    run = task.runs[-1]
+    by = "another variant" if run.region == to else to
+    reason = f"moved out of the queue of {run.region}, because {by} can start it sooner"
+    if run.failures:
+        last = run.failures[-1]
+        what = "was lost" if last.outcome is Outcome.LOST else "failed"
+        reason = f"it {what} on {last.node}, and {by} can restart it sooner"
+    elif run.started_ms:
+        reason = f"it had to leave its node, and {by} can restart it sooner"
+    epoch = run.token.epoch
+    return CancelRun(task=str(task.name), epoch=epoch, reason=reason, evict=True, if_queued=True)
+
+
+def expected_wait_ms(run: Run, now_ms: int) -> int:
     """Return the time until a queued run's estimated start. It is negative without an estimate."""
     if run.wait is not None and run.wait.position and not run.wait.next_ms:
         return UNKNOWN_WAIT_MS
     return (run.wait.next_ms if run.wait is not None else 0) - now_ms
 
 
-def _starts_sooner(part: OfferPart, run: Run, now_ms: int) -> bool:
-    """Return whether an offer is worth the move of a queued run."""
-    wait_ms = _expected_wait_ms(run, now_ms)
-    if part.wait_ms and not part.preempts:
-        # The offer is only an estimate, such as the start of a pilot, so it must be far better.
-        return part.wait_ms <= REROUTE_MS and wait_ms > part.wait_ms + _TRUST_ESTIMATE_MS
-    starts_soon = -REROUTE_MS <= wait_ms <= part.wait_ms + REROUTE_MS
-    is_trusted = part.preempts or now_ms - run.assigned_ms < _TRUST_ESTIMATE_MS
-    return not (starts_soon and is_trusted)
-
-
-def _waits_in_region(task: Task) -> bool:
+def waits_in_region(task: Task) -> bool:
+    """Return whether a task's run has no node yet."""
     run = task.run
     return (
         task.state is TaskState.ASSIGNED

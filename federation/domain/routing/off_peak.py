@@ -12,6 +12,7 @@ from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing import fitting
 from federation.domain.routing.duration import estimate_time
 from federation.domain.routing.facts import RoutingInputs
+from federation.domain.routing.latency import round_trip
 from federation.domain.routing.quote import Quote, quote_class
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.speeds import expected_node, stated_run_ms
@@ -81,6 +82,9 @@ def possible_starts(
         if scheduling_class.objective is Objective.CARBON:
             score = math.inf if quote.grid_g_per_kwh is None else quote.grid_g_per_kwh * run_ms
             score *= scheduling_class.relative_size(variant)
+        elif scheduling_class.objective is Objective.LATENCY and scheduling_class.origin:
+            rtt = round_trip(scheduling_class.origin, region, facts.latencies)
+            score = rtt.p95_ms if rtt else math.inf
         elif scheduling_class.objective is not Objective.COST:
             score = estimate.total_ms(0)
         yield StartOption(score, at_ms, region, quote, needed_ms)

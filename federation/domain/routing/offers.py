@@ -6,8 +6,8 @@ short time, prevents tasks from piling up in a region that only appeared to be f
 If a scheduling class has preferred regions, they are asked first. The others are asked once the
 preferred ones have offered nothing for `spill_after`.
 
-A project's home is asked in every round. Its tasks go there if they can start soon. Otherwise they
-borrow free resources, and if there are none, they wait in the home's queue.
+The score decides between an offer that starts now and a place in a queue (`ranking.py`). Most tasks
+that prefer a queue wait at the federation, where they see all regions.
 
 Rounds start in queue order (`intertie.rules.scheduling.order`). Before a class asks a region, the
 classes that are ahead of it and wait for capacity ask that region again. A region answers requests
@@ -23,13 +23,15 @@ from itertools import islice, takewhile
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
+from federation.domain.routing.conclusion import conclusion
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.fitting import format_count
 from federation.domain.routing.moves import MOVE_PAUSE_MS, Moves
 from federation.domain.routing.quote import quote
-from federation.domain.routing.ranking import REROUTE_MS, drop_long_waits, rank
+from federation.domain.routing.ranking import count_waiting, first_choice, starts_soon
 from federation.domain.routing.router import RegionSample, Router
 from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.routing.score import RegionOffer, Scorer, assumed_offer
 from federation.domain.tasks.billing.projects import Projects
 from federation.domain.tasks.billing.quotas import spec_size
 from federation.domain.tasks.deadlines import remaining_ms
@@ -43,7 +45,7 @@ from intertie.model.decision import Decision, OfferPart
 from intertie.model.federation_session import Offer, OfferRelease, OfferRequest
 from intertie.model.names import order_of_id
 from intertie.model.queueing import UNKNOWN_WAIT_MS
-from intertie.model.spec import Objective, Priority
+from intertie.model.spec import Priority
 from intertie.model.states import RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.model.units import format_millis
@@ -137,11 +139,26 @@ class OfferRounds:
                 self._effects.send(region, OfferRelease(id=offer.id))
             return
         round_.offers[region] = clamp_offer(offer, round_.variants[region])
-        # A slow region elsewhere must not delay the tasks that start at home.
-        has_free_home = region == round_.sample.home and offer.units_now > 0
-        is_decided = has_free_home and not (queue.movable or queue.scheduling_class.prefer)
-        if round_.is_complete or round_.is_overdue or is_decided:
+        if round_.is_complete or round_.is_overdue or self._wins_at_home(queue, round_, region):
             self._close(queue, round_)
+
+    def _wins_at_home(self, queue: ClassQueue, round_: OfferRound, region: str) -> bool:
+        """Return whether a free home wins, whatever the regions that have not answered offer.
+
+        A slow region elsewhere must not delay the tasks that start at home.
+        """
+        scheduling_class = queue.scheduling_class
+        if region != scheduling_class.home or not round_.offers[region].units_now or queue.movable:
+            return False
+        with self._contain_errors(queue):
+            silent = (each for each in round_.regions if each not in round_.offers)
+            best_case = [(each, assumed_offer(round_.variants[each][0])) for each in silent]
+            ranked = self._scorer(queue).rank([*self._valid_offers(queue, round_), *best_case])
+            return bool(ranked) and ranked[0].is_home
+        return False
+
+    def _scorer(self, queue: ClassQueue) -> Scorer:
+        return self._router.scorer(queue.scheduling_class, self._router.facts(self._effects.now))
 
     def on_session_close(self, region: str) -> None:
         """Remove a disconnected region from all open rounds."""
@@ -189,7 +206,7 @@ class OfferRounds:
         router = self._router
         scheduling_class = queue.scheduling_class
         now = self._effects.now
-        sample = queue.sample or self._sample(queue)
+        sample = self._sample(queue)
         if not sample.asked:
             self._back_off(queue, WaitReason.NO_MATCHING_REGION, "")
             queue.explain = lambda: router.explain_no_match(scheduling_class, self._effects.now)
@@ -208,24 +225,15 @@ class OfferRounds:
                     self._request(other, shared)
         self._request(queue, sample)
 
-    def _sample(self, queue: ClassQueue, among: Sequence[str] = ()) -> RegionSample:
+    def _sample(self, queue: ClassQueue, also: Sequence[str] = ()) -> RegionSample:
+        now = self._effects.now
         return self._router.sample(
             queue.scheduling_class,
-            self._effects.now,
-            preferred=self._asks_preferred(queue),
+            now,
+            preferred=queue.scheduling_class.has_preference and not queue.has_spilled(now.boot_ns),
             busy=[r for r, count in self._outstanding.items() if count >= MAX_OUTSTANDING_OFFERS],
-            waited_ms=max(self._waited_ms(queue), self._moves.waited_ms(queue)),
-            among=among,
+            also=also,
         )
-
-    def _asks_preferred(self, queue: ClassQueue) -> bool:
-        has_spilled = queue.has_spilled(self._effects.now.boot_ns)
-        return self._router.has_preference(queue.scheduling_class) and not has_spilled
-
-    def _waited_ms(self, queue: ClassQueue) -> int:
-        """Return how long the first task has been in the federation's queue."""
-        now_ns = self._effects.now.boot_ns
-        return (now_ns - next(iter(queue.tasks.values()), now_ns)) // NS_PER_MS
 
     def _request(self, queue: ClassQueue, sample: RegionSample) -> None:
         assert queue.round is None, "a class has one round at a time"
@@ -235,7 +243,6 @@ class OfferRounds:
             regions=sample.asked,
             until_ns=now.boot_ns + self._timing.offer_wait_ms * NS_PER_MS,
             sample=sample,
-            preferred=self._asks_preferred(queue),
         )
         request = OfferRequest(
             id=round_.id,
@@ -263,13 +270,12 @@ class OfferRounds:
             self._effects.send(region, for_region(request, scheduling_class, region, variants))
 
     def _on_timeout(self, queue: ClassQueue, round_: OfferRound) -> None:
-        """Close a round. Wait a little longer for the first answer, or for that of the home.
+        """Close a round. Wait a little longer for the first answer, or for those of the favorites.
 
         Asking other regions instead would only add load when regions are already slow.
         """
-        home = round_.sample.home
-        awaits_home = home in round_.regions and home not in round_.offers
-        if (round_.offers and not awaits_home) or round_.is_overdue:
+        awaited = set(round_.sample.favorites).intersection(round_.regions) - round_.offers.keys()
+        if (round_.offers and not awaited) or round_.is_overdue:
             self._close(queue, round_)
             return
         round_.is_overdue = True
@@ -283,21 +289,31 @@ class OfferRounds:
             self._outstanding[region] -= 1
             assert self._outstanding[region] >= 0, "more offers than requests"
         queue.blocked = None
-        parts: list[OfferPart] = []
+        ranked: list[OfferPart] = []
+        assigned: Counter[str] = Counter()
         moved = 0
         with self._contain_errors(queue):
             self._wait_for_off_peak(queue)  # Tasks may have arrived during the round.
-            parts, moved = self._choose(queue, round_)
-        assigned = self._assign_tasks(queue, round_, parts)
+            queue.offers = self._valid_offers(queue, round_)
+            scorer = self._scorer(queue)
+            ranked = scorer.rank(queue.offers, self._moves.waited_ms(queue))
+            if round_.preferred:  # It would not wait longer for a preferred region here either.
+                max_wait_ms = queue.scheduling_class.spill_after_ms
+                ranked = [
+                    changed(part, units=0) if part.wait_ms > max_wait_ms or part.saturated else part
+                    for part in ranked
+                ]
+            ranked, moved = self._moves.withdraw(queue, scorer, ranked)
+            self._assign_tasks(queue, round_, ranked, assigned)
         for region, offer in sorted(round_.offers.items()):
-            count = assigned.get(region, 0)
+            count = assigned[region]
             if count < offer.units:
                 self._effects.send(region, OfferRelease(id=offer.id))
             if count:
                 penalties.clear(queue.scheduling_class, region)
             elif not offer.units_now or offer.saturated:
                 penalties.record(queue.scheduling_class, region, now_ns)
-        if assigned or moved:
+        if assigned.total() or moved:
             queue.empty_rounds = 0
             queue.wait = None
             queue.lacks_capacity = False
@@ -311,42 +327,12 @@ class OfferRounds:
             self._back_off(queue, *queue.blocked)
         else:
             with self._contain_errors(queue):
-                self._on_empty_round(queue, round_)
+                self._on_empty_round(queue, round_, ranked)
         self._queue.end_round(queue)
 
-    def _choose(self, queue: ClassQueue, round_: OfferRound) -> tuple[list[OfferPart], int]:
-        """Return the offer parts to fill, best first, and the number of withdrawn runs."""
-        scheduling_class = queue.scheduling_class
-        parts = self._rate(queue, round_)
-        home = round_.sample.home
-        if not home or (round_.sample.feasible == 1 and not round_.preferred):
-            return self._move_runs(queue, self._rank(queue, round_, parts))
-        own, returned = self._move_runs(queue, [part for part in parts if part.region == home])
-        borrowed = self._rank(queue, round_, [part for part in parts if part.region != home])
-        borrowed, moved = self._move_runs(queue, borrowed)
-        moved += returned
-        if not (scheduling_class.prefers_checkpoint or home in scheduling_class.prefer):
-            wanted = [part for part in borrowed if part.region in scheduling_class.prefer]
-            if wanted:
-                return wanted, moved
-        # A preferred region that is full now may still be worth waiting for.
-        others = round_.sample.regions if round_.preferred else [p.region for p in borrowed]
-        waited_ms = max(self._waited_ms(queue), self._moves.waited_ms(queue))
-        now = self._effects.now
-        # The next round follows at once, and finds out whether the home can take more.
-        soon = self._router.soon_at_home(scheduling_class, home, own, others, now, waited_ms)
-        if soon or borrowed or round_.preferred:
-            return soon or borrowed, moved
-        has_asked_all = len(round_.offers) >= round_.sample.feasible
-        may_queue = (
-            has_asked_all or self._waited_ms(queue) >= self._router.weights.max_queue_wait_ms
-        )
-        return own[:1] if may_queue else [], moved
-
-    def _rate(self, queue: ClassQueue, round_: OfferRound) -> list[OfferPart]:
-        """Return the parts of all offers that are still valid."""
-        scheduling_class = queue.scheduling_class
-        parts: list[OfferPart] = []
+    def _valid_offers(self, queue: ClassQueue, round_: OfferRound) -> list[RegionOffer]:
+        """Return the offers of a round that are still valid."""
+        valid = []
         for region, offer in round_.offers.items():
             member = self._fleet.members.get(region)
             if member is None or not member.session:
@@ -355,53 +341,9 @@ class OfferRounds:
                 continue
             if member.state is not RegionState.ACTIVE:
                 continue  # Its state changed after the request.
-            if self._within_hourly_budget(scheduling_class, region, offer):
-                parts += self._router.rate_offer(scheduling_class, member, offer, self._effects.now)
-        return parts
-
-    def _rank(
-        self, queue: ClassQueue, round_: OfferRound, parts: Sequence[OfferPart]
-    ) -> list[OfferPart]:
-        """Return the offer parts that are worth taking now, best first."""
-        scheduling_class = queue.scheduling_class
-        is_by_tariff = scheduling_class.objective in (Objective.COST, Objective.CARBON)
-        if round_.preferred and (scheduling_class.prefer or not is_by_tariff):
-            # Do not queue in a preferred region for longer than the task would wait for it here.
-            parts = [part for part in parts if part.wait_ms <= scheduling_class.spill_after_ms]
-        elif round_.preferred:
-            # A better price justifies a short wait, but not stopping others while regions are idle.
-            max_wait_ms = max(scheduling_class.spill_after_ms, REROUTE_MS)
-            parts = [part for part in parts if part.wait_ms <= max_wait_ms and not part.preempts]
-        has_choice = round_.preferred or round_.sample.feasible > 1
-        if has_choice and self._waited_ms(queue) < REROUTE_MS:
-            # Look at other regions first, but not for ever: all of them may be saturated.
-            parts = [part for part in parts if not part.saturated]
-        weights = self._router.weights
-        parts = rank(parts, scheduling_class.objective, scheduling_class.work.ms, weights)
-        soon = drop_long_waits(parts, round_.sample.feasible, weights)
-        if soon or queue.movable or self._waited_ms(queue) < weights.max_queue_wait_ms:
-            return soon
-        home_offer = round_.offers.get(round_.sample.home)
-        if home_offer is not None and (home_offer.units or home_offer.position):
-            return []  # A guest has no right to its place in a queue, so it waits at home.
-        # Only a run in a region's queue can get a reservation, so the first task goes there.
-        return [changed(part, units=1) for part in parts[:1]]
-
-    def _move_runs(
-        self, queue: ClassQueue, parts: Sequence[OfferPart]
-    ) -> tuple[list[OfferPart], int]:
-        """Give free resources first to the movable runs that are older than the tasks.
-
-        Returns:
-            The remaining offer parts, and the number of withdrawn runs.
-        """
-        remaining, moved = [], 0
-        for part in parts:
-            count = self._moves.withdraw(queue, part)
-            moved += count
-            if count < part.units:
-                remaining.append(changed(part, units=part.units - count) if count else part)
-        return remaining, moved
+            if self._within_hourly_budget(queue.scheduling_class, region, offer):
+                valid.append((region, offer))
+        return valid
 
     def _within_hourly_budget(
         self, scheduling_class: SchedulingClass, region: str, offer: Offer
@@ -417,70 +359,86 @@ class OfferRounds:
         return price is not None and price.total_nanos <= scheduling_class.per_hour.total_nanos
 
     def _assign_tasks(
-        self, queue: ClassQueue, round_: OfferRound, parts: Sequence[OfferPart]
-    ) -> dict[str, int]:
-        """Fill the offer parts in order and store the decision. Return the count per region."""
-        if not parts or not queue.tasks:
-            return {}
+        self,
+        queue: ClassQueue,
+        round_: OfferRound,
+        ranked: Sequence[OfferPart],
+        assigned: Counter[str],
+    ) -> None:
+        """Divide the tasks among the offer parts, count them by region, and store the decision."""
+        if not ranked or not queue.tasks:
+            return
         first_id, units = next(iter(queue.tasks)), len(queue.tasks)
         decision_id = f"{first_id}/{self._tasks.live[first_id].epoch.next().n}"
-        filled: list[OfferPart] = []
-        assigned: dict[str, int] = {}
-        for part in parts:
-            count = self._fill(queue, round_, part, decision_id)
-            filled.append(changed(part, assigned_units=count))
-            if count:
-                assigned[part.region] = assigned.get(part.region, 0) + count
-        if queue.blocked is not None and not assigned:
-            return {}
+        filled: Counter[OfferPart] = Counter()
+        queued: Counter[str] = Counter()
+        # 1. What starts soon takes tasks, except for the first ones, if these do better by waiting.
+        # Free units are filled before queues, because a place in a queue can still be had later.
+        for part in sorted(filter(starts_soon, ranked), key=_is_queue):
+            first = count_waiting(ranked, part, queued)
+            task_ids = list(islice(queue.tasks, first, first + part.units))
+            filled[part] = self._fill(queue, round_, part, task_ids, decision_id)
+            assigned[part.region] += filled[part]
+            if _is_queue(part):
+                queued[part.region] += filled[part]
+        # 2. Otherwise tasks enter the queue of a region, where they can get a reservation.
+        part = first_choice(ranked)
+        if not starts_soon(part) and queue.blocked is None:
+            task_ids = list(islice(queue.tasks, _places(queue, round_, part, assigned)))
+            filled[part] = self._fill(queue, round_, part, task_ids, decision_id)
+            assigned[part.region] += filled[part]
+            for task_id in task_ids if round_.sample.feasible > 1 else ():
+                self._moves.make_movable(task_id)
+        if not assigned.total():
+            return
         decision = Decision(
             id=decision_id,
             at_ms=self._effects.now.utc_ms,
             seed=round_.sample.seed,
-            count=queue.scheduling_class.sample_size,
+            count=len(round_.sample.regions),
             objective=queue.scheduling_class.objective,
             work_ms=queue.scheduling_class.work.ms,
             inputs=self._router.input_revisions(),
             candidates=round_.sample.candidates,
             sampled=round_.sample.regions,
-            offer_parts=tuple(filled),
+            offer_parts=tuple(changed(part, assigned_units=filled[part]) for part in ranked),
             units=units,
             budget_penalty=self._router.weights.budget_penalty,
             risk_penalty=self._router.weights.risk_penalty,
         )
         order = order_of_id(first_id)
         self._effects.write_with_task(first_id, DECISION, decision_id, decision, order=order)
-        return assigned
 
     def _fill(
-        self, queue: ClassQueue, round_: OfferRound, part: OfferPart, decision_id: str
+        self,
+        queue: ClassQueue,
+        round_: OfferRound,
+        part: OfferPart,
+        task_ids: Sequence[str],
+        decision_id: str,
     ) -> int:
-        task_ids, live = list(islice(queue.tasks, part.units)), self._tasks.live
+        if not task_ids:
+            return 0
         queue.blocked = None
         count = 0
         for id_ in task_ids:
             if queue.blocked is not None or round_.spec_bytes >= MAX_ROUND_SPEC_BYTES:
                 break
-            task = live[id_]
+            task = self._tasks.live[id_]
             with self._router.errors.contain([id_]):
                 if self._assign(task, part.region, round_.offers[part.region], decision_id):
                     count += 1
                     round_.spec_bytes += spec_size(spec_of(task))
-        waits_long = part.wait_ms > REROUTE_MS and not part.preempts
-        if waits_long and round_.sample.feasible > 1:
-            for id_ in task_ids:
-                self._moves.make_movable(id_)
         member = self._fleet.members[part.region]
         self._fleet.update(member, inflight=member.inflight + count)
         return count
 
-    def _on_empty_round(self, queue: ClassQueue, round_: OfferRound) -> None:
+    def _on_empty_round(
+        self, queue: ClassQueue, round_: OfferRound, ranked: Sequence[OfferPart]
+    ) -> None:
         now_ns = self._effects.now.boot_ns
         reasons = {region: o.refusal or o.saturated for region, o in round_.offers.items()}
         refusals = "; ".join(f"{region}: {why}" for region, why in reasons.items() if why)
-        if round_.preferred and (why := self._why_checkpoint_stays(queue, round_)):
-            self._back_off(queue, WaitReason.NO_CAPACITY, why)
-            return
         if round_.preferred and not queue.preferred_empty_since_ns:
             queue.preferred_empty_since_ns = now_ns
         detail = refusals or "no region has free resources now"
@@ -490,8 +448,11 @@ class OfferRounds:
             if wait_ms >= UNKNOWN_WAIT_MS:
                 when = "when a workspace or service stops"
             detail += f"; {region} expects to start it {when}"
+        if any(part.units and not part.wait_ms for part in ranked) and ranked[0].wait_ms:
+            sentence = conclusion(ranked, queue.scheduling_class.objective)
+            detail = "it" + sentence.removeprefix("It").removesuffix(".")
         if round_.sample.deferred:
-            detail += f"; {round_.sample.deferred} more are deferred because runs often fail there"
+            detail += f"; {round_.sample.deferred} more are deferred because they have refused runs"
         if overpriced := self._router.count_overpriced(queue.scheduling_class, self._effects.now):
             detail += f"; {format_count(overpriced, 'other region')} would cost too much"
             detail += " (to pay more, submit the task with a higher `budget.per_hour`)"
@@ -499,24 +460,6 @@ class OfferRounds:
         self._back_off(queue, WaitReason.STORAGE if is_full else WaitReason.NO_CAPACITY, detail)
         if round_.preferred:  # Ask the other regions as soon as `spill_after` has passed.
             queue.due_ns = max(now_ns, min(queue.due_ns, queue.spill_at_ns))
-
-    def _why_checkpoint_stays(self, queue: ClassQueue, round_: OfferRound) -> str:
-        """Return a reason if waiting for the checkpoint's region is faster than moving, or "".
-
-        A region that keeps promising a short wait can at most double the pause.
-        """
-        scheduling_class = queue.scheduling_class
-        region = scheduling_class.checkpoint_region
-        offer = round_.offers.get(region)
-        if offer is None or offer.known_wait_ms <= 0 or region == round_.sample.home:
-            return ""
-        leaving_ms = self._router.leaving_ms(scheduling_class, self._effects.now)
-        waited_ms = max(self._waited_ms(queue), self._moves.waited_ms(queue))
-        if max(offer.known_wait_ms, waited_ms) > leaving_ms:
-            return ""
-        wait = format_millis(round(offer.known_wait_ms + 500, -3))
-        move = format_millis(round(int(leaving_ms) + 500, -3))
-        return f"{region} can resume it in {wait}, and moving its checkpoint would take {move}"
 
     def _back_off(self, queue: ClassQueue, reason: WaitReason, detail: str) -> None:
         now = self._effects.now
@@ -538,6 +481,19 @@ class OfferRounds:
         self._queue.give_way(queue, now.boot_ns)
 
 
+def _is_queue(part: OfferPart) -> bool:
+    return part.wait_ms > 0 and not part.preempts
+
+
+def _places(queue: ClassQueue, round_: OfferRound, part: OfferPart, assigned: Counter[str]) -> int:
+    """Return how many tasks enter a long queue now."""
+    if round_.sample.feasible == 1:
+        return part.units
+    if assigned.total() or not queue.empty_rounds:
+        return 0  # The next round may find resources that were just offered to another class.
+    return part.units if part.is_home else min(part.units, int(not queue.movable))
+
+
 def for_region(
     request: OfferRequest, scheduling_class: SchedulingClass, region: str, variants: Sequence[int]
 ) -> OfferRequest:
@@ -557,7 +513,21 @@ def clamp_offer(offer: Offer, asked: Sequence[int]) -> Offer:
     """
     if not -1 <= offer.variant < len(asked):  # -1 stands for a spec without variants.
         refusal = offer.refusal or "no variant of the task"
-        return changed(offer, units=0, units_now=0, variant=-1, refusal=refusal)
+        return changed(
+            offer,
+            units=0,
+            units_now=0,
+            expected_wait_ms=0,
+            known_wait_ms=0,
+            variant=-1,
+            refusal=refusal,
+        )
     if offer.variant >= 0 or (offer.units and asked[0]):
         offer = changed(offer, variant=asked[max(offer.variant, 0)])
-    return changed(offer, units=min(offer.units, MAX_UNITS), saturated=offer.saturated[:200])
+    return changed(
+        offer,
+        units=min(offer.units, MAX_UNITS),
+        saturated=offer.saturated[:200],
+        known_wait_ms=min(max(0, offer.known_wait_ms), UNKNOWN_WAIT_MS),
+        destroyed_ms=min(max(0, offer.destroyed_ms), UNKNOWN_WAIT_MS),
+    )

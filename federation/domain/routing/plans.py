@@ -12,18 +12,17 @@ from federation.domain.events import PlanTask
 from federation.domain.regions.fleet import Fleet, FleetMember
 from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.checkpoint_limits import region_warnings
+from federation.domain.routing.conclusion import with_scores
 from federation.domain.routing.device_notes import describe_drivers, describe_sizes, tcp_warnings
 from federation.domain.routing.fitting import format_request
 from federation.domain.routing.lending import guest_terms
-from federation.domain.routing.loss import risk_wait_ms
 from federation.domain.routing.move_time import with_move_pause
-from federation.domain.routing.off_peak import StartTimes, best_regions, may_wait
+from federation.domain.routing.off_peak import StartTimes, may_wait
 from federation.domain.routing.offers import clamp_offer, for_region
-from federation.domain.routing.ranking import rank
 from federation.domain.routing.remedies import price_warnings, remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
-from federation.domain.routing.variants import waits_for_best
+from federation.domain.routing.score import Scorer, assumed_offer
 from federation.domain.routing.verdicts import verdict
 from federation.domain.routing.what_if import WhatIf
 from federation.domain.tasks.admission import origin_error
@@ -33,7 +32,6 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.decision import OfferPart
 from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.report_limits import MAX_DETAIL_BYTES
@@ -194,21 +192,28 @@ class Planner:
         warnings += price_warnings(verdicts)
         if plan := self._off_peak_plan(pending, verdicts):
             return changed(plan, warnings=warnings, sizes=sizes)
-        chosen, remedy = self._choose(pending, verdicts), ""
-        if chosen:
-            warnings += _reclaim_warnings(pending.scheduling_class, self._fleet.members[chosen])
-        else:
-            members = pending.what_if.members(self._fleet.members)
+        scheduling_class = pending.scheduling_class
+        members = pending.what_if.members(self._fleet.members)
+        facts = self._router.facts(self._effects.now, pending.what_if)
+        offers = dict(pending.offers)
+        for v in verdicts:
+            if v.units_now and pending.what_if.affects(v.region):
+                offers[v.region] = assumed_offer(v.variant)
+        usable = [
+            (v.region, offers[v.region]) for v in verdicts if v.feasible and v.region in offers
+        ]
+        scorer = Scorer(scheduling_class, members, facts, self._router.weights)
+        plan = Plan(verdicts=verdicts, warnings=warnings, sizes=sizes)
+        plan = with_scores(plan, scheduling_class, scorer, usable, members, facts)
+        if plan.chosen:
+            warnings += _reclaim_warnings(scheduling_class, members[plan.chosen])
+        remedy = plan.remedy
+        if not any(v.feasible and (v.units_now or v.preempts) for v in verdicts):
             timed_out = pending.regions - pending.offers.keys()
             remedy = remedy_for(
-                pending.scheduling_class,
-                verdicts,
-                members,
-                self._tasks.at_region,
-                timed_out,
-                has_offers=True,
+                scheduling_class, verdicts, members, self._tasks.at_region, timed_out
             )
-        return Plan(verdicts=verdicts, chosen=chosen, remedy=remedy, warnings=warnings, sizes=sizes)
+        return changed(plan, remedy=remedy, warnings=warnings)
 
     def _for_offered(self, pending: _PendingPlan, v: Verdict) -> Verdict:
         """Make a verdict describe the variant that the region has offered."""
@@ -235,48 +240,6 @@ class Planner:
         if (start := starts.best(scheduling_class.deadline_ms)) is None:
             return None
         return Plan(verdicts=verdicts, chosen=start.region, wait=starts.wait_for(start))
-
-    def _home_if_soon(
-        self, pending: _PendingPlan, verdicts: tuple[Verdict, ...], free: set[str]
-    ) -> str:
-        """Return the project's home if a task would go there instead of the `free` regions."""
-        scheduling_class, now = pending.scheduling_class, self._effects.now
-        home = scheduling_class.home
-        own = next((v for v in verdicts if v.region == home and v.feasible), None)
-        if own is None or not free:
-            return ""
-        offer = pending.offers.get(home) or (_assumed_offer(own) if own.units_now else None)
-        if offer is None or not self._router.first_home(scheduling_class, {home, *free}, now):
-            return ""
-        parts = self._router.rate_offer(scheduling_class, self._fleet.members[home], offer, now)
-        is_soon = self._router.soon_at_home(scheduling_class, home, parts, free - {home}, now)
-        return home if is_soon else ""
-
-    def _choose(self, pending: _PendingPlan, verdicts: tuple[Verdict, ...]) -> str:
-        """Return the region that an offer round would choose, or "" if none can start it now."""
-        scheduling_class, now = pending.scheduling_class, self._effects.now
-        prefer, work_ms = scheduling_class.prefer, scheduling_class.work.ms
-        parts: list[OfferPart] = []
-        for v in verdicts:
-            if v.feasible and (v.units_now or v.preempts):
-                offer = pending.offers.get(v.region) or _assumed_offer(v)
-                member = self._fleet.members[v.region]
-                parts += self._router.rate_offer(scheduling_class, member, offer, now)
-        if home := self._home_if_soon(pending, verdicts, {part.region for part in parts}):
-            return home
-        risks = {v.region: v.factor("lost") for v in pending.verdicts if v.feasible}
-        if waits_for_best(scheduling_class):
-            members = (self._fleet.members[region] for region in risks)
-            best = best_regions(scheduling_class, members, self._router.facts(now))
-            parts = [part for part in parts if part.region in best]
-        preferred = [part for part in parts if part.region in prefer and not part.saturated]
-        if preferred:  # As in sampling, preferred regions are compared only with each other.
-            parts = preferred
-            risks = {region: risk for region, risk in risks.items() if region in prefer}
-        min_risk = min(risks.values(), default=0.0)
-        parts = [p for p in parts if not risk_wait_ms(p.failure_probability - min_risk, work_ms)]
-        best_first = rank(parts, scheduling_class.objective, work_ms, self._router.weights)
-        return best_first[0].region if best_first else ""
 
 
 def _reclaim_warnings(scheduling_class: SchedulingClass, member: FleetMember) -> tuple[str, ...]:
@@ -328,16 +291,3 @@ def _with_offer(pending: _PendingPlan, v: Verdict) -> Verdict:
             checks=(*v.checks, Check("offer", "an offer", offer.refusal, False)),
         )
     return changed(v, units_now=offer.units_now, expected_wait_ms=wait_ms, variant=offer.variant)
-
-
-def _assumed_offer(v: Verdict) -> Offer:
-    """Return a placeholder offer for a region that was not asked."""
-    return Offer(
-        id="",
-        units=1,
-        units_now=1,
-        expected_wait_ms=0,
-        hold_ms=0,
-        incarnation="",
-        variant=v.variant,
-    )

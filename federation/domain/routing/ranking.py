@@ -1,96 +1,158 @@
-"""Rank offers by the task's objective (docs/reference/routing.md).
+"""Order offers by their score, and divide the waiting tasks among them (docs/reference/routing.md).
 
-    success   E / S + penalties, then the quote     E: expected time; S: success rate
-    time      E + penalties, then the quote
-    cost      the quote, then E + penalties
-    carbon    the emissions for each kW (unknown last), then as for cost
-
-The penalties are for exceeding the budget, missing the deadline and losing the task. An offer has
-two parts that are ranked separately: units that start now, and units that would be queued. Scores
-within 2% of each other are equal.
+The lowest score wins, and scores within 2% of each other are equal. These functions read nothing
+but the offer parts, so a stored decision can be replayed.
 """
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
+from intertie.base.values import changed
 from intertie.model.decision import OfferPart
 from intertie.model.spec import Objective
-from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS, RouterWeights
+from intertie.model.units import HOUR_MS
 
-_STEP = math.log(1.02)
-
+TIE = 0.02
+SATURATED_SLOWDOWN = 1.25
 REROUTE_MS = 10_000
-"""About how long it takes to route a task again. A run that will wait longer may be moved."""
+"""About how long it takes to route a task again. A shorter wait is not worth a change of region."""
+MAX_SPARING_DELAY_MS = HOUR_MS
+"""How much later a task may end because it spares the guests at its home."""
+
+MEASURES: Mapping[Objective, Callable[[OfferPart], float]] = {
+    Objective.COST: lambda part: part.cost_nanos,
+    Objective.CARBON: lambda part: _or_last(part.carbon_g_per_kw),
+    Objective.LATENCY: lambda part: _or_last(part.rtt_ms),
+}
+"""The objectives that rank by their own measure before the score. Lower is better."""
 
 
-def drop_long_waits(
-    parts: Iterable[OfferPart], region_count: int, weights: RouterWeights = DEFAULT_WEIGHTS
-) -> list[OfferPart]:
-    """Drop the offer parts with a long wait, unless there is only one possible region.
-
-    A task in a region's queue cannot use resources that become free elsewhere, but a task in the
-    federation's queue can. A task that preempts waits only for a grace period.
-    """
-    assert region_count >= 0, "the number of regions cannot be negative"
-    return [
-        part
-        for part in parts
-        if region_count < 2 or part.wait_ms <= weights.max_queue_wait_ms or part.preempts
-    ]
-
-
-def rank(
-    parts: Iterable[OfferPart],
-    objective: Objective,
-    work_ms: int,
-    weights: RouterWeights = DEFAULT_WEIGHTS,
-) -> list[OfferPart]:
-    """Sort offer parts, best first. Saturated nodes come last."""
-    ranked = sorted(
-        parts, key=lambda part: (part.saturated, sort_key(part, objective, work_ms, weights))
-    )
-    if any(part.preempts for part in ranked):
-        # Free resources cost nobody work, and a grace period is enforced, unlike an estimate.
-        ranked.sort(key=lambda part: (part.wait_ms > 0, not part.preempts))
+def rank(parts: Iterable[OfferPart], objective: Objective) -> list[OfferPart]:
+    """Sort offer parts, best first. Parts that nothing tells apart keep their order."""
+    remaining = list(parts)
+    ranked = []
+    while remaining:
+        ranked.append(_best(remaining, objective))
+        remaining.remove(ranked[-1])
     return ranked
 
 
-def sort_key(
-    part: OfferPart, objective: Objective, work_ms: int, weights: RouterWeights
-) -> tuple[float, ...]:
-    """Return the sort key of an offer part. Lower is better. In a tie, free units go first."""
-    score = score_ms(part, objective, work_ms, weights)
-    name = float(int.from_bytes(part.region.encode()[:6].ljust(6, b"\0")))
-    ties = (float(part.wait_ms > 0), part.saturation, -float(part.units), name)
-    if objective is Objective.CARBON:
-        carbon = math.inf if part.carbon_g_per_kw is None else part.carbon_g_per_kw
-        return (carbon, float(part.cost_nanos), _step(score), *ties)
-    if objective is Objective.COST:
-        return (float(part.cost_nanos), _step(score), *ties)
-    return (_step(score), float(part.cost_nanos), *ties)
+def _best(parts: list[OfferPart], objective: Objective) -> OfferPart:
+    if len(parts) == 1:
+        return parts[0]
+    if any(part.is_preferred and not part.wait_ms for part in parts):
+        parts = [part for part in parts if part.is_preferred]
+    if objective in MEASURES:
+        parts = _best_by_measure(parts, MEASURES[objective])
+    # Data sheets overrate new devices, so only a known speed draws a task from a free home.
+    home = next(filter(is_free_home, parts), None)
+    if home is not None and _lowest([without_guess(part, home) for part in parts]) is home:
+        return home
+    return _lowest(parts)
 
 
-def score_ms(part: OfferPart, objective: Objective, work_ms: int, weights: RouterWeights) -> float:
-    """Return the expected time of an offer part, including penalties."""
-    assert work_ms > 0, "the duration must be positive"
-    assert 0.0 <= part.success <= 1.0, "the success rate must be between 0 and 1"
-    assert 0.0 <= part.deadline_miss_probability <= 1.0, "a probability must be between 0 and 1"
-    time_ms = float(max(part.expected_ms, 1))
-    if objective is Objective.SUCCESS:
-        time_ms /= max(part.success, 1e-3)
-    budget_penalty = (
-        weights.budget_penalty * work_ms * (part.over_budget_nanos / part.cost_nanos)
-        if part.cost_nanos > 0
-        else 0.0
-    )
+def is_free_home(part: OfferPart) -> bool:
+    """Return whether a part is the home's, and its bonus or its rights cover the wait."""
+    return part.is_home and (part.preempts or part.score.wait_ms <= part.score.bonus_ms)
+
+
+def without_guess(part: OfferPart, home: OfferPart) -> OfferPart:
+    """Return a part with the home's speed if it is faster, but only by a guess."""
+    if part is home or not (part.is_speed_guessed or home.is_speed_guessed):
+        return part
+    run_ms = round(home.score.run_ms * SATURATED_SLOWDOWN ** (part.saturated - home.saturated))
+    return changed(part, score=changed(part.score, run_ms=max(run_ms, part.score.run_ms)))
+
+
+def _lowest(parts: list[OfferPart]) -> OfferPart:
+    for home in [part for part in parts if part.is_home and part.score.destroyed_ms]:
+        parts = [part for part in parts if part is home or _may_replace(part, home)]
+    lowest = min(parts, key=lambda part: part.score.total_ms)
+    equal = [part for part in parts if is_equal(part, lowest)]
+    if lowest.score.is_run_assumed:
+        # The run may really be short, and then 2% of the assumed time would be a long delay.
+        latest_ms = min(part.score.delay_ms for part in equal) + REROUTE_MS
+        equal = [part for part in equal if part.score.delay_ms <= latest_ms]
+    return min(equal, key=_tie_breakers)
+
+
+def _best_by_measure(
+    parts: list[OfferPart], measure: Callable[[OfferPart], float]
+) -> list[OfferPart]:
+    """Return the best parts by a measure. A queue counts only if it would not end the task later.
+
+    Otherwise a task would wait without limit for the cheapest or nearest region.
+    """
+    soon = [part for part in parts if starts_soon(part) and (part.is_home or not part.preempts)]
+    if not soon:
+        return parts
+    first = min(soon, key=measure)
+    parts = soon + [p for p in parts if p not in soon and p.score.total_ms <= first.score.total_ms]
+    limit = min(map(measure, parts)) * (1 + TIE)
+    return [part for part in parts if measure(part) <= limit]
+
+
+def _may_replace(other: OfferPart, home: OfferPart) -> bool:
+    """Return whether an offer may win against a home that would destroy the work of others."""
+    if other.score.total_ms < home.score.total_ms - home.score.destroyed_ms:
+        return True
+    is_in_time = other.score.finish_ms <= home.score.finish_ms + MAX_SPARING_DELAY_MS
+    return is_in_time and not other.wait_ms
+
+
+def is_equal(part: OfferPart, other: OfferPart) -> bool:
+    """Return whether the scores of two offer parts count as equal."""
+    finish_ms = min(part.score.finish_ms, other.score.finish_ms)
+    return abs(part.score.total_ms - other.score.total_ms) <= TIE * finish_ms
+
+
+def _tie_breakers(part: OfferPart) -> tuple[float, ...]:
     return (
-        time_ms
-        + budget_penalty
-        + weights.risk_penalty
-        * work_ms
-        * (part.deadline_miss_probability + part.failure_probability)
+        part.preempts and not part.is_home,
+        _or_last(part.rtt_ms),
+        not part.is_home,
+        not part.has_checkpoint,
+        part.cost_nanos,
+        part.score.delay_ms // REROUTE_MS,
+        part.wait_ms,
+        part.saturation,
+        -part.units,
     )
 
 
-def _step(value: float) -> float:
-    return float(round(math.log(max(value, 1.0)) / _STEP))
+def _or_last(value: float | None) -> float:
+    return math.inf if value is None else value
+
+
+def starts_soon(part: OfferPart) -> bool:
+    """Return whether the units start within seconds, or after a grace period, which is enforced."""
+    return part.wait_ms <= REROUTE_MS or part.preempts
+
+
+def count_waiting(ranked: Sequence[OfferPart], part: OfferPart, taken: Mapping[str, int]) -> int:
+    """Return how many tasks would rather wait in the better queues than take `part`.
+
+    Each task in a queue makes it longer for the next. `taken` counts, by region, the tasks that
+    have just been put into these queues.
+    """
+    count = 0
+    for better in ranked[: ranked.index(part)]:
+        if better.wait_ms and not better.preempts:
+            gain_ms = max(part.score.total_ms - better.score.total_ms, REROUTE_MS)
+            count += max(0, math.ceil(gain_ms / better.interval_ms) - taken.get(better.region, 0))
+    return count
+
+
+def first_choice(ranked: Sequence[OfferPart]) -> OfferPart:
+    """Return the part that the first task takes: the best, except that it waits at home if it can.
+
+    A guest has no right to its place in a queue, and a task leaves the queue of its home as soon
+    as a better region is free. So it waits elsewhere only if that region is better for it also
+    without the difference in the wait, for example because its data is there.
+    """
+    best = ranked[0]
+    home = next((part for part in ranked if part.is_home and part.wait_ms), None)
+    if home is None or starts_soon(best) or best.is_preferred:
+        return best
+    extra_ms = home.score.total_ms - home.score.wait_ms - best.score.total_ms + best.score.wait_ms
+    return home if extra_ms <= max(best.score.lost_ms, TIE * best.score.run_ms) else best

@@ -9,7 +9,6 @@ _MAX_LOST_MS = 24 * HOUR_MS
 _MAX_LOSSES = 4
 _MIN_LOST_MS = HOUR_MS
 """Many losses of a few minutes are not worth a wait."""
-_RECLAIMS_BEFORE_LEAVING = 3
 
 
 def was_reclaimed(run: Run) -> bool:
@@ -43,10 +42,3 @@ def has_lost_too_much(task: Task) -> bool:
         elif run.reclaimable and was_reclaimed(run) and run.ran_ms:
             losses_ms.append(run.ran_ms)
     return sum(losses_ms) >= (_MAX_LOST_MS if len(losses_ms) < _MAX_LOSSES else _MIN_LOST_MS)
-
-
-def is_reclaimed_often(task: Task, region: str) -> bool:
-    """Return whether a region has taken back each of a task's last few runs."""
-    runs = [run for run in task.runs if run.started_ms][-_RECLAIMS_BEFORE_LEAVING:]
-    count = sum(run.region == region and was_reclaimed(run) for run in runs)
-    return count == _RECLAIMS_BEFORE_LEAVING

@@ -17,10 +17,8 @@ from federation.domain.routing.lending import (
     size_rejection,
 )
 from federation.domain.routing.links import link_remedy
-from federation.domain.routing.loss import risk_wait_ms
 from federation.domain.routing.mismatch import capability_remedy
 from federation.domain.routing.scheduling_class import SchedulingClass
-from federation.domain.routing.variants import waits_for_best
 from intertie.model.features import format_features, missing_features
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.position import parse_position
@@ -53,18 +51,13 @@ def remedy_for(
     members: Mapping[str, FleetMember],
     guests: Mapping[str, Collection[str]],
     timed_out: Collection[str] = (),
-    *,
-    has_offers: bool = False,
 ) -> str:
     """Return the remedy as text.
 
     `guests` holds the IDs of the tasks at each region. `timed_out` regions have sent no offer.
-    Without `has_offers`, the free resources in the verdicts may be out of date.
     """
     if not verdicts:
         return "No region is connected to the federation: see `intertie region list`."
-    if deferral := _deferral(scheduling_class, verdicts, has_offers):
-        return deferral
     best = min(verdicts, key=lambda v: (_difficulty(v, members[v.region]), v.region))
     classes = _classes(members.get(best.region))
     if best.feasible:
@@ -88,24 +81,6 @@ def remedy_for(
         _advice(failed[name], best, scheduling_class, member) for name in _ORDER if name in failed
     ]
     return f"Closest match: {best.region}. {' '.join(sentences)}"
-
-
-def _deferral(
-    scheduling_class: SchedulingClass, verdicts: Sequence[Verdict], has_offers: bool
-) -> str:
-    """Explain why the task does not take a region that has free resources, or return ""."""
-    risks = {v.region: v.factor("lost") for v in verdicts if v.feasible}
-    for v in (v for v in verdicts if v.feasible and v.units_now):
-        is_risky = risk_wait_ms(risks[v.region] - min(risks.values()), scheduling_class.work.ms)
-        waits = f"{v.region} could start it now, but the task first waits for"
-        if waits_for_best(scheduling_class) and has_offers and not is_risky:
-            return f"{waits} a better variant. To start now, remove `placement.spill_after`."
-        if is_risky or has_offers:
-            return (
-                f"{waits} a region where fewer runs are lost. "
-                f"To start now, set `placement.only: [{v.region}]`."
-            )
-    return ""
 
 
 def _difficulty(v: Verdict, member: FleetMember) -> tuple[float, ...]:

@@ -4,21 +4,21 @@ It owns the history, the rejection penalties and the cached candidate sets. It r
 the fleet and does not change tasks.
 """
 
+import heapq
 import random
 from collections.abc import Collection, Mapping, Sequence
+from functools import partial
 
 import numpy as np
 
-from federation.domain.regions.fleet import Fleet, FleetMember
+from federation.domain.regions.fleet import Fleet
 from federation.domain.routing import fitting, sampling
-from federation.domain.routing.duration import TimeEstimate
 from federation.domain.routing.errors import RoutingErrors
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import FilterInput, usual_price_check
 from federation.domain.routing.history import RunHistory, counts_against
-from federation.domain.routing.latency import Latencies
+from federation.domain.routing.latency import Latencies, round_trip
 from federation.domain.routing.lookups import RoutingLookups
-from federation.domain.routing.loss import class_loss_probability, risk_wait_ms
 from federation.domain.routing.off_peak import (
     StartTimes,
     best_regions,
@@ -27,34 +27,34 @@ from federation.domain.routing.off_peak import (
 from federation.domain.routing.penalties import RegionPenalties
 from federation.domain.routing.price_limit import PriceLimits
 from federation.domain.routing.prices import Prices
-from federation.domain.routing.quote import quote_class
-from federation.domain.routing.ranking import REROUTE_MS
 from federation.domain.routing.refusals import RegionRefusals
-from federation.domain.routing.scheduling_class import SchedulingClass, SchedulingClasses, work_name
-from federation.domain.routing.speeds import UsualModels, finished_run
+from federation.domain.routing.scheduling_class import (
+    SchedulingClass,
+    SchedulingClasses,
+    bytes_to_move,
+    work_name,
+)
+from federation.domain.routing.score import Scorer
+from federation.domain.routing.speeds import UsualModels, finished_run, speed_of
 from federation.domain.routing.variants import (
     acceptable,
-    estimate_variant,
     rank_variants,
     waits_for_best,
 )
 from federation.domain.routing.vectorized.candidates import Candidates, CandidateSet
 from federation.domain.routing.vectorized.columns import Columns
-from federation.domain.routing.vectorized.slices import BIT, Rows
+from federation.domain.routing.vectorized.slices import BIT, Rows, compatible_kinds
 from federation.domain.routing.verdicts import verdict, why_waiting
 from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
 from federation.domain.timing import Timing
 from intertie.base.interfaces import Now
-from intertie.base.values import Value, changed
-from intertie.model.decision import Candidate, OfferPart
-from intertie.model.federation_session import Offer
+from intertie.base.values import Value
+from intertie.model.decision import Candidate
 from intertie.model.inputs import FEDERATION, items_of, volume_requirements
 from intertie.model.pool import NodeClass
 from intertie.model.spec import Objective, Placement, TaskSpec
 from intertie.model.states import Outcome, RegionState, WaitReason
 from intertie.model.task import CheckpointRef, Task, Verdict
-from intertie.model.units import HOUR_MS, MINUTE_MS
-from intertie.model.validate.defaults import MAX_NOTICE_MS
 from intertie.rules.capability.sizing import deciding_classes, has_unstated_sizes, with_sizes
 from intertie.rules.capability.software import installed_version
 from intertie.rules.residency import Hop, Policy, check_egress, constraints_of, day_of
@@ -67,20 +67,21 @@ _MAX_COMPARISONS, _MIN_COMPARED_VARIANTS = 600, 3
 MAX_STORED_CANDIDATES = 64
 """A decision stores up to this many candidates. With more, it stores only the sampled ones."""
 _LASTING_FILTERS = BIT["placement"] | BIT["residency"] | BIT["capability"]
-_TEARDOWN_MS = 30_000
-"""How long after the end of its notice a guest may still hold a node."""
-_MAX_RECLAIM_WAIT_MS = HOUR_MS
-"""Other parties feed the rate of reclaims, so it must not keep a task waiting for long."""
+MAX_ASKED = 8
+"""With up to this many possible regions, a round asks them all."""
+_SAMPLE_SIZE, _MAX_DATA_REGIONS = 3, 2
+"""With more, it asks this many at random, besides those that are likely to be best."""
 _MAX_SIZING_REGIONS = 64
 """Bounds the work for each submitted task."""
 
 
 class RegionSample(Value, frozen=True):
-    """The regions sampled for a round, with the candidates and the seed needed for a replay.
+    """The regions to ask in a round, with the candidates and the seed needed for a replay.
 
-    `feasible` counts the regions that could have been asked. `deferred` of them were left out for
-    now because runs fail or are refused there too often. `home` is the project's home if it goes
-    first. It is asked in addition to the sampled `regions`.
+    `regions` were sampled. `favorites` are asked in any case: the project's home, and the regions
+    with the task's data or its best hardware. `feasible` counts the regions that could have been
+    asked. `deferred` of them were left out for now because they have refused runs. With
+    `is_preferred`, only the regions that the task prefers were considered.
     """
 
     seed: int
@@ -88,12 +89,13 @@ class RegionSample(Value, frozen=True):
     candidates: tuple[Candidate, ...]
     deferred: int = 0
     feasible: int = 0
-    home: str = ""
+    favorites: tuple[str, ...] = ()
+    is_preferred: bool = False
 
     @property
     def asked(self) -> tuple[str, ...]:
         """The regions to ask for an offer."""
-        return (self.home, *self.regions) if self.home else self.regions
+        return tuple(dict.fromkeys((*self.favorites, *self.regions)))
 
 
 class Router:
@@ -328,39 +330,35 @@ class Router:
         *,
         preferred: bool = False,
         busy: Collection[str] = (),
-        waited_ms: int = 0,
-        among: Collection[str] = (),
+        also: Collection[str] = (),
     ) -> RegionSample:
-        """Sample the regions to ask for offers.
+        """Choose the regions to ask for offers.
 
         Args:
             scheduling_class: The class to route.
             now: The current time.
-            preferred: Sample only preferred regions, if any of them is feasible.
-            busy: Regions that have too many open offer requests.
-            waited_ms: How long the oldest task of the scheduling class has waited.
-            among: If not empty, sample only from these regions.
+            preferred: Consider only preferred regions, if any of them is feasible.
+            busy: Regions that are not sampled, because they have too many open offer requests.
+            also: Regions to ask in any case, if they are feasible.
         """
         candidates, index = self.candidate_set(scheduling_class, now), self._columns.index
-        rows, ends = candidates.rows, candidates.ends
+        ends = candidates.ends
         seed = self._rng.getrandbits(sampling.SEED_BITS)
-        if not len(rows):
+        if not len(candidates.rows):
             return RegionSample(seed, (), ())
+        rows = self._without_avoided(scheduling_class, candidates.rows, now)
+        deferred = len(candidates.rows) - len(rows)
+        preferred_rows = self._preferred(scheduling_class, rows.tolist(), now) if preferred else []
+        if preferred_rows:
+            rows = np.array(preferred_rows, np.int64)
+        feasible = len(rows) + deferred
+        count = len(rows) if len(rows) <= MAX_ASKED else _SAMPLE_SIZE
+        named = [self.home_of(scheduling_class.project), *_data_regions(scheduling_class)]
+        if count < len(rows):
+            named += [*also, *self._leaders(scheduling_class, candidates, rows, now)]
+        favorites = tuple(r for r in named if r in index and index[r] in rows)
         factors = dict(self.penalties.factors(scheduling_class, now.boot_ns))
         factors |= dict.fromkeys(busy, 0.0)
-        rows = self._without_avoided(scheduling_class, rows, now)
-        avoided = len(candidates.rows) - len(rows)
-        preferred_set = self._preferred(scheduling_class, rows.tolist(), now) if preferred else []
-        home = self._first_home(scheduling_class, rows, preferred_set)
-        if home:
-            factors[home] = 0.0
-        if preferred_set:
-            rows = np.array(preferred_set, np.int64)
-        feasible = len(rows) + avoided
-        rows = self.low_risk_rows(scheduling_class, rows, now, waited_ms)
-        deferred = feasible - len(rows)
-        if among:
-            rows = rows[np.isin(rows, [index[region] for region in among])]
         if factors or rows is not candidates.rows:
             weight = candidates.weight.copy()
             for region, factor in factors.items():
@@ -368,37 +366,44 @@ class Router:
                     weight[index[region]] *= factor
             rows = rows[weight[rows] > 0.0]
             ends = weight[rows].cumsum().data
-        picked = sampling.sample_cumulative(ends, seed, scheduling_class.sample_size)
+        picked = sampling.sample_cumulative(ends, seed, count)
         names = tuple(self.regions[rows[at]] for at in picked)
         stored = self._stored_candidates(rows.tolist(), ends, picked)
-        return RegionSample(seed, names, stored, deferred, feasible, home)
+        return RegionSample(
+            seed, names, stored, deferred, feasible, favorites, is_preferred=bool(preferred_rows)
+        )
 
-    def first_home(
-        self, scheduling_class: SchedulingClass, usable: Collection[str], now: Now
-    ) -> str:
-        """Return the home if it is among the `usable` regions and goes first, otherwise ""."""
-        if not scheduling_class.home:
-            return ""
-        self.candidate_set(scheduling_class, now)  # This adds the rows of new regions.
-        rows = [self._columns.index[region] for region in usable]
-        preferred = self._preferred(scheduling_class, rows, now)
-        return self._first_home(scheduling_class, np.array(rows, np.int64), preferred)
-
-    def _first_home(
-        self, scheduling_class: SchedulingClass, rows: Rows, preferred: Sequence[int]
-    ) -> str:
-        """The task's own `placement` and objective win. A checkpoint or a speed does not."""
-        home = scheduling_class.home and self.home_of(scheduling_class.project)
-        if not home or scheduling_class.has_failed_at_home:
-            return ""
-        row = self._columns.index[home]
-        if row in preferred:
-            return home
-        has_own_regions = scheduling_class.prefer and not scheduling_class.prefers_checkpoint
-        if preferred and (has_own_regions or scheduling_class.spill_after_ms):
-            return ""
-        is_by_tariff = scheduling_class.objective in (Objective.COST, Objective.CARBON)
-        return home if row in rows and not is_by_tariff else ""
+    def _leaders(
+        self, scheduling_class: SchedulingClass, candidates: CandidateSet, rows: Rows, now: Now
+    ) -> list[str]:
+        """Return the free regions, among many, that their summaries show to be best for a class."""
+        free = rows[candidates.free[rows] > 0]
+        free = free[np.argsort(-candidates.weight[free])] if len(free) else rows
+        facts = self.facts(now)
+        leaders = []
+        has_speeds = len({*scheduling_class.speeds}) > 1
+        if has_speeds or scheduling_class.objective in (Objective.COST, Objective.CARBON):
+            members = (self._fleet.members[self.regions[row]] for row in free.tolist())
+            best = best_regions(scheduling_class, members, facts)
+            leaders += [self.regions[row] for row in free.tolist() if self.regions[row] in best][:2]
+        if origin := scheduling_class.origin:
+            trips = {
+                self.regions[r]: round_trip(origin, self.regions[r], self.latencies)
+                for r in free.tolist()
+            }
+            known = {region: trip.p95_ms for region, trip in trips.items() if trip is not None}
+            leaders += heapq.nsmallest(1, known, key=known.__getitem__)
+        if scheduling_class.uses_devices:
+            single = scheduling_class.of_variant(scheduling_class.variants[0])
+            kinds = self._columns.kinds
+            speeds = np.zeros(len(kinds))
+            by_model: dict[str, float] = {}
+            for at in np.flatnonzero(compatible_kinds(self._columns, single.requests[0])).tolist():
+                if kinds[at].model not in by_model:
+                    by_model[kinds[at].model], _ = speed_of(single, kinds[at], facts)
+                speeds[at] = by_model[kinds[at].model]
+            leaders.append(self.regions[free[speeds[self._columns.kind[free]].max(1).argmax()]])
+        return leaders
 
     def _without_avoided(self, scheduling_class: SchedulingClass, rows: Rows, now: Now) -> Rows:
         """Leave out the regions that have recently refused runs, unless no other is left."""
@@ -408,42 +413,14 @@ class Router:
         others = [row for row in rows.tolist() if self.regions[row] not in avoided]
         return np.array(others, np.int64) if others else rows
 
-    def low_risk_rows(
-        self, scheduling_class: SchedulingClass, rows: Rows, now: Now, waited_ms: int = 0
-    ) -> Rows:
-        """Return the rows of the regions whose risk of losing the task is acceptable.
-
-        A risk is acceptable if it is close to the lowest, or if the task has already waited for as
-        long as the extra risk is expected to cost. A task with links accepts any, because its peers
-        are billed while it waits, and may be what fills the safer regions.
-        """
-        chances = self.candidates.ratings.loss_probabilities(scheduling_class, self.facts(now))
-        if chances is None or not len(rows) or scheduling_class.links:
-            return rows
-        extra_risk = chances[rows] - chances[rows].min()
-        accepted: Rows = rows[risk_wait_ms(extra_risk, scheduling_class.work.ms) <= waited_ms]
-        return accepted
-
-    def has_preference(self, scheduling_class: SchedulingClass) -> bool:
-        """Return whether a scheduling class tries some regions before the others."""
-        is_by_tariff = scheduling_class.objective in (Objective.COST, Objective.CARBON)
-        is_by_speed = len({*scheduling_class.speeds}) > 1 and scheduling_class.pinned is None
-        return bool(scheduling_class.prefer) or is_by_tariff or is_by_speed
-
     def _preferred(
         self, scheduling_class: SchedulingClass, rows: Sequence[int], now: Now
     ) -> list[int]:
         regions = self._columns.regions
-        if scheduling_class.prefer:
-            preferred_set = frozenset(scheduling_class.prefer)
-            return [row for row in rows if regions[row] in preferred_set]
-        if not self.has_preference(scheduling_class):
-            return []
-        if scheduling_class.objective in (Objective.SUCCESS, Objective.TIME):
-            # A faster variant is no reason to prefer a region in which runs often fail.
-            rows = self.low_risk_rows(scheduling_class, np.array(rows, np.int64), now).tolist()
-        members = (self._fleet.members[regions[row]] for row in rows)
-        best = best_regions(scheduling_class, members, self.facts(now))
+        best = set(scheduling_class.prefer)
+        if waits_for_best(scheduling_class):
+            members = (self._fleet.members[regions[row]] for row in rows)
+            best = best_regions(scheduling_class, members, self.facts(now))
         return [row for row in rows if regions[row] in best]
 
     def start_times(self, scheduling_class: SchedulingClass, now: Now) -> StartTimes | None:
@@ -499,114 +476,9 @@ class Router:
             return (ranked[0].variant,)
         return tuple(option.variant for option in acceptable(ranked))
 
-    def rate_offer(
-        self, scheduling_class: SchedulingClass, member: FleetMember, offer: Offer, now: Now
-    ) -> list[OfferPart]:
-        """Split an offer into units that start now and units that would be queued, and rate both.
-
-        If the region reports no wait for the queued units, assume the duration of one run.
-        """
-        if offer.units <= 0:
-            return []
-        region, facts = member.hello.region, self.facts(now)
-        variant = max(offer.variant, 0)
-        _, estimate = estimate_variant(scheduling_class, variant, member, facts)
-        hours = estimate.run_ms / HOUR_MS * scheduling_class.relative_size(variant)
-        price = quote_class(scheduling_class, variant, member, facts, estimate.run_ms)
-        grid = price.grid_g_per_kwh
-        over = _over_budget_nanos(scheduling_class, price.nanos)
-        reliability = self.history.reliability(region, scheduling_class.kind, now.utc_ms)
-        queued_ms = offer.expected_wait_ms or round(estimate.run_ms)
-        parts = ((min(offer.units_now, offer.units), 0), (offer.units - offer.units_now, queued_ms))
-        return [
-            OfferPart(
-                region=region,
-                units=units,
-                wait_ms=wait_ms,
-                expected_ms=round(estimate.total_ms(wait_ms)),
-                success=reliability.share,
-                failure_probability=class_loss_probability(reliability, scheduling_class, member),
-                deadline_miss_probability=estimate.miss_probability(
-                    wait_ms, scheduling_class.deadline_ms
-                ),
-                cost_nanos=price.nanos,
-                over_budget_nanos=over,
-                preempts=wait_ms > 0 and offer.preempts > 0,
-                saturated=bool(offer.saturated),
-                saturation=member.pressure(devices=scheduling_class.uses_devices).saturation,
-                carbon_g_per_kw=None if grid is None else grid * hours,
-            )
-            for units, wait_ms in parts
-            if units > 0
-        ]
-
-    def resume_ms(self, scheduling_class: SchedulingClass, region: str, now: Now) -> float:
-        """Return the expected time to bring a task's checkpoint to the nodes of a region."""
-        return self._estimate(scheduling_class, region, now).resume_ms
-
-    def leaving_ms(self, scheduling_class: SchedulingClass, now: Now) -> float:
-        """Return how much longer a task takes to resume outside its checkpoint's region."""
-        source = scheduling_class.checkpoint_region
-        rows = self.candidate_set(scheduling_class, now).rows[:_MAX_EXPLAINED_REGIONS].tolist()
-        others = [self.regions[row] for row in rows if self.regions[row] != source]
-        if not others:
-            return 0.0
-        elsewhere_ms = min(self.resume_ms(scheduling_class, other, now) for other in others)
-        return elsewhere_ms - self.resume_ms(scheduling_class, source, now)
-
-    def max_home_wait_ms(
-        self, scheduling_class: SchedulingClass, home: str, other: str, now: Now
-    ) -> float:
-        """Return how long a task waits at home although the region `other` could start it.
-
-        That is the home's notice, plus the time that borrowing would cost. The result is negative
-        if `other` stores a checkpoint that takes longer to fetch.
-        """
-        terms = self._fleet.members[home].terms
-        notice_ms = min(max(terms.notice_ms if terms else 0, MINUTE_MS), MAX_NOTICE_MS)
-        here = self._estimate(scheduling_class, home, now)
-        there = self._estimate(scheduling_class, other, now)
-        # A region reports its own caches, so they must not draw a task away from its home.
-        cost_ms = max(0.0, there.transfer_ms - here.transfer_ms) + there.resume_ms - here.resume_ms
-        if other != scheduling_class.checkpoint_region:
-            cost_ms += min(there.reclaim_ms, _MAX_RECLAIM_WAIT_MS)
-        return notice_ms + _TEARDOWN_MS + cost_ms
-
-    def soon_at_home(
-        self,
-        scheduling_class: SchedulingClass,
-        home: str,
-        parts: Sequence[OfferPart],
-        others: Collection[str],
-        now: Now,
-        waited_ms: int = 0,
-    ) -> list[OfferPart]:
-        """Return the first of the home's offer parts if it is better than borrowing, or nothing.
-
-        `others` are the regions that it is compared with. Estimates can be wrong, so a task that
-        has already waited for the limit no longer accepts one.
-        """
-        part = next((part for part in parts if part.region == home), None)
-        if part is None:
-            return []
-        if not (part.wait_ms or scheduling_class.checkpoint_region):
-            return [part]
-        max_wait_ms = min(
-            self.max_home_wait_ms(scheduling_class, home, other, now) for other in others or [home]
-        )
-        if part.wait_ms > max_wait_ms:
-            return []
-        if part.preempts or not part.wait_ms:
-            return [part]
-        if waited_ms > max_wait_ms:
-            return []
-        # The wait is that of the first unit.
-        return [part if part.wait_ms <= REROUTE_MS else changed(part, units=1)]
-
-    def _estimate(self, scheduling_class: SchedulingClass, region: str, now: Now) -> TimeEstimate:
-        variant, member = scheduling_class.variants[0], self._fleet.members[region]
-        _, estimate = estimate_variant(scheduling_class, variant, member, self.facts(now))
-        return estimate
+    def scorer(self, scheduling_class: SchedulingClass, facts: RoutingInputs) -> Scorer:
+        """Return what scores the offers for a class."""
+        return Scorer(scheduling_class, self._fleet.members, facts, self.weights)
 
     def input_revisions(self) -> str:
         """Describe the revisions of all decision inputs other than summaries."""
@@ -627,7 +499,7 @@ class Router:
         if is_measured and (finished := finished_run(task, self._fleet)):
             name = work_name(task.project, spec.name)
             self.history.record_time(spec.kind, name, finished, now.utc_ms)
-        if counts_against(run):  # Try the task's next run in another region first.
+        if counts_against(run):  # Among many regions, sample others for its next run.
             self.penalties.record(self.classes.of_task(task), run.region, now.boot_ns)
         self._fleet.mark_changed(run.region)
 
@@ -641,9 +513,9 @@ class Router:
         }
 
 
-def _over_budget_nanos(scheduling_class: SchedulingClass, nanos: int) -> int:
-    return (
-        max(0, nanos - scheduling_class.total.total_nanos)
-        if scheduling_class.total is not None
-        else 0
-    )
+def _data_regions(scheduling_class: SchedulingClass) -> list[str]:
+    """Return the region with the checkpoint, and those that have most of the inputs."""
+    inputs = scheduling_class.inputs
+    holders = sorted({region for item in inputs for region in (*item.at, *dict(item.cached))})
+    fullest = heapq.nsmallest(_MAX_DATA_REGIONS, holders, key=partial(bytes_to_move, inputs))
+    return [scheduling_class.checkpoint_region, *fullest]

@@ -7,7 +7,7 @@ of the first variant. Both regions are compared for the same amount of work.
 from collections.abc import Mapping
 
 from federation.domain.regions.fleet import FleetMember
-from federation.domain.routing.duration import RESTART_MS, lending_ends_ms
+from federation.domain.routing.duration import RESTART_MS, TimeEstimate, lending_ends_ms
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.move_time import move_steps, steps_ms
 from federation.domain.routing.off_peak import SAFETY_FACTOR, SAFETY_MS
@@ -71,7 +71,7 @@ class SavingsEstimator:
         self._facts = facts
         declared = task.spec.checkpoint if task.spec else None
         self._bytes = max(task.checkpoint.size, declared.size if declared else 0)
-        self._work_ms = self._whole_work_ms(task.run)
+        self._work_ms = self._estimate(task.run).run_ms
         self.left_ms = self._left_ms()
         """The expected remaining run time in the current region."""
         self._waiting_per_hour = 0.0
@@ -85,12 +85,12 @@ class SavingsEstimator:
             size = other.size(variant) / self._class.size(0)
             self._waiting_per_hour += count * size * (price.grid_g_per_kwh or 0)
 
-    def _whole_work_ms(self, run: Run) -> float:
+    def _estimate(self, run: Run) -> TimeEstimate:
         member = self._members.get(run.region) or self._members[self._run.region]
-        return estimate_variant(self._class, run.variant, member, self._facts)[1].run_ms
+        return estimate_variant(self._class, run.variant, member, self._facts)[1]
 
     def _left_ms(self) -> float:
-        earlier = sum(run.useful_ms / self._whole_work_ms(run) for run in self._task.runs[:-1])
+        earlier = sum(run.useful_ms / self._estimate(run).run_ms for run in self._task.runs[:-1])
         ran_ms = max(0, self._facts.now.utc_ms - self._run.started_ms - self._run.lost_ms)
         done_ms = earlier * self._work_ms + ran_ms
         # Without an estimate, a task is as likely as not to last as long again.
@@ -120,6 +120,9 @@ class SavingsEstimator:
         move_ms = self._move_ms(region, option)
         slowdown = option.estimate.run_ms / self._work_ms
         horizon_ms = min(self.left_ms, max(_HORIZON_MS, move_ms * PAYBACK / MIN_SAVING))
+        # Work that the task must repeat is paid for again.
+        current = self._estimate(self._run)
+        slowdown *= max(1.0, _loss_factor(option.estimate) / _loss_factor(current))
         # The first hour counts on its own too, so that a task does not leave before the time.
         for period_ms in (min(horizon_ms, HOUR_MS), horizon_ms):
             here = self.amount_here(period_ms)
@@ -129,7 +132,7 @@ class SavingsEstimator:
         assert here is not None and there is not None  # noqa: PT018 - the loop has checked both
         cost = here * move_ms / horizon_ms + self._egress_nanos()
         cost += self._waiting_per_hour * move_ms / HOUR_MS
-        needed_ms = round(move_ms + self.left_ms * slowdown * option.estimate.rework)
+        needed_ms = round(move_ms + self.left_ms * slowdown * option.estimate.overhead)
         obstacle = self._obstacle(region, option, needed_ms)
         if here - there < PAYBACK * cost:
             obstacle = f"the saving is less than {PAYBACK} times the cost of moving"
@@ -184,6 +187,10 @@ class SavingsEstimator:
             return f"{amount:.0f} g CO2e/kW"
         currency = self._facts.prices.of(self._run.region).currency
         return str(Money.of_nanos(currency, int(round(amount, -7 if amount >= NANOS else -5))))
+
+
+def _loss_factor(estimate: TimeEstimate) -> float:
+    return 1.0 + estimate.lost_ms / estimate.run_ms
 
 
 def _minutes(ms: float) -> str:

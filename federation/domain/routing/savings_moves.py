@@ -198,7 +198,7 @@ class SavingsMoves:
         router = self.router
         now = self.effects.now
         rows = router.candidate_set(scheduling_class, now).rows
-        regions = {router.regions[row] for row in router.low_risk_rows(scheduling_class, rows, now)}
+        regions = {router.regions[row] for row in rows.tolist()}
         regions -= router.refusals.avoided(scheduling_class, now.boot_ns)
         if preferred := spec_of(task).placement.prefer:
             regions &= set(preferred)

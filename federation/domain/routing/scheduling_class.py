@@ -9,11 +9,12 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
+from itertools import takewhile
 
 from federation.domain.routing.history import RunHistory, counts_against
 from federation.domain.routing.links import LinkPeer
 from federation.domain.routing.lookups import RoutingLookups
-from federation.domain.routing.reclaims import has_lost_too_much, is_reclaimable, is_reclaimed_often
+from federation.domain.routing.reclaims import has_lost_too_much, is_reclaimable
 from intertie.base.values import Value, changed
 from intertie.model.caches import BoundedCache, bounded_cache
 from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
@@ -36,7 +37,7 @@ from intertie.model.spec import (
     RunSpec,
     TaskSpec,
 )
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 from intertie.model.task import Run, Task
 from intertie.model.validate import resource_requests
 from intertie.model.validate.requests import requirements
@@ -99,6 +100,14 @@ class Input(Value, frozen=True):
         return 1.0 - next((share for place, share in self.cached if place == region), 0.0)
 
 
+class LeftQueue(Value, frozen=True):
+    """How long a task has waited in a region's queue before it left, once or repeatedly."""
+
+    region: str
+    waited_ms: int
+    is_repeated: bool
+
+
 _NO_WORK = Work()
 
 
@@ -124,16 +133,17 @@ class SchedulingClass:
     never: tuple[str, ...] = ()
     excluded: tuple[str, ...] = ()
     prefer: tuple[str, ...] = ()
-    prefers_checkpoint: bool = False
-    """Whether `prefer` only names the region that stores the checkpoint."""
     spill_after_ms: int = 0
     home: str = ""
     """The region that the project has named as its home. See `lending.is_home`."""
-    has_failed_at_home: bool = False
-    """Whether its home has failed its last run, and it has only one attempt left."""
+    failed_in: str = ""
+    """The region that has failed its last run, if it has only one attempt left."""
+    left_queues: tuple[LeftQueue, ...] = ()
     reclaimable: bool = True
     has_lost_too_much: bool = False
+    origin: Latency | None = None
     latency: Latency | None = None
+    """The same as `origin` if it has a limit, otherwise None."""
     kind: Kind = Kind.GENERIC
     objective: Objective = Objective.SUCCESS
     total: Money | None = None
@@ -144,7 +154,7 @@ class SchedulingClass:
     write_ms: int = 0
     checkpoint_bytes: int = 0
     checkpoint_region: str = ""
-    """Where a large checkpoint is stored that the next run restores."""
+    """Where the checkpoint is stored that the next run restores."""
     saves_to_s3: bool = False
     interruptible: bool = False
     deadline_ms: int = 0
@@ -220,6 +230,11 @@ class SchedulingClass:
         return self.requests[self.pinned or 0].devices > 0
 
     @property
+    def has_preference(self) -> bool:
+        """Whether its placement tries some regions, or its best variant, before the others."""
+        return bool(self.prefer or self.spill_after_ms)
+
+    @property
     def within(self) -> tuple[str, ...]:
         """The jurisdictions in which tasks must run."""
         return self.residency.within
@@ -228,13 +243,6 @@ class SchedulingClass:
     def not_within(self) -> tuple[str, ...]:
         """The jurisdictions in which tasks must not run."""
         return self.residency.not_within
-
-    @property
-    def sample_size(self) -> int:
-        """How many regions a round asks: more for deadlines and gangs, where a bad choice is
-        costly.
-        """
-        return 3 if self.deadline_ms or any(r.nodes > 1 for r in self.requests) else 2
 
 
 class SchedulingClasses:
@@ -304,9 +312,11 @@ class SchedulingClasses:
     def _with_checkpoint(self, shared: SchedulingClass, task: Task) -> SchedulingClass:
         """Replace `checkpoint.size` with the real size, in steps of 10%. No filter reads it."""
         origin = task.checkpoint_origin
-        if origin is None or task.checkpoint is None or task.checkpoint.size < MIN_MEASURED_BYTES:
+        if origin is None or task.checkpoint is None:
             return shared
-        size = _round_duration(task.checkpoint.size)
+        size = shared.checkpoint_bytes
+        if task.checkpoint.size >= MIN_MEASURED_BYTES:
+            size = _round_duration(task.checkpoint.size)
         own = self._interned.get((shared, size, origin.region))
         if own is None:
             own = replace(shared, checkpoint_bytes=size, checkpoint_region=origin.region)
@@ -314,27 +324,18 @@ class SchedulingClasses:
         return own
 
     def _with_history(self, shared: SchedulingClass, task: Task) -> SchedulingClass:
-        """Add what follows from earlier runs, such as a preference for the checkpoint's region."""
-        origin = task.checkpoint_origin
-        if origin is None and not task.runs:
+        """Add what follows from earlier runs."""
+        if not task.runs:
             return shared
-        stored_in = ""
-        if origin is not None and not (shared.prefer or is_reclaimed_often(task, origin.region)):
-            stored_in = origin.region if len(shared.only) != 1 else ""
-        has_failed_at_home = shared.attempts == 1 and _has_failed_at_home(task)
+        failed_in = _last_failure_region(task) if shared.attempts == 1 else ""
         has_lost = has_lost_too_much(task)
-        if not (stored_in or has_failed_at_home or has_lost):
+        left = left_queues(task)
+        if not (failed_in or has_lost or left):
             return shared
-        key = (shared, stored_in, has_failed_at_home, has_lost)
+        key = (shared, failed_in, has_lost, left)
         own = self._interned.get(key)
         if own is None:
-            own = replace(
-                shared,
-                prefer=(stored_in,) if stored_in else shared.prefer,
-                prefers_checkpoint=bool(stored_in),
-                has_failed_at_home=has_failed_at_home,
-                has_lost_too_much=has_lost,
-            )
+            own = replace(shared, failed_in=failed_in, has_lost_too_much=has_lost, left_queues=left)
             self._interned.put(key, own)
         return own
 
@@ -454,10 +455,29 @@ class SchedulingClasses:
         return inputs
 
 
-def _has_failed_at_home(task: Task) -> bool:
-    """Return whether the task's last failure was a fault of its home."""
+def _last_failure_region(task: Task) -> str:
+    """Return the region of the task's last failure if that was the region's fault, or ""."""
     failed = [run for run in task.runs if run.outcome in (Outcome.FAILED, Outcome.LOST)]
-    return bool(failed) and failed[-1].at_home and counts_against(failed[-1])
+    return failed[-1].region if failed and counts_against(failed[-1]) else ""
+
+
+def withdrawn_runs(task: Task) -> list[Run]:
+    """Return the runs that have left a region's queue since the task last started, newest first."""
+    unstarted = takewhile(lambda run: not run.started_ms, reversed(task.runs))
+    return [r for r in unstarted if r.outcome is Outcome.EVICTED and r.cause is Party.FEDERATION]
+
+
+def left_queues(task: Task) -> tuple[LeftQueue, ...]:
+    """Return the queues that a task has left. The waits are rounded up to a power of two."""
+    waits_ms: dict[str, list[int]] = {}
+    for run in withdrawn_runs(task):
+        # A region reports when its run has ended, so only the federation's own times count.
+        later = (each.assigned_ms for each in task.runs if each.n > run.n)
+        waits_ms.setdefault(run.region, []).append(next(later, task.updated_ms) - run.assigned_ms)
+    return tuple(
+        LeftQueue(region, 1 << max(0, sum(waits)).bit_length(), len(waits) > 1)
+        for region, waits in sorted(waits_ms.items())
+    )
 
 
 def _volume_region(task: Task, spec: TaskSpec) -> str:
@@ -504,9 +524,10 @@ def _new_class(
         project=project,
         prefer=placement.prefer,
         spill_after_ms=placement.spill_after,
+        origin=spec.latency,
         latency=spec.latency if spec.latency is not None and spec.latency.max_rtt else None,
         kind=spec.kind,
-        objective=spec.objective,
+        objective=_objective(spec),
         total=budget.total if budget is not None else None,
         per_hour=budget.per_hour if budget is not None else None,
         work=work,
@@ -526,6 +547,13 @@ def _new_class(
         level=level,
         price_epoch=price_epoch,
     )
+
+
+def _objective(spec: TaskSpec) -> Objective:
+    is_default = spec.objective is Objective.SUCCESS
+    if is_default and spec.kind is Kind.SERVICE and spec.latency is not None:
+        return Objective.LATENCY
+    return spec.objective
 
 
 def _spec_key(spec: TaskSpec) -> tuple[object, ...]:

@@ -3,14 +3,13 @@
 `plan` and `explain` print these verdicts. The vectorized candidate sets must agree with them.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing import fitting, weights
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import FILTERS, FilterInput, reason_of
 from federation.domain.routing.latency import round_trip
-from federation.domain.routing.loss import class_loss_probability, reclaim_exposure
 from federation.domain.routing.scheduling_class import SchedulingClass, bytes_to_move, staging_ms
 from federation.domain.routing.transfers import bandwidth_of
 from federation.domain.routing.variants import (
@@ -44,13 +43,13 @@ def verdict(
     estimate, price = chosen.estimate, chosen.price
     request = scheduling_class.requests[chosen.variant]
     listed = options if len(scheduling_class.names) > 1 else ()
-    assumed = (*estimate.assumed, *describe_assumptions(factors))
+    assumed = estimate.assumed
     if len(scheduling_class.variants) > facts.max_variants:
         assumed += (f"only the {facts.max_variants} fastest variants that fit are compared",)
     saturated = sum(c.saturated for c in classes if c.saturated and fitting.fits(request, c))
     rtt = None
-    if scheduling_class.latency is not None:
-        rtt = round_trip(scheduling_class.latency, subject.region, facts.latencies)
+    if scheduling_class.origin is not None:
+        rtt = round_trip(scheduling_class.origin, subject.region, facts.latencies)
     return Verdict(
         region=subject.region,
         feasible=not failed,
@@ -103,28 +102,20 @@ def _factors(
     gravity = float(weights.gravity(warm_ms, float(scheduling_class.work.ms)))
     health = summary.health if summary is not None else 0.0
     available = float(weights.available_units(free, float(s.member.inflight), capacity))
-    factor = float(weights.factor(reliability.low, health, near, gravity))
+    factor = float(weights.factor(reliability.share, health, near, gravity))
     pressure = s.member.pressure(devices=scheduling_class.uses_devices)
     factor *= weights.headroom(pressure.saturation)
-    reclaim_risk = pressure.reclaim_risk * reclaim_exposure(scheduling_class)
-    reclaim_ms = options[0].estimate.reclaim_ms
     return (
         Weight("free_units", free),
         Weight("in_flight", float(s.member.inflight)),
         Weight("capacity", capacity),
-        Weight("success", reliability.low, reliability.assumed),
+        Weight("success", reliability.share, not any(reliability)),
         Weight("health", health),
         Weight("nearness", near, near_assumed),
         Weight("gravity", gravity, gravity_assumed and transfer_bytes > 0),
         *([Weight("cache_saves", saved_ms / 1000)] if saved_ms else []),
         Weight("saturation", pressure.saturation),
-        Weight("reclaim_risk", reclaim_risk),
-        *([Weight("reclaim_loss", reclaim_ms / 1000)] if reclaim_ms else []),
-        Weight(
-            "lost",
-            class_loss_probability(reliability, scheduling_class, s.member),
-            reliability.assumed,
-        ),
+        Weight("reclaim_risk", pressure.reclaim_risk),
         Weight("weight", available * factor),
     )
 
@@ -137,22 +128,6 @@ def _nearness(s: FilterInput) -> tuple[float, bool]:
     if rtt is None:
         return weights.L_MIN, True
     return float(weights.nearness(rtt.p95_ms, float(bound.max_rtt))), False
-
-
-def describe_assumptions(factors: Sequence[Weight]) -> Iterator[str]:
-    """Describe the assumed factors. Skip `lost`, which has the same basis as `success`."""
-    for factor in factors:
-        if not factor.assumed or factor.name == "lost":
-            continue
-        match factor.name:
-            case "success":
-                yield f"at least {factor.value:.0%} of runs succeed (no history in this region)"
-            case "gravity":
-                yield f"fetching the inputs takes {1 - factor.value:.0%} of the time"
-            case "nearness":
-                yield "the round trip is close to the latency limit (not measured)"
-            case _:
-                yield f"{factor.name} {factor.value:.3g}"
 
 
 def why_waiting(verdicts: Sequence[Verdict]) -> tuple[WaitReason, str]:

@@ -197,7 +197,7 @@ class Enqueuer:
         elif (waiting := self._checkpoints.on_enqueue(task)) is not None:
             delayed = DelayedTask(scheduling_class, waiting.route_ns, waiting.wait)
             self._queue.add_delayed(task.id, delayed)
-        elif task.backoff and not (_was_reclaimed(task) or _has_left_home_queue(task)):
+        elif task.backoff and not (_was_reclaimed(task) or _has_left_queue(task)):
             self._queue.add_delayed(task.id, self._backoff(task, scheduling_class))
         else:
             self._queue.add(task.id, scheduling_class, self._effects.now.boot_ns)
@@ -246,13 +246,13 @@ def _was_reclaimed(task: Task) -> bool:
     return run.outcome is Outcome.RECLAIMED and bool(run.started_ms)
 
 
-def _has_left_home_queue(task: Task) -> bool:
+def _has_left_queue(task: Task) -> bool:
     """A run is withdrawn for free resources, which others would take during a delay.
 
     Its wait in the queue limits how often this can repeat.
     """
     run = task.run
-    if run is None or not run.at_home or task.updated_ms - run.assigned_ms < _MAX_BACKOFF_MS:
+    if run is None or task.updated_ms - run.assigned_ms < _MAX_BACKOFF_MS:
         return False
     return run.outcome is Outcome.EVICTED and run.cause is Party.FEDERATION and not run.started_ms
 

@@ -7,11 +7,15 @@ from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry, membership_error
 from federation.domain.regions.unreachable import reschedule_at_ns
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
+from federation.domain.routing.conclusion import past_conclusion, with_parts, with_scores
 from federation.domain.routing.decisions import changed_inputs, replay_differences
 from federation.domain.routing.move_time import with_move_pause
+from federation.domain.routing.moves import Moves, expected_wait_ms, waits_in_region
 from federation.domain.routing.reclaims import has_lost_too_much
 from federation.domain.routing.remedies import price_warnings, remedy_for
 from federation.domain.routing.router import Router
+from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.routing.score import assumed_offer
 from federation.domain.tasks.admission import unknown_region_warnings
 from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.billing.projects import Projects
@@ -26,6 +30,7 @@ from intertie.base.values import changed
 from intertie.model.arrays import format_summary
 from intertie.model.decision import Decision
 from intertie.model.run_conditions import ConditionKind
+from intertie.model.spec import Objective
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Plan, Run, Task, Wait
 from intertie.model.texts import abbreviated
@@ -62,6 +67,7 @@ class Explainer:
         queue: TaskQueue,
         router: Router,
         projects: Projects,
+        moves: Moves,
     ) -> None:
         self._effects = effects
         self._fleet = fleet
@@ -71,6 +77,7 @@ class Explainer:
         self._queue = queue
         self._router = router
         self._projects = projects
+        self._moves = moves
         self._destinations = MoveDestinations(fleet, registry, router)
 
     def wait_of(self, task: Task, now: Now) -> Wait | None:
@@ -214,7 +221,42 @@ class Explainer:
                 *(price_warnings(verdicts) if task.state is not TaskState.RUNNING else ()),
             ),
         )
+        plan = self._with_scores(plan, task, scheduling_class, now)
         return with_move_pause(plan, scheduling_class, self._fleet.members, self._router.facts(now))
+
+    def _with_scores(
+        self, plan: Plan, task: Task, scheduling_class: SchedulingClass, now: Now
+    ) -> Plan:
+        """Score the regions for a task that waits for capacity, with the last round's offers."""
+        if task.members is not None:
+            task = self._arrays.first_member(task) or task
+        queue = self._queue.class_queue_of(task.id)
+        if queue is None or queue.blocked is not None:
+            return plan
+        feasible = {v.region for v in plan.verdicts if v.feasible}
+        offers = {region: offer for region, offer in queue.offers if region in feasible}
+        if waits_in_region(task) and task.region in self._fleet.members:
+            run = task.runs[-1]
+            wait_ms = max(1, expected_wait_ms(run, now.utc_ms))
+            offers[run.region] = assumed_offer(run.variant, wait_ms)
+        facts = self._router.facts(now)
+        scorer = self._router.scorer(queue.scheduling_class, facts)
+        waited_ms = self._moves.waited_ms(queue)
+        members = self._fleet.members
+        scored = with_scores(
+            plan, scheduling_class, scorer, list(offers.items()), members, facts, waited_ms
+        )
+        if any(offer.units_now for offer in offers.values()) and scored.remedy == plan.remedy:
+            scored = changed(scored, remedy="")  # It does not lack capacity, but prefers to wait.
+        return changed(scored, chosen=plan.chosen)
+
+    def with_decision(self, plan: Plan, task: Task, decision: Decision) -> Plan:
+        """Add the scores with which a task's last run was placed."""
+        parts, region = decision.offer_parts, task.runs[-1].region
+        if not any(part.region == region and part.score.run_ms for part in parts):
+            return plan  # Version 0.6 stored no scores.
+        sentence = past_conclusion(parts, region, Objective(decision.objective))
+        return changed(with_parts(plan, parts), conclusion=sentence)
 
     def explain_decision(self, task: Task, decision: Decision) -> Plan:
         """Replay a stored routing decision, and list the inputs that have changed since."""

@@ -3,12 +3,13 @@
 Only `Run.prepared_in` is stored, because a preparation ends with its region's session.
 """
 
-import sys
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from federation.domain.effects import EffectBuffer
+from federation.domain.routing.ranking import REROUTE_MS
 from federation.domain.routing.router import Router
+from federation.domain.routing.score import assumed_offer
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.assignment import Assigner
 from federation.domain.tasks.blobs import digests_of
@@ -17,6 +18,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
+from intertie.model.decision import OfferPart
 from intertie.model.federation_session import (
     PreparationEnded,
     PreparationRequest,
@@ -192,24 +194,31 @@ class TaskPreparations:
         scheduling_class = router.classes.of_task(changed(task, attempts=task.attempts - 1))
         with_copy = {copy.region for copy in task.copies}
 
-        def rank(region: str) -> tuple[float, bool]:
-            """A region with a copy is assumed to have half of the last snapshot."""
-            resume_ms = router.resume_ms(scheduling_class, region, now)
-            return (resume_ms / 2, False) if region in with_copy else (resume_ms, True)
+        facts = router.facts(now)
+        free = router.candidate_set(scheduling_class, now).free
+        scorer = router.scorer(scheduling_class, facts)
 
-        # The last round accepts any risk, because the safest region may be the one that it leaves.
-        for is_preferred, waited_ms in ((True, 0), (False, 0), (False, sys.maxsize)):
-            sample = router.sample(
-                scheduling_class, now, preferred=is_preferred, busy=tried, waited_ms=waited_ms
+        def sort_key(part: OfferPart) -> tuple[bool, bool, float]:
+            """A region with a copy is assumed to have half of the last snapshot."""
+            is_full = not free[router.regions.index(part.region)]
+            saved_ms = part.score.transfer_ms / 2 + REROUTE_MS if part.region in with_copy else 0
+            return (
+                is_full and not part.is_home,
+                not part.is_preferred,
+                part.score.total_ms - saved_ms,
             )
-            home = [sample.home] if sample.home and sample.home not in tried else []
-            for region in (*home, *sorted(sample.regions, key=rank)):
-                if placement.spill_after and region not in placement.prefer:
-                    continue  # The task would rather wait.
-                for variant in router.variants_to_ask(scheduling_class, region, router.facts(now))[
-                    :1
-                ]:
-                    yield region, variant
+
+        for is_preferred in (True, False):
+            sample = router.sample(scheduling_class, now, preferred=is_preferred, busy=tried)
+            offers = [
+                (region, assumed_offer(router.variants_to_ask(scheduling_class, region, facts)[0]))
+                for region in sample.asked
+                if region not in tried
+            ]
+            for part in sorted(scorer.rank(offers), key=sort_key):
+                # With `spill_after`, the task would rather wait than go to another region.
+                if part.region in placement.prefer or not placement.spill_after:
+                    yield part.region, part.variant
 
     def _may_prepare(self, task: Task, region: str) -> bool:
         router = self.router

@@ -10,7 +10,7 @@ The cost of routing therefore does not grow with the number of classes that a pr
 import heapq
 import operator
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
@@ -35,21 +35,24 @@ _MAX_TURN_NS = 1_000_000_000
 class OfferRound:
     """A request for offers from some regions for one class. It times out at `until_ns`.
 
-    `preferred` means that only preferred regions were asked. `is_overdue` means that no region
-    answered in time, so the first offer closes the round.
+    `is_overdue` means that no region answered in time, so the first offer closes the round.
     """
 
     id: str
     regions: tuple[str, ...]
     until_ns: int
     sample: RegionSample
-    preferred: bool = False
     is_overdue: bool = False
     spec_bytes: int = 0
     """The size of the specs that it has assigned."""
     offers: dict[str, Offer] = field(default_factory=dict)
     variants: dict[str, tuple[int, ...]] = field(default_factory=dict)
     """The variants that each region was asked for, best first."""
+
+    @property
+    def preferred(self) -> bool:
+        """Whether only preferred regions were asked."""
+        return self.sample.is_preferred
 
     @property
     def is_complete(self) -> bool:
@@ -72,7 +75,7 @@ class ClassQueue:
         empty_rounds: The number of consecutive rounds that assigned nothing.
         preferred_empty_since_ns: Since when the preferred regions have offered nothing, or 0.
         blocked: Why the current round could not use an offer: a quota, a budget or a balance.
-        sample: If set, the regions to ask. Only the twin sets it, to skip futile requests.
+        offers: The valid offers of the last round, with their regions.
         wait: Why the tasks wait.
         explain: Computes the reason and detail of `wait` on demand, because few are ever read.
     """
@@ -88,7 +91,7 @@ class ClassQueue:
     empty_rounds: int = 0
     preferred_empty_since_ns: int = 0
     blocked: tuple[WaitReason, str] | None = None
-    sample: RegionSample | None = None
+    offers: Sequence[tuple[str, Offer]] = ()
     wait: Wait | None = None
     explain: Callable[[], tuple[WaitReason, str]] | None = None
 
@@ -224,6 +227,10 @@ class TaskQueue:
             if delayed is not None and delayed.due_ns == due_ns:
                 del self._delayed[task]
                 self.add(task, delayed.scheduling_class, now_ns, first=True)
+
+    def class_queue_of(self, task: str) -> ClassQueue | None:
+        """Return the queue that runs the rounds for a waiting task or a movable run."""
+        return self._class_of.get(task) or self._movable.get(task)
 
     def class_of(self, task: str) -> SchedulingClass:
         """Return the class under which a task is queued."""

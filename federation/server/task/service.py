@@ -332,6 +332,10 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             plan = self._tasks.core.explainer.explain(task, self._clock.now(), with_users=is_person)
             if task.spec is not None and (task.is_workspace or task.spec.service):
                 plan = self._with_recipients(plan, task.project, task.spec)
+        if task.runs and task.state is not TaskState.PENDING and not plan.conclusion:
+            with suppress(IntertieError):  # The decision has expired.
+                decision = await self._tasks.decision(task, task.runs[-1].n)
+                plan = self._tasks.core.explainer.with_decision(plan, task, decision)
         plan = changed(plan, moves=self._tasks.core.savings.explain(task))
         return plan_to_pb(self._with_read_warnings(plan, task.spec) if task.spec else plan)
 

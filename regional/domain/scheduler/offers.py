@@ -15,7 +15,7 @@ from intertie.base.values import changed
 from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.lending import Lending
 from intertie.model.pool import ResourceRequest
-from intertie.rules.scheduling.order import priority_number
+from intertie.rules.scheduling.order import priority_number, service_rate
 from regional.domain.admission.lending_rules import Quota, restrict_to_lent_models
 from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
@@ -84,6 +84,8 @@ class _Trial:
     started: int
     preempting: int = 0
     victims: int = 0
+    unsaved_ms: float = 0.0
+    """The work that the victims would lose, in device-ms."""
     blockers: int = 0
     ahead: int = 0
     wait_ms: int = 0
@@ -230,6 +232,9 @@ class Offers:
             expected_wait_ms=trial.wait_ms,
             position=trial.ahead + 1 if trial.wait_ms else 0,
             preempts=trial.victims,
+            destroyed_ms=round(
+                trial.unsaved_ms / max(1, trial.preempting) / service_rate(resources)
+            ),
             saturated=saturated,
         )
 
@@ -273,10 +278,16 @@ class Offers:
         jobs = {f"~{i}": changed(job, key=f"~{i}") for i in range(min(request.count, _MAX_TRIED))}
         with self.loop.what_if(list(jobs.values())) as (state, plan):
             held = [each for each in plan.reservations if each.job.key in jobs]
+            stops = (d for d in plan.decisions if isinstance(d, PreemptRun) and d.by.key in jobs)
+            victims = [state.running.by_key[stop.run_key] for stop in stops]
             trial = _Trial(
                 started=sum(isinstance(d, PlaceRun) and d.run_key in jobs for d in plan.decisions),
                 preempting=sum(each.is_preempting for each in held),
-                victims=sum(isinstance(d, PreemptRun) and d.by.key in jobs for d in plan.decisions),
+                victims=len(victims),
+                unsaved_ms=sum(
+                    max(0, now_ms - run.saved_ms) * service_rate(run.job.resources)
+                    for run in victims
+                ),
                 blockers=len(held[0].blockers) if held else 0,
             )
             depth = queue_target + 1 if request.hold_ms else MAX_REPORTED

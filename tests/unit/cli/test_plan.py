@@ -4,14 +4,15 @@ import json
 
 import pytest
 
-from federation.domain.routing.verdicts import describe_assumptions
 from intertie.base.values import changed
 from intertie.cli.options import Format
 from intertie.cli.tasks.plan_view import plan_table, show_plan
-from intertie.model.decision import Decision, OfferPart
+from intertie.model.decision import Decision, OfferPart, Score
 from intertie.model.money import Money
+from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.states import TaskState
 from intertie.model.task import Check, Plan, Verdict, Weight
+from intertie.model.units import HOUR_MS
 
 
 def feasible_verdict(region: str, cents: int, success_ms: int) -> Verdict:
@@ -19,26 +20,23 @@ def feasible_verdict(region: str, cents: int, success_ms: int) -> Verdict:
     return Verdict(region=region, feasible=True, units_now=1, cost=cost, success_ms=success_ms)
 
 
-@pytest.mark.parametrize(
-    ("other", "reason"),
-    [
-        (
-            feasible_verdict("us", 9, 5_000),
-            ": no region is expected to finish sooner and no region is cheaper",
-        ),
-        (feasible_verdict("us", 9, 900), ": no region is cheaper"),
-        (feasible_verdict("us", 1, 5_000), ": no region is expected to finish sooner"),
-        (feasible_verdict("us", 1, 900), ""),
-        (Verdict(region="us", feasible=False), ""),
-    ],
-)
-def test_plan_headline_states_advantage_of_chosen_region(
-    capsys: pytest.CaptureFixture[str], other: Verdict, reason: str
-) -> None:
-    show_plan(Plan(chosen="eu", verdicts=(feasible_verdict("eu", 5, 1_000), other)), Format.TABLE)
-    can = 1 + other.feasible
-    first = capsys.readouterr().out.splitlines()[0]
-    assert first == f"It would run in eu now{reason}. {can} of 2 regions can run it."
+def test_plan_shows_the_terms_and_ends_with_its_reason(capsys: pytest.CaptureFixture[str]) -> None:
+    home = Score(wait_ms=2 * HOUR_MS, run_ms=4 * HOUR_MS, lost_ms=9_000, bonus_ms=600_000)
+    away = Score(transfer_ms=44 * HOUR_MS, run_ms=4 * HOUR_MS)
+    verdicts = (
+        Verdict(region="eu", feasible=True, units_now=1, score=away),
+        Verdict(region="us", feasible=True, position=1, score=home),
+    )
+    show_plan(Plan(chosen="us", verdicts=verdicts, conclusion="It waits."), Format.TABLE)
+    lines = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
+    assert lines[:5] == [
+        "It would wait for us. 2 of 2 regions can run it.",
+        "",
+        "REGION VERDICT WAIT TRANSFER RUN LOST DESTROYED SCORE QUOTE REASON",
+        "* us can run 2 h 0 4 h 9 s 0 5.8 h - home bonus 10 min; position 1",
+        "eu can run 0 44 h 4 h 0 0 48 h -",
+    ]
+    assert lines[-1] == "It waits."
 
 
 def test_assigned_region_is_shown_as_assigned() -> None:
@@ -50,49 +48,27 @@ def test_assigned_region_is_shown_as_assigned() -> None:
     assert (there[2], there[-1]) == ("cannot run", reason)
 
 
-def test_unknown_start_shows_duration_after_start() -> None:
-    waits = Verdict(region="eu", feasible=True, success_ms=600_000)
-    _, (row,) = plan_table(Plan(verdicts=(waits,)))
-    assert tuple(row[3:5]) == ("later", "10m after start")
+def test_a_region_without_a_start_time_has_no_score() -> None:
+    score = Score(wait_ms=UNKNOWN_WAIT_MS, run_ms=8 * HOUR_MS, is_run_assumed=True)
+    _, (row,) = plan_table(Plan(verdicts=(Verdict(region="eu", feasible=True, score=score),)))
+    assert tuple(row[3:9]) == ("unknown", "0", "~8 h", "0", "0", "-")
 
 
 def test_probabilities_are_percent_in_tables_and_fractions_in_json(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    factors = (Weight("success", 0.1, True), Weight("lost", 0.001001, True), Weight("weight", 1.6))
-    (assumption,) = describe_assumptions(factors)
-    plan = Plan(
-        verdicts=(Verdict(region="eu", feasible=True, weights=factors, assumed=(assumption,)),)
-    )
+    factors = (Weight("success", 0.5, True), Weight("weight", 1.6))
+    plan = Plan(verdicts=(Verdict(region="eu", feasible=True, weights=factors),))
     show_plan(plan, Format.WIDE)
     printed = [line.split() for line in capsys.readouterr().out.splitlines()]
-    assert ["eu", "success", "at", "least", "10%", "assumed"] in printed
-    assert ["eu", "lost", "0.1%", "assumed"] in printed
-    assert printed[-1][:5] == ["assumed:", "at", "least", "10%", "of"]
+    assert ["eu", "success", "50%", "assumed"] in printed
     show_plan(plan, Format.JSON)
     (verdict,) = json.loads(capsys.readouterr().out)["verdicts"]
-    assert (verdict["weights"][0]["value"], verdict["assumed"]) == (0.1, [assumption])
+    assert verdict["weights"][0]["value"] == 0.5
 
 
-def test_plan_explains_its_terms(capsys: pytest.CaptureFixture[str]) -> None:
-    factors = (Weight("nearness", 0.05, True), Weight("gravity", 0.75, True), Weight("weight", 1))
-    assumed = (*describe_assumptions(factors), "duration 10 min")
-    verdicts = tuple(
-        Verdict(region=region, feasible=True, weights=factors, assumed=assumed)
-        for region in ("eu", "us")
-    )
-    show_plan(Plan(verdicts=verdicts), Format.TABLE)
-    text = " ".join(capsys.readouterr().out.split())
-    assert "weight: the chance that a region is the first to be asked" in text
-    assert "(not measured); fetching the inputs takes 25% of the time; duration 10 min" in text
-    assert "gravity" not in text
-    assert "nearness" not in text
-
-
-def test_replayed_decision_shows_percentages(capsys: pytest.CaptureFixture[str]) -> None:
-    lot = OfferPart(
-        region="eu", units=1, wait_ms=0, expected_ms=60_000, success=0.9, failure_probability=0.134
-    )
+def test_replayed_decision_shows_the_terms(capsys: pytest.CaptureFixture[str]) -> None:
+    lot = OfferPart(region="eu", units=1, wait_ms=0, score=Score(run_ms=HOUR_MS, lost_ms=300_000))
     decision = Decision(
         id="d",
         at_ms=1,
@@ -106,7 +82,7 @@ def test_replayed_decision_shows_percentages(capsys: pytest.CaptureFixture[str])
         offer_parts=(lot,),
     )
     show_plan(Plan(verdicts=(), decision=decision), Format.TABLE)
-    assert "90%      13.4%" in capsys.readouterr().out
+    assert "65 min" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(("other_ms", "text"), [(60_000, "1m"), (0, "0s in us; 1m in eu")])

@@ -7,22 +7,15 @@ import pytest
 from federation.adapters.replica_locations import read_locations, register_location
 from federation.config import Config
 from federation.domain.effects import SendAssignment
-from federation.domain.routing.ranking import drop_long_waits, rank
-from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.formats.tariff_file import parse_tariff
-from intertie.model.decision import OfferPart
 from intertie.model.federation_session import OfferRequest
 from intertie.model.shards import AUDIT_SHARD
-from intertie.model.spec import Objective
-from intertie.rules.scheduling.settings import RouterWeights
 from serverlib.audit.wiring import Auditing
 from serverlib.store.memory import MemoryStore
 from tests.support.audit import CHANGES, LogHistory
 from tests.support.configs import federation_config
 from tests.support.federation import CoreHarness, all_of, messages
-
-OFFER = OfferPart(region="eu", units=1, wait_ms=0, expected_ms=1_000, success=1.0, cost_nanos=100)
 
 
 def replica(name: str, jurisdiction: str, *settings: str) -> Config:
@@ -40,21 +33,6 @@ async def test_location_of_a_replica_counts_until_another_one_lists_it_as_retire
     retired = 'replicas.retired=["r2"]'
     assert await read_locations(store, replica("r1", "DE", retired)) == {"r1": "DE"}
     assert "r2" in await read_locations(store, replica("r2", "US", retired)), "it still runs"
-
-
-@pytest.mark.parametrize(("penalty", "first"), [(0.1, "eu"), (2, "us")])
-def test_budget_penalty_decides_between_a_fast_and_an_affordable_region(
-    penalty: float, first: str
-) -> None:
-    offers = [changed(OFFER, over_budget_nanos=50), changed(OFFER, region="us", expected_ms=1_500)]
-    ranked = rank(offers, Objective.TIME, 1_000, RouterWeights(budget_penalty=penalty))
-    assert ranked[0].region == first
-
-
-@pytest.mark.parametrize(("wait_ms", "kept"), [(10_001, 0), (10_000, 1)])
-def test_offer_with_a_longer_wait_than_allowed_is_dropped(wait_ms: int, kept: int) -> None:
-    offers = [changed(OFFER, wait_ms=wait_ms)]
-    assert len(drop_long_waits(offers, 2)) == kept
 
 
 @pytest.mark.parametrize(("timeout", "placed"), [("500ms", 1), ("2500ms", 0)])

@@ -1,5 +1,6 @@
 """Print plans and routing decisions: the result first, then the supporting details."""
 
+import math
 from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal
 
@@ -19,35 +20,31 @@ from intertie.formats.text import (
     format_time,
     with_due_time,
 )
-from intertie.model.decision import Decision
+from intertie.model.decision import Decision, Score
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Check, Plan, Task, Verdict, Weight
-from intertie.model.units import HOUR_MS, format_millis
+from intertie.model.units import HOUR_MS, format_estimate, format_millis
 from intertie.model.variants import variant_specs
 from intertie.sdk.protojson import json_of
 
-TIE_RATIO = 1.02
-"""Estimates within 2% of each other count as a tie, as in the router."""
-
-_PROBABILITY_PREFIXES = {"success": "at least ", "lost": "", "saturation": "", "reclaim_risk": ""}
-"""Prefixes of the factors that are shown as percentages. Success is a lower bound."""
+_TERMS = ("WAIT", "TRANSFER", "RUN", "LOST", "DESTROYED", "SCORE")
+_PROBABILITIES = frozenset({"success", "saturation", "reclaim_risk"})
+"""The factors that are shown as percentages."""
 
 _FACTOR_MEANINGS = {
     "free_units": "how many tasks of this size fit into the region now",
     "in_flight": "tasks sent to the region since its last report",
     "capacity": "how many tasks of this size fit if the region is empty",
-    "success": "share of similar runs that succeed there, estimated cautiously",
+    "success": "share of similar runs that succeed there",
     "health": "health of the region's nodes, from 0 to 1 (all healthy)",
     "nearness": "share of the latency limit that the round trip leaves; 1 without a limit",
     "gravity": "share of the time spent working, not copying inputs; 1 if nothing is copied",
     "cache_saves": "seconds of staging that the region's caches are expected to save",
     "saturation": "chance that the region is full within five minutes",
     "reclaim_risk": "chance that the owner takes the capacity back during the run",
-    "reclaim_loss": "seconds that the task is expected to lose, going by past reclaims there",
-    "lost": "chance that all remaining attempts fail there",
-    "weight": "free capacity, scaled by the factors; higher is asked for an offer more often",
+    "weight": "free capacity times the factors; with over 8 regions, higher is asked more often",
 }
 """What each factor of a region's weight means. docs/reference/routing.md has the formulas."""
 
@@ -76,16 +73,18 @@ def show_plan(plan: Plan, output: Format) -> None:
         print_table((*titles, "QUOTE", "REASON"), rows)
     if output is Format.WIDE:
         _show_all(plan)
-    notes = [*_weight_note(plan), *_cache_note(plan.verdicts), *_assumed(plan.verdicts)]
+    notes = [*_cache_note(plan.verdicts), *_assumed(plan.verdicts)]
     notes += [*_staging_estimates(plan.verdicts), *_staging_note(plan.verdicts)]
     if plan.move_pause:
         notes.append(plan.move_pause)
     if notes:
         print_text(["", *notes])
-    if plan.remedy:
-        print_text(["", f"remedy: {plan.remedy}"])
     if plan.verdicts and output is not Format.WIDE:
         print_text(["", "To see all checks and factors, use -o wide."])
+    if plan.remedy:
+        print_text(["", f"remedy: {plan.remedy}"])
+    if plan.conclusion:
+        print_text(["", plan.conclusion])
 
 
 def _show_summary(plan: Plan) -> None:
@@ -154,32 +153,65 @@ def suggest_interruptible(specs: Iterable[TaskSpec]) -> None:
 
 
 def plan_table(plan: Plan) -> tuple[Sequence[str], list[Sequence[str]]]:
-    """Return the titles and rows of the verdict table, feasible regions first, by weight."""
-    weights = {v.region: _weight(v) for v in plan.verdicts}
-    total = sum(weights.values())
-    ranked = sorted(
-        plan.verdicts, key=lambda v: (not v.feasible, -weights[v.region], _failed(v), v.region)
-    )
-    is_unassigned = plan.state in (None, TaskState.PENDING)
-    titles = ("", "REGION", "VERDICT", "START", "DONE", "QUOTE", "WEIGHT", "REASON")
-    return titles, [
+    """Return the titles and rows of the verdict table, the chosen region first, then by score."""
+
+    def sort_key(v: Verdict) -> tuple[bool, bool, float, int, str]:
+        total_ms = v.score.total_ms if v.score else math.inf
+        return v.region != plan.chosen, not v.feasible, total_ms, _failed(v), v.region
+
+    terms = _TERMS if any(verdict.score for verdict in plan.verdicts) else ()
+    return ("", "REGION", "VERDICT", *terms, "QUOTE", "REASON"), [
         (
             "*" if verdict.region == plan.chosen else "",
             verdict.region,
             _outcome(plan, verdict),
-            _start(verdict) if is_unassigned else "-",
-            _done(verdict),
+            *(_terms(verdict.score) if terms else ()),
             _quote(verdict),
-            format_percent(weights[verdict.region] / total)
-            if is_unassigned and weights[verdict.region]
-            else "-",
-            f"cannot take more: {_failed_checks_text(verdict)}"
-            if _is_assigned(plan, verdict) and not verdict.feasible
-            else _failed_checks_text(verdict)
-            or "; ".join(filter(None, (verdict.saturated, verdict.forecast, verdict.grid_problem))),
+            _reason(plan, verdict),
         )
-        for verdict in ranked
+        for verdict in sorted(plan.verdicts, key=sort_key)
     ]
+
+
+def _terms(score: Score | None) -> list[str]:
+    """Format the terms of a score and their sum. `~` marks an assumed duration."""
+    if score is None:
+        return ["-"] * len(_TERMS)
+    about = "~" if score.is_run_assumed else ""
+    is_known = score.wait_ms < UNKNOWN_WAIT_MS
+    sign = "-" if score.total_ms < 0 else about
+    return [
+        _format_term(score.wait_ms) if is_known else "unknown",
+        _format_term(score.transfer_ms),
+        about + format_estimate(score.run_ms),
+        _format_term(score.lost_ms),
+        _format_term(score.destroyed_ms),
+        sign + format_estimate(abs(score.total_ms)) if is_known else "-",
+    ]
+
+
+def _format_term(ms: int) -> str:
+    return format_estimate(ms) if ms >= 500 else "0"
+
+
+def _reason(plan: Plan, verdict: Verdict) -> str:
+    """Return the failed checks of a region, or else what its row does not show."""
+    if failed := _failed_checks_text(verdict):
+        return f"cannot take more: {failed}" if _is_assigned(plan, verdict) else failed
+    score = verdict.score or Score()
+    notes = []
+    if score.bonus_ms:
+        notes.append(f"home bonus {format_estimate(score.bonus_ms)}")
+    if score.penalty_ms >= 500:
+        notes.append(f"may miss its deadline or budget: {format_estimate(score.penalty_ms)} more")
+    if verdict.rtt_p95_ms is not None:
+        notes.append(f"{verdict.rtt_p95_ms:.0f} ms away")
+    if verdict.preempts and not verdict.units_now:
+        notes.append(f"preempts {_runs(verdict.preempts)}")
+    elif verdict.position and not verdict.units_now:
+        notes.append(f"position {verdict.position}")
+    notes += [verdict.saturated, verdict.forecast, verdict.grid_problem]
+    return "; ".join(filter(None, notes))
 
 
 def _variant_rows(plan: Plan) -> Iterator[list[str]]:
@@ -205,6 +237,8 @@ def _quote(verdict: Verdict) -> str:
     if not verdict.feasible or verdict.cost is None:
         return "-"
     cost = format_money(verdict.cost.to_decimal(), verdict.cost.currency)
+    if verdict.is_duration_assumed and verdict.per_hour is not None:
+        cost = format_money(verdict.per_hour.to_decimal(), verdict.per_hour.currency) + "/h"
     grid = verdict.grid_g_per_kwh
     return cost if grid is None else f"{cost}, {grid:.0f} g CO2e/kWh"
 
@@ -225,49 +259,16 @@ def _headline(plan: Plan) -> str:
     summary = f"{feasible_count} of {len(plan.verdicts)} regions can run it"
     if plan.wait is not None:
         return f"If submitted now, it {plan.wait.detail}. {summary}."
-    if preempts := sum(v.preempts for v in plan.verdicts if v.region == plan.chosen):
-        return f"It would run in {plan.chosen} after preempting {_runs(preempts)}. {summary}."
-    if plan.chosen:
-        return f"It would run in {plan.chosen} now{_advantage(plan)}. {summary}."
-    return (
-        f"It would wait: {summary}, but none has free capacity now."
-        if feasible_count
-        else "No region can run it."
-    )
-
-
-def _advantage(plan: Plan) -> str:
-    """Describe the chosen region's advantage over the other feasible regions, if it has one."""
-    feasible = {verdict.region: verdict for verdict in plan.verdicts if verdict.feasible}
-    chosen = feasible.pop(plan.chosen, None)
-    if chosen is None or not feasible:
-        return ""
-    advantages = []
-    if all(_ends_ms(chosen) <= _ends_ms(other) * TIE_RATIO for other in feasible.values()):
-        advantages.append("no region is expected to finish sooner")
-    if all(_costs_no_more(chosen, other) for other in feasible.values()):
-        advantages.append("no region is cheaper")
-    others = [v.grid_g_per_kwh for v in feasible.values() if v.grid_g_per_kwh is not None]
-    if chosen.grid_g_per_kwh is not None and all(chosen.grid_g_per_kwh <= f for f in others):
-        advantages.append("no region has a greener grid")
-    return f": {' and '.join(advantages)}" if advantages else ""
-
-
-def _ends_ms(verdict: Verdict) -> int:
-    if verdict.position and verdict.expected_wait_ms is None and not verdict.units_now:
-        return UNKNOWN_WAIT_MS
-    return (verdict.success_ms or 0) + (verdict.expected_wait_ms or 0)
-
-
-def _costs_no_more(one: Verdict, other: Verdict) -> bool:
-    if one.cost is None or other.cost is None or one.cost.currency != other.cost.currency:
-        return False
-    return one.cost.total_nanos <= other.cost.total_nanos
-
-
-def _weight(verdict: Verdict) -> float:
-    """Return the region's relative weight in random sampling."""
-    return verdict.factor("weight") if verdict.feasible else 0.0
+    chosen = next((v for v in plan.verdicts if v.region == plan.chosen), None)
+    if chosen is None:
+        return f"It would wait. {summary}." if feasible_count else "No region can run it."
+    if chosen.units_now:
+        return f"It would run in {plan.chosen} now. {summary}."
+    if chosen.preempts:
+        return (
+            f"It would run in {plan.chosen} after preempting {_runs(chosen.preempts)}. {summary}."
+        )
+    return f"It would wait for {plan.chosen}. {summary}."
 
 
 def _failed(verdict: Verdict) -> int:
@@ -289,14 +290,6 @@ def _show_all(plan: Plan) -> None:
         meanings = [[name, text] for name, text in _FACTOR_MEANINGS.items() if name in shown]
         print_text([""])
         print_table(["FACTOR", "MEANING"], meanings)
-
-
-def _weight_note(plan: Plan) -> list[str]:
-    """Explain the column WEIGHT if the router has a choice."""
-    candidates = sum(_weight(verdict) > 0 for verdict in plan.verdicts)
-    if candidates < 2 or plan.state not in (None, TaskState.PENDING):
-        return []
-    return ["weight: the chance that a region is the first to be asked; the best offer wins"]
 
 
 def _assumed(verdicts: Sequence[Verdict]) -> list[str]:
@@ -368,32 +361,8 @@ def _show_state(plan: Plan) -> None:
     print_text([""])
 
 
-def _start(verdict: Verdict) -> str:
-    if not verdict.feasible:
-        return "-"
-    if verdict.units_now > 0:
-        return "now"
-    wait_ms = verdict.expected_wait_ms
-    start = "later" if wait_ms is None else f"in about {format_coarse_duration(wait_ms)}"
-    if verdict.preempts:
-        return f"{start} (preempts {_runs(verdict.preempts)})"
-    return f"{start} (position {verdict.position})" if verdict.position else start
-
-
 def _runs(count: int) -> str:
     return f"{count} run{'s' * (count != 1)}"
-
-
-def _done(verdict: Verdict) -> str:
-    """Format the expected time to success. `~` marks an assumed duration."""
-    if not verdict.feasible or not verdict.success_ms:
-        return "-"
-    is_assumed = verdict.is_duration_assumed
-    wait_ms = 0 if verdict.units_now > 0 else verdict.expected_wait_ms
-    ahead = (
-        f"{'~' if is_assumed else ''}{format_coarse_duration(verdict.success_ms + (wait_ms or 0))}"
-    )
-    return f"in {ahead}" if wait_ms is not None else f"{ahead} after start"
 
 
 def _checks(plan: Plan) -> Iterator[list[str]]:
@@ -413,8 +382,8 @@ def _weights(plan: Plan) -> Iterator[list[str]]:
 
 
 def _value(weight: Weight) -> str:
-    if weight.name in _PROBABILITY_PREFIXES:
-        return f"{_PROBABILITY_PREFIXES[weight.name]}{format_percent(weight.value)}"
+    if weight.name in _PROBABILITIES:
+        return format_percent(weight.value)
     return f"{weight.value:.4g}"
 
 
@@ -448,17 +417,9 @@ def _show_decision(plan: Plan, decision: Decision) -> None:
     )
     print_text([""])
     print_table(
-        ["REGION", "UNITS", "START", "DONE", "SUCCESS", "LOST", "ASSIGNED"],
+        ["REGION", "UNITS", *_TERMS, "ASSIGNED"],
         [
-            [
-                part.region,
-                str(part.units),
-                f"in about {format_coarse_duration(part.wait_ms)}" if part.wait_ms else "now",
-                f"in {format_coarse_duration(part.expected_ms)}",
-                format_percent(part.success),
-                format_percent(part.failure_probability),
-                str(part.assigned_units),
-            ]
+            [part.region, str(part.units), *_terms(part.score), str(part.assigned_units)]
             for part in decision.offer_parts
         ],
     )

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from intertie.model.jurisdiction import ZONE, covering
 from intertie.model.names import REGION
 from intertie.model.position import parse_position
-from intertie.model.spec import HERE, Latency, Residency, RunSpec, TaskSpec
+from intertie.model.spec import HERE, Latency, Objective, Residency, RunSpec, TaskSpec
 from intertie.model.validate import limits
 from intertie.model.validate.iso3166 import place_error
 from intertie.model.validate.task import check_duration
@@ -29,7 +29,10 @@ def check_places(spec: TaskSpec, violations: Violations) -> None:
     if spec.placement is not _DEFAULT.placement:
         _check_placement(spec, violations)
     if spec.latency is not None:
-        _check_latency(spec.latency, violations)
+        _check_latency(spec.latency, spec.objective, violations)
+    elif spec.objective is Objective.LATENCY:
+        remedy = "Add `latency: {origin: here}`, or name a region as the origin."
+        violations.add("latency.origin", "is required by `objective: latency`", remedy=remedy)
 
 
 def _check_residency(residency: Residency, violations: Violations) -> None:
@@ -83,7 +86,7 @@ def _check_paths(field: str, paths: Sequence[str], violations: Violations) -> bo
     return valid
 
 
-def _check_latency(latency: Latency, violations: Violations) -> None:
+def _check_latency(latency: Latency, objective: Objective, violations: Violations) -> None:
     """Check only the syntax. The federation checks that the origin region exists."""
     origin = latency.origin
     if not origin:
@@ -98,7 +101,7 @@ def _check_latency(latency: Latency, violations: Violations) -> None:
         message = f"{origin[:80]!r} is not a region ID, latitude,longitude, or here"
         violations.add("latency.origin", message)
     _check_measurements(latency, violations)
-    if latency.max_rtt <= 0:
+    if latency.max_rtt < 0 or not (latency.max_rtt or objective is Objective.LATENCY):
         message = "is required" if latency.max_rtt == 0 else "must not be negative"
         violations.add(
             "latency.max_rtt", f"{message}: set the maximum round-trip time, for example 40ms"

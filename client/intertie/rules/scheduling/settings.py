@@ -59,14 +59,11 @@ class RouterWeights(Value, frozen=True, kw_only=True):
     Attributes:
         budget_penalty: The cost of exceeding the budget by the whole quote, in multiples of the
             work's duration.
-        risk_penalty: The cost of a certain loss or deadline miss, in the same unit.
-        max_queue_wait_ms: The longest expected wait for which a task goes to a region's queue. The
-            first task of a class goes there anyway after it has waited this long.
+        risk_penalty: The cost of a certain deadline miss, in the same unit.
     """
 
     budget_penalty: float = 0.5
     risk_penalty: float = 10.0
-    max_queue_wait_ms: int = 10_000
 
 
 DEFAULT_WEIGHTS = RouterWeights()

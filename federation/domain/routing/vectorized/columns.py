@@ -29,7 +29,6 @@ _BY_ROW = (
     "inflight",
     "place",
     "saturation",
-    "reclaim_risk",
 )
 _FREE = ("nodes", "free_cpu", "free_memory", "free_disk")
 _SIZES = ("max_cpu", "max_memory", "max_disk", "max_devices", "device_memory", "unified_memory")
@@ -63,7 +62,7 @@ class Columns:
         self.summary_ns = np.zeros(rows, np.int64)
         self.health = np.zeros(rows)
         # One column for tasks without devices, and one for tasks with devices.
-        self.saturation, self.reclaim_risk = np.zeros((rows, 2)), np.zeros((rows, 2))
+        self.saturation = np.zeros((rows, 2))
         self.inflight = np.zeros(rows)
         self.place = np.zeros(rows, np.int64)
         self.kind: Ints = np.zeros((rows, slots), np.int64)
@@ -158,9 +157,7 @@ class Columns:
         self.health[row] = summary.health if summary is not None else 0.0
         self.inflight[row] = member.inflight
         for column_index, devices in enumerate((False, True)):
-            pressure = member.pressure(devices=devices)
-            self.saturation[row, column_index] = pressure.saturation
-            self.reclaim_risk[row, column_index] = pressure.reclaim_risk
+            self.saturation[row, column_index] = member.pressure(devices=devices).saturation
         self.lending.pop(row, None)
         if summary is not None and summary.lending is not None:
             self.lending[row] = summary.lending

@@ -81,15 +81,8 @@ def test_only_region_takes_the_task_although_it_is_saturated(harness: CoreHarnes
 def test_task_does_not_starve_if_all_regions_are_saturated(harness: CoreHarness) -> None:
     harness.connect("eu")
     harness.connect("us")
-    task = harness.submit()
-    assert not _round(harness, 0.001, "eu", "us")
-    assert SATURATED in present(harness.wait_of(task)).detail
-    placed = []
-    for _ in range(250):
-        harness.send_summary("eu")
-        harness.send_summary("us")
-        placed += _round(harness, 0.05, "eu", "us")
-    assert len(placed) == 1
+    harness.submit()
+    assert len(_round(harness, 0.001, "eu", "us")) == 1
 
 
 def test_region_gains_nothing_by_overstating_its_devices() -> None:

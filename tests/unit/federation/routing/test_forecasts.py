@@ -1,13 +1,12 @@
-"""A region's forecast lowers its weight and raises the risk of tasks that cannot be interrupted."""
+"""A region's forecast lowers its weight and raises the work that a task expects to lose."""
 
 import math
 
 import pytest
 
-from intertie.base.values import changed
 from intertie.model.federation_session import OfferRequest
 from intertie.model.forecast import Pressure
-from intertie.model.spec import Accelerators, Resources, TaskSpec, Tolerance
+from intertie.model.spec import Accelerators, Resources, TaskSpec
 from tests.support.federation import CoreHarness, make_gpu_class, make_spec, messages
 
 GPU = make_spec(resources=Resources(accelerators=Accelerators(count=1)))
@@ -47,15 +46,13 @@ def test_a_forecast_can_only_lower_the_weight_for_its_resource(
     assert weights(two, make_spec()) == for_cpu
 
 
-def test_only_tasks_that_cannot_be_interrupted_avoid_a_reclaim_risk(two: CoreHarness) -> None:
-    assert weights(two, GPU).keys() == {"busy", "calm"}
+def test_a_reclaim_risk_counts_as_lost_work(two: CoreHarness) -> None:
     report(two, device_pressure=Pressure(reclaim_risk=0.4))
-    assert weights(two, GPU).keys() == {"calm"}
-    for spec in (changed(GPU, tolerance=Tolerance(interruptible=True)), make_spec()):
-        assert weights(two, spec).keys() == {"busy", "calm"}
-    router = two.core.router
-    busy, calm = router.verdicts(router.classes.of(GPU), two.clock.now())
-    assert busy.factor("lost") == pytest.approx(0.4 + 0.6 * calm.factor("lost"))
+    task = two.submit(GPU)
+    for region, request in messages(two.advance(0.001), OfferRequest):
+        two.offer(request, region)
+    assert two.task(task).region == "calm"
+    busy, _ = two.core.router.verdicts(two.core.router.classes.of(GPU), two.clock.now())
     assert "40% risk that the owner reclaims" in busy.forecast
 
 

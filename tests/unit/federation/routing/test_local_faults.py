@@ -203,7 +203,7 @@ def test_all_avoid_a_region_for_a_while_once_it_has_refused_two_projects(two: Co
         (Router, "start_times"),
         (Router, "candidate_set"),
         (Router, "variants_to_ask"),
-        (Router, "rate_offer"),
+        (Router, "scorer"),
         (ReservationLedger, "shortfall"),
     ],
 )

@@ -7,7 +7,7 @@ import pytest
 from federation.domain.effects import SendAssignment
 from federation.domain.events import PlanTask
 from federation.domain.routing.decisions import DECISION, replay_differences
-from federation.domain.routing.history import HistoryRecord, RunHistory, beta_quantile
+from federation.domain.routing.history import HistoryRecord, RunHistory
 from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
 from federation.domain.routing.offers import MAX_OUTSTANDING_OFFERS
 from federation.domain.routing.prices import Prices
@@ -37,7 +37,6 @@ from intertie.model.spec import (
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import Plan, Run
 from intertie.model.token import Epoch, Token
-from intertie.rules.scheduling.settings import RouterWeights
 from serverlib.runtime.effects import Fail, Reply, Write
 from tests.support.federation import (
     CoreHarness,
@@ -176,8 +175,8 @@ def test_cost_objective_chooses_cheapest_region(harness: CoreHarness) -> None:
     harness.core.router.prices = Prices(prices("p1", 5), {"west": prices("p2", 1)})
     for _ in range(5):
         task = harness.submit(make_spec(objective=Objective.COST))
-        ((region, request),) = offer_requests(harness, 0.001)
-        harness.offer(request, region)
+        for region, request in offer_requests(harness, 0.001):
+            harness.offer(request, region)
         assert harness.task(task).region == "west"
     sent = all_of(harness.effects, SendAssignment)
     assert b'"price_version":"p2"' in sent[-1].grant.replace(b" ", b"")
@@ -294,7 +293,7 @@ def test_stored_decision_replays_identically(harness: CoreHarness) -> None:
     assert (row.key, row.shard) == (present(run).decision, 1)
     decision = row.value
     assert isinstance(decision, Decision)
-    assert len(decision.sampled) == 2
+    assert len(decision.sampled) == 3
     assert len(decision.candidates) == 3
     assert replay_differences(decision) == ()
     reported = harness.core.explainer.explain_decision(harness.task(task), decision)
@@ -329,21 +328,6 @@ def test_replay_detects_tampered_decision(harness: CoreHarness, change: str) -> 
     assert any(replay_differences(one) for one in tampered)
 
 
-def test_decision_is_replayed_with_the_penalties_of_its_time(harness: CoreHarness) -> None:
-    harness.core.router.weights = RouterWeights(risk_penalty=1.0)
-    harness.connect("eu")
-    harness.submit()
-    ((region, request),) = offer_requests(harness, 0.001)
-    harness.offer(request, region)
-    (decision,) = [w.value for w in all_of(harness.effects, Write) if w.kind == DECISION]
-    assert isinstance(decision, Decision)
-    fast = changed(decision.offer_parts[0], expected_ms=1, failure_probability=0.5)
-    safe = changed(fast, expected_ms=decision.work_ms, failure_probability=0.0, assigned_units=0)
-    decision = changed(decision, offer_parts=(fast, safe))
-    assert not replay_differences(decision)
-    assert replay_differences(changed(decision, risk_penalty=10.0))
-
-
 def test_reliability_ignores_user_errors(
     harness: CoreHarness,
 ) -> None:
@@ -360,12 +344,12 @@ def test_reliability_ignores_user_errors(
         )
         for _ in range(5):
             history.record_run(run, kind=Kind.TRAINING, now_ms=61_000)
-        return history.reliability("eu", Kind.TRAINING, 61_000).low
+        return history.reliability("eu", Kind.TRAINING, 61_000).share
 
     good = seen(RunHistory(), Outcome.SUCCEEDED, None)
     bad = seen(RunHistory(), Outcome.FAILED, FailureClass.HARDWARE)
     users = seen(RunHistory(), Outcome.FAILED, FailureClass.USER)
-    assert bad < users == beta_quantile(1, 1) < good
+    assert bad < users == 0.5 < good
 
 
 def test_history_halves_in_seven_days() -> None:
@@ -375,8 +359,10 @@ def test_history_halves_in_seven_days() -> None:
     assert (aged.good, aged.bad) == (4.0, 2.0)
     history = RunHistory()
     history.load(changed(record, hours=1_000.0))
-    rate = [history.reliability("eu", Kind.GENERIC, weeks * week_ms).rate for weeks in (0, 1, 60)]
-    assert rate[1] == pytest.approx((2.7e-4 * 720 + 2) / (720 + 500)), "failures and hours alike"
+    rate = [
+        history.reliability("eu", Kind.GENERIC, weeks * week_ms).rate(10) for weeks in (0, 1, 60)
+    ]
+    assert rate[1] == pytest.approx((2.7e-4 * 72 + 2) / (72 + 500)), "failures and hours alike"
     assert rate[2] == pytest.approx(2.7e-4), "only the prior remains"
 
 
@@ -468,7 +454,7 @@ def test_estimated_latency_check_names_allow_estimated(harness: CoreHarness) -> 
 def test_plan_lists_assumptions(harness: CoreHarness) -> None:
     harness.connect()
     (verdict,) = plan(harness, make_spec()).verdicts
-    assert "duration 10 min" in verdict.assumed
+    assert "duration 8 h" in verdict.assumed
     assert any(factor.name == "success" and factor.assumed for factor in verdict.weights)
     reported = make_spec(estimate=Estimate(duration=60_000), residency=Residency(within=("DE",)))
     (verdict,) = plan(harness, reported).verdicts

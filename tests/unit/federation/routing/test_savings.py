@@ -9,6 +9,7 @@ from federation.config import TimingSection
 from federation.domain.effects import SendAssignment
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.savings_moves import seeks_savings
+from federation.domain.routing.score import assumed_offer
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.formats.specfile import spec_from_dict
@@ -186,7 +187,8 @@ def test_stale_or_absurd_data_attracts_nothing(grams: float, until_ms: int) -> N
     assert not two.run(40)
     router, now = two.harness.core.router, two.harness.clock.now()
     group = router.classes.of(spec_from_dict(SPEC))
-    assert router.sample(group, now, preferred=True).regions == ("east",)
+    offers = [(region, assumed_offer(0)) for region in ("west", "east")]
+    assert router.scorer(group, router.facts(now)).rank(offers)[0].region == "east"
     assert router.verdicts(group, now)[1].grid_problem.startswith("grid data unknown")
 
 
@@ -227,7 +229,7 @@ def test_a_workspace_never_moves() -> None:
 def test_a_new_task_tries_other_regions_before_it_preempts_in_the_greenest() -> None:
     harness = TwoRegions(count=0).harness
     harness.submit(spec_from_dict(SPEC))
-    ((region, request),) = messages(harness.advance(0.001), OfferRequest)
-    effects = harness.offer(request, region, units_now=0, expected_wait_ms=5_000, preempts=1)
-    assert not all_of(effects, SendAssignment)
-    assert "east" in dict(messages(harness.advance(0.001), OfferRequest))
+    request = dict(messages(harness.advance(0.001), OfferRequest))["west"]
+    harness.offer(request, "west", units_now=0, expected_wait_ms=5_000, preempts=1)
+    (assignment,) = all_of(harness.offer(request, "east"), SendAssignment)
+    assert assignment.task.region == "east"

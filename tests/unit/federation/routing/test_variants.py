@@ -115,15 +115,14 @@ def test_region_cannot_offer_a_variant_that_the_budget_excludes(priced: CoreHarn
     assert not priced.task(submitted).runs
 
 
-def test_only_region_with_the_fast_variant_is_asked_first(priced: CoreHarness) -> None:
+def test_among_many_regions_the_one_with_the_fast_variant_is_asked(priced: CoreHarness) -> None:
     for number in range(9):
         priced.connect(f"west-{number}", classes=(H100,))
     priced.connect("east", classes=(ASCEND,))
     priced.submit(task())
-    region, request = next_request(priced)
-    assert region == "east"
-    effects = priced.offer(request, region, variant=0, units_now=0, expected_wait_ms=9_000_000)
-    assert len(messages(effects + priced.advance(0.01), OfferRequest)) > 1
+    requests = dict(messages(priced.advance(0.001), OfferRequest))
+    assert "east" in requests
+    assert len(requests) <= 5
 
 
 def test_plan_quotes_the_offered_variant_and_names_an_impossible_one(priced: CoreHarness) -> None:

@@ -6,6 +6,7 @@ import pytest
 
 from federation.domain.events import ShareTask
 from federation.domain.routing.latency import KnownLatencies, Measured
+from federation.domain.routing.score import assumed_offer
 from federation.domain.tasks.link_controller import END_GRACE_S, MAX_ABSENCE_S, REVIEW_S
 from intertie.billing.metering.intervals import split_run_time
 from intertie.errors import CallerError
@@ -162,9 +163,12 @@ def test_a_reclaimed_worker_does_not_wait_for_a_safer_region(fleet: ThreeRegions
     fleet.end(worker, Outcome.RECLAIMED, region="cn", started_ms=1)
     fleet.route()
     router = fleet.core.router
-    for spec, deferred in ((make_spec(), 1), (worker_of(hub), 0)):
-        sample = router.sample(router.classes.of(spec, (), PROJECT), fleet.clock.now())
-        assert sample.deferred == deferred
+    offers = [("cn", assumed_offer(0)), ("fr", assumed_offer(0, wait_ms=20 * 60_000))]
+    for spec, region in ((make_spec(), "fr"), (worker_of(hub), "cn")):
+        scorer = router.scorer(
+            router.classes.of(spec, (), PROJECT), router.facts(fleet.clock.now())
+        )
+        assert scorer.rank(offers)[0].region == region
 
 
 def test_the_round_trip_limit_holds_when_the_hub_moves(fleet: ThreeRegions) -> None:

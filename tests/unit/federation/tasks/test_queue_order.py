@@ -200,7 +200,7 @@ def test_first_task_queues_in_a_region_and_moves_when_another_is_free() -> None:
 def test_the_wait_in_a_safe_region_counts_towards_accepting_a_risky_one() -> None:
     harness = CoreHarness()
     regions = Regions(harness, {"eu": 0, "us": 1}, queues=True)
-    for region, bad in (("eu", 0), ("us", 100)):
+    for region, bad in (("eu", 0), ("us", 5)):
         key, now_ms = f"keeps/{region}/{Kind.GENERIC}", harness.clock.now().utc_ms
         record = HistoryRecord(key=key, at_ms=now_ms, good=100, bad=bad, hours=10.0)
         harness.core.router.history.load(record)
@@ -240,7 +240,7 @@ def test_a_run_moves_to_a_short_wait_only_from_a_much_longer_one() -> None:
     task = harness.submit()
     regions.run(2)
     _announce_start(harness, task, 5_000)
-    regions.run(90)
+    regions.run(12)
     assert not messages(harness.effects, CancelRun)
 
     _announce_start(harness, task, 600_000)

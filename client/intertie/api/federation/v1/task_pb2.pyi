@@ -422,7 +422,7 @@ class TaskEvent(_message.Message):
     def __init__(self, task: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., before: _Optional[_Union[_states_pb2.TaskState, str]] = ..., after: _Optional[_Union[_states_pb2.TaskState, str]] = ..., reason: _Optional[str] = ..., actor: _Optional[str] = ..., run: _Optional[int] = ..., message: _Optional[str] = ..., run_state: _Optional[_Union[_states_pb2.RunState, str]] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ...) -> None: ...
 
 class Plan(_message.Message):
-    __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "changed_inputs", "refusal", "progress", "placement_reasons", "warnings", "copies", "callers", "moves", "on_disconnect", "sizes", "move_pause")
+    __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "changed_inputs", "refusal", "progress", "placement_reasons", "warnings", "copies", "callers", "moves", "on_disconnect", "sizes", "move_pause", "conclusion")
     VERDICTS_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
     REMEDY_FIELD_NUMBER: _ClassVar[int]
@@ -441,6 +441,7 @@ class Plan(_message.Message):
     ON_DISCONNECT_FIELD_NUMBER: _ClassVar[int]
     SIZES_FIELD_NUMBER: _ClassVar[int]
     MOVE_PAUSE_FIELD_NUMBER: _ClassVar[int]
+    CONCLUSION_FIELD_NUMBER: _ClassVar[int]
     verdicts: _containers.RepeatedCompositeFieldContainer[Verdict]
     chosen: str
     remedy: str
@@ -459,7 +460,8 @@ class Plan(_message.Message):
     on_disconnect: str
     sizes: _containers.RepeatedScalarFieldContainer[str]
     move_pause: str
-    def __init__(self, verdicts: _Optional[_Iterable[_Union[Verdict, _Mapping]]] = ..., chosen: _Optional[str] = ..., remedy: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., differences: _Optional[_Iterable[str]] = ..., changed_inputs: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., progress: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., copies: _Optional[str] = ..., callers: _Optional[str] = ..., moves: _Optional[_Iterable[str]] = ..., on_disconnect: _Optional[str] = ..., sizes: _Optional[_Iterable[str]] = ..., move_pause: _Optional[str] = ...) -> None: ...
+    conclusion: str
+    def __init__(self, verdicts: _Optional[_Iterable[_Union[Verdict, _Mapping]]] = ..., chosen: _Optional[str] = ..., remedy: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., differences: _Optional[_Iterable[str]] = ..., changed_inputs: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., progress: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., copies: _Optional[str] = ..., callers: _Optional[str] = ..., moves: _Optional[_Iterable[str]] = ..., on_disconnect: _Optional[str] = ..., sizes: _Optional[_Iterable[str]] = ..., move_pause: _Optional[str] = ..., conclusion: _Optional[str] = ...) -> None: ...
 
 class Decision(_message.Message):
     __slots__ = ("id", "event_time", "seed", "count", "objective", "work", "inputs", "candidates", "sampled", "offer_parts", "units", "budget_penalty", "risk_penalty")
@@ -504,7 +506,7 @@ class Candidate(_message.Message):
     def __init__(self, region: _Optional[str] = ..., weight: _Optional[float] = ..., incarnation: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class OfferPart(_message.Message):
-    __slots__ = ("region", "units", "wait", "expected", "success", "deadline_miss_probability", "cost_nanos", "over_budget_nanos", "assigned_units", "failure_probability", "preempts", "saturated", "carbon_g_per_kw", "saturation")
+    __slots__ = ("region", "units", "wait", "expected", "success", "deadline_miss_probability", "cost_nanos", "over_budget_nanos", "assigned_units", "failure_probability", "preempts", "saturated", "carbon_g_per_kw", "saturation", "variant", "score", "interval_ms", "rtt_ms", "is_home", "is_preferred", "has_checkpoint", "is_speed_guessed")
     REGION_FIELD_NUMBER: _ClassVar[int]
     UNITS_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
@@ -519,6 +521,14 @@ class OfferPart(_message.Message):
     SATURATED_FIELD_NUMBER: _ClassVar[int]
     CARBON_G_PER_KW_FIELD_NUMBER: _ClassVar[int]
     SATURATION_FIELD_NUMBER: _ClassVar[int]
+    VARIANT_FIELD_NUMBER: _ClassVar[int]
+    SCORE_FIELD_NUMBER: _ClassVar[int]
+    INTERVAL_MS_FIELD_NUMBER: _ClassVar[int]
+    RTT_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_HOME_FIELD_NUMBER: _ClassVar[int]
+    IS_PREFERRED_FIELD_NUMBER: _ClassVar[int]
+    HAS_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
+    IS_SPEED_GUESSED_FIELD_NUMBER: _ClassVar[int]
     region: str
     units: int
     wait: _duration_pb2.Duration
@@ -533,10 +543,18 @@ class OfferPart(_message.Message):
     saturated: bool
     carbon_g_per_kw: float
     saturation: float
-    def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., deadline_miss_probability: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_budget_nanos: _Optional[int] = ..., assigned_units: _Optional[int] = ..., failure_probability: _Optional[float] = ..., preempts: bool = ..., saturated: bool = ..., carbon_g_per_kw: _Optional[float] = ..., saturation: _Optional[float] = ...) -> None: ...
+    variant: int
+    score: Score
+    interval_ms: int
+    rtt_ms: float
+    is_home: bool
+    is_preferred: bool
+    has_checkpoint: bool
+    is_speed_guessed: bool
+    def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., deadline_miss_probability: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_budget_nanos: _Optional[int] = ..., assigned_units: _Optional[int] = ..., failure_probability: _Optional[float] = ..., preempts: bool = ..., saturated: bool = ..., carbon_g_per_kw: _Optional[float] = ..., saturation: _Optional[float] = ..., variant: _Optional[int] = ..., score: _Optional[_Union[Score, _Mapping]] = ..., interval_ms: _Optional[int] = ..., rtt_ms: _Optional[float] = ..., is_home: bool = ..., is_preferred: bool = ..., has_checkpoint: bool = ..., is_speed_guessed: bool = ...) -> None: ...
 
 class Verdict(_message.Message):
-    __slots__ = ("region", "feasible", "checks", "weights", "expected_wait_ms", "rtt_p95_ms", "units_now", "variant", "reason", "assumed", "per_hour", "cost", "success", "position", "preempts", "saturated", "grid_g_per_kwh", "forecast", "staging_allowance_ms", "staging_ms", "grid_problem", "variants", "is_duration_assumed")
+    __slots__ = ("region", "feasible", "checks", "weights", "expected_wait_ms", "rtt_p95_ms", "units_now", "variant", "reason", "assumed", "per_hour", "cost", "success", "position", "preempts", "saturated", "grid_g_per_kwh", "forecast", "staging_allowance_ms", "staging_ms", "grid_problem", "variants", "is_duration_assumed", "score")
     REGION_FIELD_NUMBER: _ClassVar[int]
     FEASIBLE_FIELD_NUMBER: _ClassVar[int]
     CHECKS_FIELD_NUMBER: _ClassVar[int]
@@ -560,6 +578,7 @@ class Verdict(_message.Message):
     GRID_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     VARIANTS_FIELD_NUMBER: _ClassVar[int]
     IS_DURATION_ASSUMED_FIELD_NUMBER: _ClassVar[int]
+    SCORE_FIELD_NUMBER: _ClassVar[int]
     region: str
     feasible: bool
     checks: _containers.RepeatedCompositeFieldContainer[Check]
@@ -583,7 +602,28 @@ class Verdict(_message.Message):
     grid_problem: str
     variants: _containers.RepeatedCompositeFieldContainer[VariantVerdict]
     is_duration_assumed: bool
-    def __init__(self, region: _Optional[str] = ..., feasible: bool = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., weights: _Optional[_Iterable[_Union[Weight, _Mapping]]] = ..., expected_wait_ms: _Optional[int] = ..., rtt_p95_ms: _Optional[float] = ..., units_now: _Optional[int] = ..., variant: _Optional[int] = ..., reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., assumed: _Optional[_Iterable[str]] = ..., per_hour: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., cost: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., success: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., grid_g_per_kwh: _Optional[float] = ..., forecast: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., staging_ms: _Optional[int] = ..., grid_problem: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[VariantVerdict, _Mapping]]] = ..., is_duration_assumed: bool = ...) -> None: ...
+    score: Score
+    def __init__(self, region: _Optional[str] = ..., feasible: bool = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., weights: _Optional[_Iterable[_Union[Weight, _Mapping]]] = ..., expected_wait_ms: _Optional[int] = ..., rtt_p95_ms: _Optional[float] = ..., units_now: _Optional[int] = ..., variant: _Optional[int] = ..., reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., assumed: _Optional[_Iterable[str]] = ..., per_hour: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., cost: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., success: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., grid_g_per_kwh: _Optional[float] = ..., forecast: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., staging_ms: _Optional[int] = ..., grid_problem: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[VariantVerdict, _Mapping]]] = ..., is_duration_assumed: bool = ..., score: _Optional[_Union[Score, _Mapping]] = ...) -> None: ...
+
+class Score(_message.Message):
+    __slots__ = ("wait_ms", "transfer_ms", "run_ms", "lost_ms", "destroyed_ms", "penalty_ms", "bonus_ms", "is_run_assumed")
+    WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    TRANSFER_MS_FIELD_NUMBER: _ClassVar[int]
+    RUN_MS_FIELD_NUMBER: _ClassVar[int]
+    LOST_MS_FIELD_NUMBER: _ClassVar[int]
+    DESTROYED_MS_FIELD_NUMBER: _ClassVar[int]
+    PENALTY_MS_FIELD_NUMBER: _ClassVar[int]
+    BONUS_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_RUN_ASSUMED_FIELD_NUMBER: _ClassVar[int]
+    wait_ms: int
+    transfer_ms: int
+    run_ms: int
+    lost_ms: int
+    destroyed_ms: int
+    penalty_ms: int
+    bonus_ms: int
+    is_run_assumed: bool
+    def __init__(self, wait_ms: _Optional[int] = ..., transfer_ms: _Optional[int] = ..., run_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., destroyed_ms: _Optional[int] = ..., penalty_ms: _Optional[int] = ..., bonus_ms: _Optional[int] = ..., is_run_assumed: bool = ...) -> None: ...
 
 class VariantVerdict(_message.Message):
     __slots__ = ("variant", "name", "nodes", "devices", "speed", "feasible", "reason", "units_now", "success", "cost")

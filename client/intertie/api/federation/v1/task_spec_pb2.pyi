@@ -36,6 +36,7 @@ class Objective(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     OBJECTIVE_TIME: _ClassVar[Objective]
     OBJECTIVE_COST: _ClassVar[Objective]
     OBJECTIVE_CARBON: _ClassVar[Objective]
+    OBJECTIVE_LATENCY: _ClassVar[Objective]
 
 class Isolation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -89,6 +90,7 @@ OBJECTIVE_SUCCESS: Objective
 OBJECTIVE_TIME: Objective
 OBJECTIVE_COST: Objective
 OBJECTIVE_CARBON: Objective
+OBJECTIVE_LATENCY: Objective
 ISOLATION_UNSPECIFIED: Isolation
 ISOLATION_HW: Isolation
 ISOLATION_SOFT: Isolation
