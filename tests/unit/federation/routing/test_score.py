@@ -8,6 +8,7 @@ from federation.domain.events import PlanTask, SetProjectHome
 from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.routing.prices import Prices
 from federation.domain.timing import Timing
+from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import IntertieError
 from intertie.model.federation_session import CancelRun, OfferRequest
@@ -47,7 +48,7 @@ def federation(**models: str) -> CoreHarness:
     harness = CoreHarness(timing=Timing(summary_max_age_ms=1_000 * HOUR_MS))
     for region, model in models.items():
         terms = LendingTerms(home_projects=(PROJECT,)) if region == "home" else None
-        harness.connect(region, classes=(make_gpu_class(model=model),), lending=terms)
+        harness.connect(region, classes=(changed(make_gpu_class(), model=model),), lending=terms)
     if "home" in models:
         harness.handle(SetProjectHome(correlation_id=2, id=PROJECT, home="home"))
     return harness
@@ -184,7 +185,7 @@ def test_only_the_tasks_far_back_in_a_queue_take_a_slow_device() -> None:
     harness = federation(home=V100, away="P100-PCIE-16GB")
     harness.send_summary(
         "home",
-        classes=(make_gpu_class(model=V100, nodes=1, max_devices=1),),
+        classes=(changed(make_gpu_class(), model=V100, nodes=1, max_devices=1),),
         lending=LendingTerms(home_projects=(PROJECT,)),
     )
     tasks = [harness.submit(job(10)) for _ in range(6)]
