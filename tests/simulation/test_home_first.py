@@ -86,10 +86,10 @@ def test_a_home_needs_both_sides() -> None:
 
 
 def test_a_colleague_takes_the_machine_back_unless_the_lender_has_waived_that() -> None:
-    tasks = (guest(DAY), ours(30, at=60))
-    assert starts(two_labs(*tasks))[1] == ("us", 60)
+    tasks = (guest(DAY), ours(30, at=20))
+    assert starts(two_labs(*tasks))[1] == ("us", 20)
     waived = two_labs(*tasks, protect_guests=True)
-    assert starts(waived)[1] == ("de", 60)
+    assert starts(waived)[1] == ("de", 20)
     assert runs(waived[0]) == [("us", 0, DAY, "SUCCEEDED")]
 
 
@@ -112,7 +112,9 @@ def test_the_guest_that_loses_least_is_stopped() -> None:
     old = task(DAY, changed(guaranteed, tolerance=Tolerance(interruptible=True)))
     saves = guest(DAY, 4, checkpoint=CheckpointSpec(interval=10 * MINUTE))
     young = guest(DAY, 4, at=240)
-    results = two_labs(old, saves, young, ours(90, at=305), ours(30, at=310), nodes=3)
+    results = two_labs(
+        old, saves, young, *[ours(90, at=at, placement=ONLY_US) for at in (305, 310)], nodes=3
+    )
     assert [runs(result)[0][2] for result in results[:3]] == [DAY, 305, 310]
 
 
@@ -156,10 +158,11 @@ def test_a_task_that_refuses_the_term_waits_for_a_safe_place() -> None:
 @pytest.mark.parametrize(("every", "losses"), [(120, 4), (13 * 60, 2)])
 def test_a_task_without_saves_stops_borrowing_after_large_losses(every: int, losses: int) -> None:
     owners = [task(5, at=every * n, project="theirs") for n in range(1, 7)]
-    bounded = two_labs(ours(5 * DAY), ours(DAY, at=1), *owners)[1]
+    full = ours(5 * DAY, estimate=Estimate(duration=5 * DAY * MINUTE))
+    bounded = two_labs(full, ours(DAY, at=1), *owners)[1]
     assert [run.region for run in bounded.runs] == ["de"] * losses + ["us"]
     willing = ours(DAY, at=1, tolerance=Tolerance(reclaimable=True))
-    assert [run.region for run in two_labs(ours(5 * DAY), willing, *owners)[1].runs] == ["de"] * 7
+    assert [run.region for run in two_labs(full, willing, *owners)[1].runs] == ["de"] * 7
 
 
 def test_the_router_learns_which_owner_takes_machines_back() -> None:

@@ -140,7 +140,7 @@ class RunHistory:
         ran_ms = run.ran_ms - run.billed_staging_ms  # Staging has its own estimate.
         if ran_ms > 0 and not run.at_home:
             self._add(f"lends/{run.region}", now_ms, not was_reclaimed(run), ran_ms / 3.6e6)
-        if not (good or counts_against(run)):
+        if was_reclaimed(run) or not (good or counts_against(run)):
             return
         self._add(f"keeps/{run.region}/{kind}", now_ms, good, ran_ms / 3.6e6)
 

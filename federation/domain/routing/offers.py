@@ -381,6 +381,8 @@ class OfferRounds:
             assigned[part.region] += filled[part]
             if _is_queue(part):
                 queued[part.region] += filled[part]
+            elif part.preempts and filled[part]:
+                break  # An offer preempts for only a few units. The next round follows at once.
         # 2. Otherwise tasks enter the queue of a region, where they can get a reservation.
         part = first_choice(ranked)
         if not starts_soon(part) and queue.blocked is None:

@@ -64,6 +64,10 @@ class RunTimes:
         means = self._means.get(kind.project, {})
         return next((means[key].mean_ms for key in _keys(kind) if key in means), DEFAULT_RUN_MS)
 
+    def has_runs(self, project: str) -> bool:
+        """Return whether the predictions for a project rest on any run."""
+        return project in self._means
+
     def of_project(self, project: str) -> tuple[MeanRunTime, ...]:
         """Return the means of a project, to store them."""
         return tuple(self._means.get(project, {}).values())

@@ -17,10 +17,13 @@ from regional.domain.scheduler.interface import ClusterState, PlaceRun, Reservat
 from regional.domain.scheduler.jobs import Job, RunningJob
 from regional.domain.scheduler.preemption import Preemption
 from regional.domain.scheduler.queue import JobClass
-from regional.domain.scheduler.run_times import DEFAULT_RUN_MS
 
 _MAX_COUNTED_SLOTS = 4_096
 _SLOTS_TTL_MS = 60_000
+_UNKNOWN_RUN_MS = 3_600_000
+"""A short guess would keep tasks waiting at their home while other regions are idle."""
+_WRONG_PREDICTION = 3
+"""A run that has lasted this many times as long as predicted is of unknown length."""
 
 
 class StartEstimate(Value, frozen=True):
@@ -94,7 +97,9 @@ class StartEstimator:
         if job.info.interactive and job.timeout_ms:
             return job.timeout_ms
         if job.is_preemptible or job.info.interactive:
-            return DEFAULT_RUN_MS if self._typical_ms is None else self._typical_ms
+            return _UNKNOWN_RUN_MS if self._typical_ms is None else self._typical_ms
+        if not state.queue.run_times.has_runs(job.project):
+            return _UNKNOWN_RUN_MS
         return state.queue.expected_ms(job)
 
     def _overdue_age_ms(self, state: ClusterState, reservation: Reservation) -> int:
@@ -122,10 +127,12 @@ class StartEstimator:
         Once it has exceeded its expected run time, it is expected to reach its limit, or else to
         run for as long again.
         """
-        end_ms = run.started_ms + _run_ms(run.job, self._predicted_ms(state, run.job))
-        if end_ms > state.now_ms and not run.stop_by_ms:
-            return end_ms
-        return run.end_by_ms or 2 * state.now_ms - run.started_ms
+        run_ms = _run_ms(run.job, self._predicted_ms(state, run.job))
+        age_ms = state.now_ms - run.started_ms
+        if age_ms < run_ms and not run.stop_by_ms:
+            return run.started_ms + run_ms
+        min_run_ms = _UNKNOWN_RUN_MS if age_ms > _WRONG_PREDICTION * run_ms else 0
+        return run.end_by_ms or run.started_ms + max(2 * age_ms, min_run_ms)
 
     def _count_slots(self, state: ClusterState, request: ResourceRequest) -> int:
         version = (len(state.capacity.nodes), state.now_ms // _SLOTS_TTL_MS)

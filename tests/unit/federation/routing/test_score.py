@@ -39,7 +39,7 @@ from tests.support.federation import (
 )
 
 GPU = Resources(accelerators=Accelerators(count=1))
-V100, H100, K80 = "V100-SXM2-16GB", "H100-SXM5-80GB", "K80"
+V100, H100, K80 = "V100-SXM2-16GB", "H100 80GB HBM3", "K80"
 OfferFields = dict[str, Any]
 
 
@@ -102,7 +102,7 @@ def test_a_task_waits_for_its_data_and_says_so() -> None:
     reason = "It waits for its home home, because a copy of its data to away would take 44 h."
     assert plan.conclusion == reason
 
-    answer(harness, 1, {"home": waits(120)})
+    answer(harness, 0.001, {"home": waits(120)})
     (task,) = harness.core.tasks.live.values()
     assert harness.core.explainer.explain(task, harness.clock.now()).conclusion == reason
 

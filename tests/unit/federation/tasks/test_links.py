@@ -160,7 +160,10 @@ def test_a_worker_gives_up_its_resources_while_its_hub_is_absent(fleet: ThreeReg
 def test_a_reclaimed_worker_does_not_wait_for_a_safer_region(fleet: ThreeRegions) -> None:
     hub = fleet.start(make_spec(), "eu")
     worker = fleet.start(worker_of(hub), "cn")
-    fleet.end(worker, Outcome.RECLAIMED, region="cn", started_ms=1)
+    started_ms = fleet.clock.now().utc_ms - 60_000
+    fleet.end(
+        worker, Outcome.RECLAIMED, region="cn", started_ms=started_ms, ended_ms=started_ms + 60_000
+    )
     fleet.route()
     router = fleet.core.router
     offers = [("cn", assumed_offer(0)), ("fr", assumed_offer(0, wait_ms=20 * 60_000))]

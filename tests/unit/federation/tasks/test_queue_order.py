@@ -199,7 +199,7 @@ def test_first_task_queues_in_a_region_and_moves_when_another_is_free() -> None:
 
 def test_the_wait_in_a_safe_region_counts_towards_accepting_a_risky_one() -> None:
     harness = CoreHarness()
-    regions = Regions(harness, {"eu": 0, "us": 1}, queues=True)
+    regions = Regions(harness, {"eu": 0, "us": 1}, True, {"eu": 60_000})
     for region, bad in (("eu", 0), ("us", 5)):
         key, now_ms = f"keeps/{region}/{Kind.GENERIC}", harness.clock.now().utc_ms
         record = HistoryRecord(key=key, at_ms=now_ms, good=100, bad=bad, hours=10.0)
@@ -209,7 +209,7 @@ def test_the_wait_in_a_safe_region_counts_towards_accepting_a_risky_one() -> Non
     assert harness.task(task).region == "eu"
     assert not messages(harness.effects, CancelRun)
 
-    regions.run(240)
+    regions.run(270)
     assert messages(harness.effects, CancelRun)
     harness.update(task, RunState.ENDED, "eu", outcome=Outcome.EVICTED, cause=Party.FEDERATION)
     regions.run(10)

@@ -454,12 +454,12 @@ def test_network_delay_does_not_reorder_the_queue(pool: Region) -> None:
 
 
 @pytest.mark.parametrize("interruptible", [False, True])
-def test_estimates_assume_ten_minutes_until_a_run_has_ended(
-    pool: Region, interruptible: bool
-) -> None:
+def test_estimates_assume_an_hour_until_a_run_has_ended(pool: Region, interruptible: bool) -> None:
     spec = job(8, interruptible=interruptible)
     running = start(pool, spec)
-    assert offer(pool, spec).expected_wait_ms == pytest.approx(10 * MINUTE, abs=1_000)
+    # An interruptible run can be preempted after its quantum and its grace period.
+    first_ms = 10 * MINUTE + 10_000 if interruptible else 60 * MINUTE
+    assert offer(pool, spec).expected_wait_ms == pytest.approx(first_ms, abs=1_000)
     pool.advance_ms(5_000)
     pool.report_ended("n1", running, boot_ms=5_000)
     start(pool, spec)
@@ -469,7 +469,18 @@ def test_estimates_assume_ten_minutes_until_a_run_has_ended(
 def test_estimates_ignore_the_run_times_of_other_projects(pool: Region) -> None:
     pool.report_ended("n1", start(pool, job(8), task=task_name(99).replace("vision", "speech")))
     start(pool, job(8))
-    assert offer(pool, job(8)).expected_wait_ms == pytest.approx(10 * MINUTE, abs=1_000)
+    assert offer(pool, job(8)).expected_wait_ms == pytest.approx(60 * MINUTE, abs=1_000)
+
+
+def test_a_run_far_beyond_its_prediction_is_of_unknown_length(pool: Region) -> None:
+    first = start(pool, job(8))
+    pool.advance_ms(5_000)
+    pool.report_ended("n1", first, boot_ms=5_000)
+    start(pool, job(8))
+    pool.advance_ms(10_000)
+    assert offer(pool, job(8)).expected_wait_ms == pytest.approx(10_000, abs=1_000)
+    pool.advance_ms(6_000)
+    assert offer(pool, job(8)).expected_wait_ms > 59 * MINUTE
 
 
 @pytest.mark.parametrize("interruptible", [False, True])
