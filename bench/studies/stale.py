@@ -32,7 +32,6 @@ import numpy as np
 from bench.datasets import DATA, describe_missing
 from bench.harness import Figure, Report, report
 from federation.domain.routing import ranking, sampling, weights
-from intertie.model.decision import OfferPart
 
 REGIONS, SLOTS, ROUTERS = 16, 16, 4
 LOAD = 0.9
@@ -211,14 +210,9 @@ class Study:
         self.after(self.rtts[router][best] / 2, lambda: self.assigned(best, arrived, held=held))
 
     def is_wait_acceptable(self, offers: dict[int, tuple[bool, int]]) -> bool:
-        """Return whether the production router would accept a place in one of these queues."""
-        lots = []
-        for _, ahead in offers.values():
-            wait_ms = round((1.0 + max(0, ahead) / SLOTS) * SERVICE_S * 1000)
-            lots.append(
-                OfferPart(region="", units=1, wait_ms=wait_ms, expected_ms=wait_ms, success=1.0)
-            )
-        return bool(ranking.drop_long_waits(lots, len(offers)))
+        """Return whether one of these queues is short enough to enter at once."""
+        ahead = min(ahead for _, ahead in offers.values())
+        return (1.0 + max(0, ahead) / SLOTS) * SERVICE_S * 1000 <= ranking.REROUTE_MS
 
     def release(self, region: int) -> None:
         """Release a held slot."""
