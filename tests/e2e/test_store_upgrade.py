@@ -144,8 +144,12 @@ def stored_rows(federation: MixedFederation, name: str) -> dict[tuple[str, str],
 def stored_specs(federation: MixedFederation) -> dict[str, bytes]:
     """Return the bytes of each finished task's spec."""
     rows = stored_rows(federation, "federation").items()
-    decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-    return {key: bytes(decode(row).get("spec", b"")) for (kind, key), row in rows if kind == "done"}
+    tasks: dict[str, dict[str, msgspec.Raw]] = {
+        key: msgspec.json.decode(row, type=dict[str, msgspec.Raw])
+        for (kind, key), row in rows
+        if kind == "done"
+    }
+    return {key: bytes(task.get("spec", b"")) for key, task in tasks.items()}
 
 
 def failed_start(
