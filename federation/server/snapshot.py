@@ -1,6 +1,7 @@
 """Capture the federation for a rehearsal (docs/operate/twin.md#snapshots)."""
 
 import asyncio
+import math
 from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -137,7 +138,7 @@ class FederationSnapshots:
             tariff="" if tariff == NO_PRICES else canonical.encode(tariff.to_fields()).decode(),
             is_active=is_up and record.state is RegionState.ACTIVE,
             start_delay_ms=max(0, min(profile.start_delay_ms, MAX_DURATION_MS)),
-            failures_per_hour=reliability.rate,
+            failures_per_hour=reliability.rate(run_hours=math.inf),
             rtt_ms={at: rtt.p95_ms for at in origins if (rtt := latencies.p95(at, name))},
             bandwidth=latencies.bandwidth(name) or 0.0,
             grid_g_per_kwh=point.factor if point else None,
