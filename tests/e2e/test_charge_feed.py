@@ -95,7 +95,7 @@ class Workload:
             is_booked = found and max(booked, default=0) >= int(found[-1]["sequence"])
             return [each["data"] for each in found] if is_booked else []
 
-        return eventually_sync(find, within_s=90, what=f"an entry of kind {kind}")
+        return eventually_sync(find, within_s=40, what=f"an entry of kind {kind}")
 
     def start(self, name: str) -> str:
         (self.home / "task.yaml").write_text(TASK.format(name=name))
@@ -119,8 +119,12 @@ def _lose_two_runs(work: Workload) -> dict[str, Any]:
     work.cli("dev", "pool", "give-back", reclaim["name"].rpartition("/")[2])
     failed = work.start("failed")
     inject(work.cluster.layout.root, "agent-1", "xid", "79", device=0)
+    eventually_sync(
+        lambda: "HARDWARE" in work.cli("dev", "task", "show", failed, "-o", "json"),
+        what="the failure",
+    )
+    work.cli("dev", "task", "cancel", failed)  # The region retries, and credits at the end.
     work.entries("credit", failed)
-    work.cli("dev", "task", "cancel", failed)
     return next(each for each in work.entries("usage", failed) if "device" in each["SkuId"])
 
 

@@ -1,16 +1,24 @@
 """`intertie bill feed`: copy the charge feed as CloudEvents in JSON Lines."""
 
+import asyncio
 from contextlib import aclosing
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import open_client, run
+from intertie.cli.clients import call_api, open_client
 from intertie.cli.printing import print_notice, print_status, should_show_progress, write_log
+from intertie.errors import IntertieError
 from intertie.identity.files import write_private
+from intertie.sdk.connection import is_retryable
+from intertie.sdk.metering.client import MeteringClient
 from intertie.sdk.metering.feed import FeedCopy, open_feed_copy
 from intertie.sdk.metering.grants import KEYS, read_keys
+from intertie.sdk.metering.successions import update_successions
+
+_RETRY_PAUSE_S = 1.0
 
 
 def feed(
@@ -45,33 +53,65 @@ def feed(
 
     Example: intertie bill feed --cursor feed.cursor --out feed.jsonl --follow
     """
-    keys_file = grant_keys or cursor.parent / KEYS
-
-    async def read(copy: FeedCopy) -> None:
-        async with open_client(ctx) as client:
-            if grant_keys is None and not keys_file.exists():
-                write_private(keys_file, await client.metering.grant_keys())
-                print_notice(
-                    f"notice: {keys_file} came from the federation; verify its fingerprints "
-                    "independently."
-                )
-            keys = read_keys(keys_file)
-            pages = client.metering.feed(
-                copy.progress.cursor,
-                payer=payer,
-                region=region,
-                follow=follow,
-                skip_expired=skip_expired,
-            )
-            async with aclosing(pages):
-                async for envelope, position in pages:
-                    if voided := copy.add(envelope, position, keys, skip_expired=skip_expired):
-                        print_notice(
-                            f"warning: a restore of the federation has voided entries {voided[0]} "
-                            f"to {voided[-1]}; remove them from your books."
-                        )
-                    if out is not None and should_show_progress():
-                        print_status(f"{out}: entry {copy.progress.sequence}")
-
+    reader = _Reader(
+        keys_file=grant_keys or cursor.parent / KEYS,
+        may_pin=grant_keys is None,
+        payer=payer,
+        region=region,
+        follow=follow,
+        skip_expired=skip_expired,
+        shows_progress=out is not None and should_show_progress(),
+    )
     with open_feed_copy(cursor, out or write_log) as copy:
-        run(read(copy))
+        call_api(open_client(ctx), lambda client: reader.run(client.metering, copy))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Reader:
+    """The options of the command. With `may_pin`, a missing `keys_file` is downloaded."""
+
+    keys_file: Path
+    may_pin: bool
+    payer: str
+    region: str
+    follow: bool
+    skip_expired: bool
+    shows_progress: bool
+
+    async def run(self, client: MeteringClient, copy: FeedCopy) -> None:
+        while True:
+            try:
+                return await self._read(client, copy)
+            except IntertieError as exc:
+                # The stream outlasts an outage by itself, but the calls for the keys do not.
+                if not self.follow or not is_retryable(exc):
+                    raise
+            await asyncio.sleep(_RETRY_PAUSE_S)
+
+    async def _read(self, client: MeteringClient, copy: FeedCopy) -> None:
+        if self.may_pin and not self.keys_file.exists():
+            write_private(self.keys_file, await client.grant_keys())
+            print_notice(
+                f"notice: {self.keys_file} came from the federation; verify its fingerprints "
+                "independently."
+            )
+        pinned = read_keys(self.keys_file)
+        pages = client.feed(
+            copy.progress.cursor,
+            payer=self.payer,
+            region=self.region,
+            follow=self.follow,
+            skip_expired=self.skip_expired,
+        )
+        async with aclosing(pages):
+            async for envelope, cursor in pages:
+                # A stream can last for months, so its key may be rotated or revoked meanwhile.
+                successions = await update_successions(client, self.keys_file.parent)
+                keys = successions.statement_keys(pinned)
+                if voided := copy.add(envelope, cursor, keys, skip_expired=self.skip_expired):
+                    print_notice(
+                        f"warning: a restore of the federation has voided entries {voided[0]} to "
+                        f"{voided[-1]}; remove them from your books."
+                    )
+                if self.shows_progress:
+                    print_status(f"entry {copy.progress.sequence}")

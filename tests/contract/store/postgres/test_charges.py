@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from federation.server.billing.feed.tables import FeedPosition, payer_feed
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.billing.charges import store as tables
 from intertie.billing.charges.closing import close_period
@@ -12,6 +13,7 @@ from intertie.billing.pricing.charges import ChargeKind
 from intertie.billing.pricing.invoice import CreditBearer, CreditOrder
 from intertie.model.disputes import Dispute, DisputeState
 from serverlib.store.charges import open_charge_store
+from tests.support.feed import assert_adds_up, read_feed, start_feed
 from tests.support.month import DAY_MS, Month
 
 
@@ -28,6 +30,7 @@ async def results(url: str) -> list[object]:
     )
     store = await open_charge_store(url)
     try:
+        feed = await start_feed(store, month.issuer)
         await month.rate(store, batch=2_000)
         await month.rater(store).recheck()
         with pytest.raises(StoreUnavailableError):
@@ -60,7 +63,13 @@ async def results(url: str) -> list[object]:
         charges = reverse_charges(order, [each async for each in store.charges(task_prefix=task)])
         restored = replace(month.issuer, restored_ms=lambda: month.start_ms)
         await issue_credit_note(store, await store.version(), restored, order, charges, 1)
+        events = await read_feed(feed, month.issuer)
+        assert_adds_up(events, [invoice async for invoice, _ in store.invoices()])
+        newest = await feed.tables.last_before(payer_feed("acme"), FeedPosition(0, 0, 2**60))
+        await feed.tables.expire(len(events))
+        assert await feed.tables.bounds(payer_feed("acme")) == (newest, newest and newest.sequence)
         return [
+            [event["data"] for event in events],
             await store.terms(month.period),
             [each async for each in store.disputes(task) if each.credit_note],
             [charge async for charge in store.charges(kinds=ChargeKind)],
