@@ -89,7 +89,8 @@ def is_issued_by(certificate: x509.Certificate, root: x509.Certificate) -> bool:
 def trusted_keys(database: duckdb.DuckDBPyConnection, channel: grpc.Channel) -> list[bytes]:
     """Return the pinned keys and their successors. Statements are kept, so none can be withheld."""
     response = MeteringServiceStub(channel).GetTrustFile(GetTrustFileRequest(), timeout=30)
-    for statement in response.successions:
+    # The other notes are about the keys of logs and witnesses.
+    for statement in (s for s in response.successions if "\ngrant+" in s or s.startswith("-")):
         read_succession(statement)
         database.execute("INSERT OR IGNORE INTO successions VALUES (?)", [statement])
     known = [read_succession(text) for (text,) in database.execute("FROM successions").fetchall()]
