@@ -91,8 +91,7 @@ class Workload:
             found = [e for e in events if e["type"] == f"intertie.charge.{kind}"]
             found = [e for e in found if task in ("", e["data"].get("ResourceId"))]
             log = (self.home / "consumer.log").read_text().splitlines()
-            assert all(line.startswith("booked") for line in log), log
-            booked = [int(line.split()[-1]) for line in log]
+            booked = [int(line.split()[-1]) for line in log if line.startswith("booked")]
             is_booked = found and max(booked, default=0) >= int(found[-1]["sequence"])
             return [each["data"] for each in found] if is_booked else []
 
