@@ -164,9 +164,11 @@ class SigningKeys:
             ]
             if added and len(before.accepted) + len(added) <= MAX_STATEMENTS:
                 _log.warning("a region knows signing keys that the store does not")
-                await self._save(
-                    Successions((*before.accepted, *added)), self.current, self.pending
-                )
+                after = Successions((*before.accepted, *added))
+                pending = self.pending
+                if pending is not None and not after.revoked.isdisjoint(pending.public):
+                    pending = None  # No region would ever accept it.
+                await self._save(after, self.current, pending)
 
     async def activate(self, regions: Callable[[], Iterable[str]]) -> None:
         """Start to use the pending keys if all regions have accepted them."""

@@ -9,6 +9,7 @@ from intertie.api.metering.v1 import key_service_pb2 as pb
 from intertie.api.metering.v1 import key_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import Now
 from intertie.base.logs import logger
+from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log.note import NoteKey
 from intertie.errors import Reason, error
@@ -97,7 +98,7 @@ class KeyServicer(pb_grpc.KeyServiceServicer):
         keys = self._keys
         if caller().role is not Role.ADMIN or not (keys.successions.texts or self._contradictions):
             return []
-        have = f"{keys.current.grant.key.fingerprint} signs"
+        have = f"the grant key is SHA256:{StatementKey(keys.current.grant.key.public).id}"
         passed = True
         if keys.pending is not None:
             have = f"the rotation waits for {', '.join(keys.waiting_for(self._members()))}"

@@ -216,6 +216,20 @@ def test_state_from_before_a_rotation_gives_no_key_a_second_successor(harness: J
     rotation = harness.json("admin", "rotate-keys", "--root", "fed/root")
     assert signing_key_ids(harness) == [key_id(rotation)]
     assert condition(harness)["passed"]
+    assert key_id(rotation) in condition(harness)["have"]
     run_task(harness)
     harness.cli("bill", "metering", "pull", "logs")
     verify(harness, "old.json")
+
+
+def test_state_from_before_a_revocation_drops_its_revoked_rotation(harness: JoinHarness) -> None:
+    harness.start_region_with_node()
+    join_offline_region(harness)
+    rotate = ("admin", "rotate-keys", "--timeout", "1s")
+    harness.cli(*rotate, expect=Exit.UNAVAILABLE)
+    restart(harness, save_to="backup")
+    harness.cli(*rotate, "--stolen", "--root", "fed/root", expect=Exit.UNAVAILABLE)
+    eventually_sync(lambda: condition(harness)["have"].endswith("waits for us"), what="eu")
+    restart(harness, restore_from="backup")
+    eventually_sync(lambda: "--stolen" in condition(harness)["have"], what="the revocation")
+    assert "--stolen" in harness.cli(*rotate, expect=Exit.CONFLICT).output
