@@ -71,7 +71,6 @@ from federation.server.task.filters import live_index_terms
 from federation.server.task.lists import decode_event
 from federation.server.task.payloads import rank_regions
 from federation.server.task.reader import TaskReader
-from intertie.api.metering.v1.key_service_pb2_grpc import add_KeyServiceServicer_to_server
 from intertie.base.codec import encode_body
 from intertie.base.interfaces import Clock, IdSource, Now, Store
 from intertie.base.logs import logger
@@ -360,7 +359,7 @@ class Application(BaseApplication):
             is_connected=lambda region: self._sessions.get(region) is not None,
             roots_pem=lambda: server.identity.current.trust_pem,
         )
-        add_KeyServiceServicer_to_server(self._key_service, server)
+        self._key_service.add_to(server)
 
     def _add_status(self, server: Server, deps: ServiceDeps, join_listener: JoinListener) -> None:
         config = self.config

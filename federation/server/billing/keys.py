@@ -16,6 +16,7 @@ from intertie.errors import Reason, error
 from intertie.identity.spiffe import Role
 from intertie.model.condition import Condition
 from serverlib.rpc.call import Context, caller
+from serverlib.rpc.server import Server
 
 ACTIVATION_INTERVAL_S = 5.0
 _MAX_REPORTED_KEYS = 16
@@ -48,6 +49,10 @@ class KeyServicer(pb_grpc.KeyServiceServicer):
         self._is_connected = is_connected
         self._roots_pem = roots_pem
         self._contradictions: dict[str, str] = {}
+
+    def add_to(self, server: Server) -> None:
+        """Add the service to a server before it starts."""
+        pb_grpc.add_KeyServiceServicer_to_server(self, server)
 
     async def GetSigningKeys(
         self, request: pb.GetSigningKeysRequest, context: Context

@@ -9,8 +9,9 @@ from intertie.billing.metering.log.merkle import EMPTY_ROOT
 from intertie.billing.metering.log.note import ED25519_COSIGNATURE, NoteKey, Signer, assemble
 from intertie.billing.metering.log.rotation import sign_rotation
 from intertie.billing.metering.log.trust import Trust, WitnessGroup, open_checkpoint
-from intertie.billing.metering.succession import Successions, certify_successor
+from intertie.billing.metering.succession import Successions
 from intertie.identity.authority import Authority, create_intermediate, create_root
+from intertie.sdk.metering.keys import certify_successor
 
 NOW = SystemClock().now()
 ROOT = create_root("intertie.example", NOW)

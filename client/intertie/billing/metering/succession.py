@@ -14,26 +14,22 @@ import json
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
 from typing import Self
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.errors import ErrorCode, MeteringError
 from intertie.billing.metering.log.note import ED25519_NOTE, NoteKey
 from intertie.billing.metering.log.rotation import open_rotation
 from intertie.billing.metering.log.trust import Trust
-from intertie.identity.authority import Authority, is_issued_by
 
 GRANT_KEY_NAME = "grant"
 """The name of the key for grants and statements, where a statement needs its vkey."""
-_SUCCEEDS = "intertie:succeeds:"
-_REVOKES = "intertie:revokes:"
-_NEVER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # RFC 5280, section 4.1.2.5
+SUCCEEDS_URI = "intertie:succeeds:"
+REVOKES_URI = "intertie:revokes:"
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,14 +52,14 @@ class Succession:
             certificate = x509.load_pem_x509_certificate(text.encode())
             names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
             uris = names.value.get_values_for_type(x509.UniformResourceIdentifier)
-            (old,) = _keys_in(uris, _SUCCEEDS)
+            (old,) = _keys_in(uris, SUCCEEDS_URI)
             public = certificate.public_key()
         except Exception:  # noqa: BLE001 - the errors of the X.509 parser share no other base class
             public = None
         if not isinstance(public, Ed25519PublicKey):
             raise MeteringError(ErrorCode.BAD_NOTE, "expected the certificate of a signing key")
         new = NoteKey(old.name, old.kind, public.public_bytes_raw())
-        return cls(old, new, frozenset(_keys_in(uris, _REVOKES)), text, certificate)
+        return cls(old, new, frozenset(_keys_in(uris, REVOKES_URI)), text, certificate)
 
     def is_authentic(self, roots_pem: bytes) -> bool:
         """Return whether it is a rotation, or was signed by a root itself.
@@ -76,7 +72,11 @@ class Succession:
             roots = x509.load_pem_x509_certificates(roots_pem)
         except ValueError:
             return False
-        return any(is_issued_by(self.certificate, root) for root in roots)
+        for root in roots:
+            with suppress(ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+                self.certificate.verify_directly_issued_by(root)
+                return True
+        return False
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,29 +181,6 @@ class Successions:
 def grant_note_key(key: StatementKey) -> NoteKey:
     """Return a key for grants and statements in the form that successions name."""
     return NoteKey(GRANT_KEY_NAME, ED25519_NOTE, key.public)
-
-
-def certify_successor(
-    root: Authority, old: NoteKey, new: NoteKey, revoked: Iterable[NoteKey], now_ms: int
-) -> str:
-    """Return a replacement in PEM. It is useless for TLS, and `now_ms` is only information."""
-    uris = [_SUCCEEDS + old.vkey, *(_REVOKES + key.vkey for key in revoked)]
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Intertie signing key")]))
-        .issuer_name(root.cert.subject)
-        .public_key(Ed25519PublicKey.from_public_bytes(new.public))
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(datetime.fromtimestamp(now_ms // 1000, UTC))
-        .not_valid_after(_NEVER)
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CODE_SIGNING]), critical=True)
-        .add_extension(
-            x509.SubjectAlternativeName(map(x509.UniformResourceIdentifier, uris)), critical=False
-        )
-        .sign(root.key, hashes.SHA256())
-    )
-    return certificate.public_bytes(serialization.Encoding.PEM).decode()
 
 
 def encode_statements(texts: Iterable[str]) -> bytes:

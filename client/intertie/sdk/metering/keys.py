@@ -1,14 +1,23 @@
 """Rotate the federation's signing keys (docs/operate/signing-keys.md)."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from intertie.api.metering.v1 import key_service_pb2 as pb
 from intertie.api.metering.v1.key_service_pb2_grpc import KeyServiceStub
 from intertie.base.clock import SystemClock
 from intertie.billing.metering.log.note import NoteKey
-from intertie.billing.metering.succession import certify_successor
+from intertie.billing.metering.succession import REVOKES_URI, SUCCEEDS_URI
 from intertie.identity.authority import Authority
 from intertie.sdk.connection import Connection
+
+_NEVER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # RFC 5280, section 4.1.2.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +79,29 @@ class SigningKeyClient:
             KeyServiceStub, "GetSigningKeys", request
         )
         return state
+
+
+def certify_successor(
+    root: Authority, old: NoteKey, new: NoteKey, revoked: Iterable[NoteKey], now_ms: int
+) -> str:
+    """Return a replacement in PEM. It is useless for TLS, and `now_ms` is only information."""
+    uris = [SUCCEEDS_URI + old.vkey, *(REVOKES_URI + key.vkey for key in revoked)]
+    certificate = (
+        x509.CertificateBuilder()
+        .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "Intertie signing key")]))
+        .issuer_name(root.cert.subject)
+        .public_key(Ed25519PublicKey.from_public_bytes(new.public))
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(datetime.fromtimestamp(now_ms // 1000, UTC))
+        .not_valid_after(_NEVER)
+        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CODE_SIGNING]), critical=True)
+        .add_extension(
+            x509.SubjectAlternativeName(map(x509.UniformResourceIdentifier, uris)), critical=False
+        )
+        .sign(root.key, hashes.SHA256())
+    )
+    return certificate.public_bytes(serialization.Encoding.PEM).decode()
 
 
 def _from_pb(state: pb.SigningKeys) -> KeyRotation:
