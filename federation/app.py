@@ -27,7 +27,6 @@ from federation.adapters.restore.etcd_monitor import EtcdMonitor
 from federation.adapters.restore.new_generation import finish_restore
 from federation.adapters.retention import RESEND_DELETIONS_S, make_sweepers, resend_deletions
 from federation.adapters.scaler_training import TRAINING_PAUSE_S, train_next
-from federation.adapters.signing_keys import SigningKeys
 from federation.config import RTT_MAX_AGE_MS, Config
 from federation.domain.bulkhead import origin_of, replacement_for
 from federation.domain.core import FederationCore
@@ -45,6 +44,7 @@ from federation.server.billing.metering.archiver import Archiver
 from federation.server.billing.metering.billing import RATING_INTERVAL_S, Billing
 from federation.server.billing.metering.grants import Grants
 from federation.server.billing.metering.logs import LogCatalog
+from federation.server.billing.signing_keys import SigningKeys
 from federation.server.blob_access import FederationBlobAccess
 from federation.server.catalog_reader import CatalogReader
 from federation.server.enrollment.context import EnrollmentContext, MemberAccess
@@ -336,7 +336,9 @@ class Application(BaseApplication):
         self._store = await asyncio.to_thread(open_store, config.store_url, shared=config.is_shared)
         keys = load_keys(config.keys, config.trust_domain, self._ids)
         await claim_store(self._store, keys.statements.key.public)
-        self._signing_keys = SigningKeys(self._store, keys, self._ids)
+        self._signing_keys = SigningKeys(
+            self._store, keys.first, keys.statements, keys.witness, keys.secrets, self._ids
+        )
         await self._signing_keys.load()
         return keys
 

@@ -16,42 +16,16 @@ import os
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from federation.domain.key_pair import KeyPair
 from intertie.base.interfaces import IdSource
 from intertie.billing.metering.dsse import StatementSigner
-from intertie.billing.metering.log.note import ED25519_COSIGNATURE, NoteKey, Signer
 from intertie.billing.metering.log.witness import WitnessKeys
-from intertie.billing.metering.succession import GRANT_KEY_NAME
 from intertie.identity.files import (
     FEDERATION_KEYS,
     load_or_create_secret,
     make_private_directory,
     write_private,
 )
-
-
-@dataclass(frozen=True, slots=True)
-class KeyPair:
-    """One generation of the grant key and the witness key, as their 32-byte Ed25519 seeds."""
-
-    trust_domain: str
-    grant_seed: bytes = field(repr=False)
-    witness_seed: bytes = field(repr=False)
-
-    @property
-    def grant(self) -> Signer:
-        """The grant key, in the form that signs its rotation."""
-        return Signer.from_seed(GRANT_KEY_NAME, self.grant_seed)
-
-    @property
-    def witness(self) -> Signer:
-        """The witness key."""
-        name = witness_name(self.trust_domain)
-        return Signer.from_seed(name, self.witness_seed, ED25519_COSIGNATURE)
-
-    @property
-    def public(self) -> tuple[NoteKey, NoteKey]:
-        """The public grant key and witness key."""
-        return self.grant.key, self.witness.key
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,11 +43,6 @@ class Keys:
         """Return the stable pseudonym that represents an identity in usage records."""
         digest = hmac.new(self.principals, identity.encode(), hashlib.sha256).hexdigest()
         return f"p-{digest[:24]}"
-
-
-def witness_name(trust_domain: str) -> str:
-    """Return the name of the federation's witness key."""
-    return f"{trust_domain}/witness"
 
 
 def load_keys(directory: Path, trust_domain: str, ids: IdSource) -> Keys:

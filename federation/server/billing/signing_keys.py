@@ -9,14 +9,15 @@ import asyncio
 import hmac
 from collections.abc import Callable, Iterable, Sequence
 
-from federation.adapters.keys import KeyPair, Keys
+from federation.domain.key_pair import KeyPair
 from intertie.base.codec import decoder, encode
 from intertie.base.interfaces import IdSource, Put, ShardCommit, Store
 from intertie.base.logs import logger
 from intertie.base.values import Value
-from intertie.billing.metering.dsse import StatementKey
+from intertie.billing.metering.dsse import StatementKey, StatementSigner
 from intertie.billing.metering.log.note import NoteKey
 from intertie.billing.metering.log.rotation import MAX_ROTATIONS, sign_rotation
+from intertie.billing.metering.log.witness import WitnessKeys
 from intertie.billing.metering.succession import Successions
 from intertie.errors import Reason, error, invalid
 from intertie.identity.sealing import seal, unseal
@@ -52,7 +53,9 @@ _decode = decoder(StoredSigningKeys)
 
 
 class SigningKeys:
-    """Owns the generations of the signing keys, and switches the signers of `keys` between them.
+    """Owns the generations of the signing keys, and switches the two signers between them.
+
+    `first` are the keys of `keys_dir`, and `secret` encrypts their successors.
 
     Attributes:
         successions: The published statements.
@@ -62,15 +65,25 @@ class SigningKeys:
         reports: The keys that each region has last reported as trusted to this leader.
     """
 
-    def __init__(self, store: Store, keys: Keys, ids: IdSource) -> None:
+    def __init__(
+        self,
+        store: Store,
+        first: KeyPair,
+        statements: StatementSigner,
+        witness: WitnessKeys,
+        secret: bytes,
+        ids: IdSource,
+    ) -> None:
         self._store = store
-        self._keys = keys
+        self._first = first
+        self._statements = statements
+        self._witness = witness
         self._ids = ids
-        self._sealing_key = hmac.digest(keys.secrets, b"signing keys", "sha256")
+        self._sealing_key = hmac.digest(secret, b"signing keys", "sha256")
         self._lock = asyncio.Lock()
         self._epoch = 0
         self.successions = Successions()
-        self.current = keys.first
+        self.current = first
         self.pending: KeyPair | None = None
         self.candidate = self._new_pair()
         self.reports: dict[str, frozenset[NoteKey]] = {}
@@ -81,7 +94,7 @@ class SigningKeys:
         body = await self._store.get(SIGNING_KEYS_SHARD, SIGNING_KEYS, _ROW)
         if body is not None:
             stored = _decode(body)
-            current = self._unseal(stored.current) or self._keys.first
+            current = self._unseal(stored.current) or self._first
             self._use(
                 Successions.restore(stored.successions), current, self._unseal(stored.pending)
             )
@@ -92,7 +105,7 @@ class SigningKeys:
 
     def known(self, name: str) -> set[NoteKey]:
         """Return every key of a name that the federation or a region knows."""
-        keys = set(self._keys.first.public).union(self.successions.revoked, *self.reports.values())
+        keys = set(self._first.public).union(self.successions.revoked, *self.reports.values())
         keys.update(each.new for each in self.successions.accepted)
         return {key for key in keys if key.name == name}
 
@@ -192,7 +205,7 @@ class SigningKeys:
         ]
 
     def _follow(self, successions: Successions) -> list[tuple[NoteKey, ...]]:
-        return [successions.follow([key]) for key in self._keys.first.public]
+        return [successions.follow([key]) for key in self._first.public]
 
     async def _save(
         self, successions: Successions, current: KeyPair, pending: KeyPair | None
@@ -215,12 +228,12 @@ class SigningKeys:
         signing = [pending, current] if pending and self.is_current_revoked else [current]
         grant_keys, witness_keys = self.chains()
         revoked = [key for key in successions.revoked if key.name == current.grant.key.name]
-        self._keys.statements.switch(
+        self._statements.switch(
             [pair.grant_seed for pair in signing],
             trusted=[StatementKey(key.public) for key in grant_keys],
             revoked=[StatementKey(key.public) for key in revoked],
         )
-        witness = self._keys.witness
+        witness = self._witness
         witness.signer = current.witness
         witness.trusted = witness_keys
         witness.replacement = signing[0].witness if successions.revoked else None
@@ -229,7 +242,7 @@ class SigningKeys:
         return self._pair_of(bytes.fromhex(self._ids.token_hex(2 * _SEED_BYTES)))
 
     def _pair_of(self, seeds: bytes) -> KeyPair:
-        return KeyPair(self._keys.first.trust_domain, seeds[:_SEED_BYTES], seeds[_SEED_BYTES:])
+        return KeyPair(self._first.trust_domain, seeds[:_SEED_BYTES], seeds[_SEED_BYTES:])
 
     def _seal(self, pair: KeyPair) -> str:
         return seal(self._sealing_key, pair.grant_seed + pair.witness_seed, SIGNING_KEYS).hex()
