@@ -111,6 +111,9 @@ class CheckpointReader:
 
     async def _report_loss(self, task: Task, stored: pb.StoredRun) -> None:
         kind = stored.lost_item or stored.repaired_item
+        if not kind:  # With `drops_last_disk`. A region cannot tell such a disk from a checkpoint.
+            is_disk = any(run.n == stored.run and run.last_disk for run in task.runs)
+            kind = ItemKind.LAST_DISK if is_disk else ItemKind.CHECKPOINT
         if kind not in list(ItemKind):
             raise invalid("runs.lost_item", f"{kind[:40]!r} is not one of {', '.join(ItemKind)}")
         loss = DataLost(
