@@ -30,6 +30,7 @@ from intertie.model.run_conditions import ConditionKind, ProgressStep, RunCondit
 from intertie.model.spec import FileRef
 from intertie.model.states import FailureClass, Outcome, RunState, WaitReason
 from intertie.model.task import CheckpointRef, OutputTree, StoredFile, Wait
+from intertie.model.task_logs import SPAN
 from serverlib.rpc.call import Context
 from serverlib.rpc.server import Server
 from serverlib.telemetry.registry import Metrics
@@ -163,7 +164,12 @@ class DishonestRegion(FakeRegion):
         name = request.checkpoint_blob or request.result_blob or request.stream
         start, data, final = self.read(name, request.offset)
         return ByteChunk(
-            id=request.id, data=data, offset=start, next_offset=start + len(data), final=final
+            id=request.id,
+            data=data,
+            index=SPAN.pack(0, len(data), 0) if data and name == request.stream else b"",
+            offset=start,
+            next_offset=start + len(data),
+            final=final,
         )
 
 
