@@ -8,7 +8,15 @@ import pytest
 from intertie.base.values import changed
 from intertie.model.lending import UNLIMITED, Hours, Lending, ProjectCap
 from intertie.model.project import Project
-from intertie.model.spec import CheckpointSpec, Estimate, Placement, Priority, RunSpec, Tolerance
+from intertie.model.spec import (
+    CheckpointSpec,
+    DataItem,
+    Estimate,
+    Placement,
+    Priority,
+    RunSpec,
+    Tolerance,
+)
 from intertie.rules.scheduling.snapshot import RegionSnapshot
 from regional.domain.scheduler.offers import Offers
 from serverlib.cli.lab import policies
@@ -68,6 +76,12 @@ def test_work_waits_for_its_home_only_briefly() -> None:
     where, minute = starts(two_labs(ours(DAY, estimate=estimate), ours(5, at=9)))[1]
     assert where == "de"
     assert minute <= 11
+
+
+def test_work_waits_for_a_long_run_that_has_just_exceeded_its_estimate() -> None:
+    blocker = ours(DAY + 30, estimate=Estimate(duration=DAY * MINUTE))
+    data = (DataItem(name="set", uri="s3://us/set", size=2 * 10**12, at=("us",)),)
+    assert starts(two_labs(blocker, ours(60, at=DAY + 10, data=data)))[1] == ("us", DAY + 30)
 
 
 @pytest.mark.parametrize("placement", [Placement(prefer=("de",)), Placement(never=("us",))])

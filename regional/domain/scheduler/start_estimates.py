@@ -124,13 +124,16 @@ class StartEstimator:
     def _end_ms(self, state: ClusterState, run: RunningJob) -> float:
         """Return when a job is expected to end.
 
-        Once it has exceeded its expected run time, it is expected to reach its limit, or else to
-        run for as long again.
+        A long job that has just exceeded its own estimate is probably near its end. Any other
+        overdue job is expected to reach its limit, or else to run for as long again.
         """
         run_ms = _run_ms(run.job, self._predicted_ms(state, run.job))
         age_ms = state.now_ms - run.started_ms
         if age_ms < run_ms and not run.stop_by_ms:
             return run.started_ms + run_ms
+        if run.job.estimate_ms and age_ms < _WRONG_PREDICTION * run_ms and not run.stop_by_ms:
+            end_ms = state.now_ms + min(age_ms, max(age_ms - run_ms, _UNKNOWN_RUN_MS))
+            return min(end_ms, run.end_by_ms or end_ms)
         min_run_ms = _UNKNOWN_RUN_MS if age_ms > _WRONG_PREDICTION * run_ms else 0
         return run.end_by_ms or run.started_ms + max(2 * age_ms, min_run_ms)
 
