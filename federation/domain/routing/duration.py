@@ -23,8 +23,8 @@ from intertie.model.units import HOUR_MS, format_estimate
 SPREAD_GANG_SLOWDOWN = 1.25
 """The assumed factor on the run time of a gang that does not get the topology that it prefers."""
 RESTART_MS = 30_000
-UNKNOWN_RUN_MS = 8 * HOUR_MS
-"""With a short assumed run, every difference in speed or risk would look like nothing."""
+UNKNOWN_RUN_MS = 16 * HOUR_MS
+"""About the mean job of `bench.sharing`. A shorter run would make a slow device look harmless."""
 MAX_LOST_RUNS = 4
 """Other parties feed the rates, so the lost work counts as at most this many run times."""
 _HEALTH_HOURS = 24
@@ -133,7 +133,7 @@ def estimate_time(
     transfer_ms, is_assumed = transfer_time(scheduling_class, member, facts)
     if is_assumed:
         assumed.append("bandwidth 1 Gbit/s")
-    speed, is_speed_guessed = speed_of(scheduling_class, node, facts)
+    speed, is_speed_guessed = speed_of(scheduling_class, node, facts, region)
     if is_speed_guessed:
         reference = scheduling_class.work.on or "its usual model"
         assumed.append(f"{speed:.2g} times the speed of {reference}, by compute units")

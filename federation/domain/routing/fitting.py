@@ -144,6 +144,8 @@ def _ranks_per_node(request: ResourceRequest, c: NodeClass) -> int:
 
 def first_fit(request: ResourceRequest, classes: Sequence[NodeClass]) -> NodeClass | None:
     """Return the first node class that fits a request, or None if too few nodes do."""
+    if request.nodes == 1 and is_simple(request):
+        return next((c for c in classes if c.nodes and fits(request, c)), None)
     fitting = [c for c in classes if fits(request, c)]
     if is_simple(request):
         nodes = sum(c.nodes for c in fitting)

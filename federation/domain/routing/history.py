@@ -113,12 +113,17 @@ class RunHistory:
         self._records: dict[str, HistoryRecord] = {}
         self._changed: set[str] = set()
         self._times: dict[str, tuple[tuple[int, int], LearnedTimes | None]] = {}
+        self._fetchers: dict[str, set[str]] = {}
+        """The projects that have a `fetches/` record, by REGION/SOURCE."""
         self.revision = 0
 
     def load(self, record: HistoryRecord) -> None:
         """Load a stored record."""
         assert record.good >= 0 <= record.bad, "counts cannot be negative"
         self._records[record.key] = record
+        if record.rates:
+            _, project, route = record.key.split("/", 2)
+            self._fetchers.setdefault(route, set()).add(project)
 
     def take_changed(self) -> dict[str, HistoryRecord | None]:
         """Return the records that have changed since the last call. An evicted one is None."""
@@ -174,10 +179,14 @@ class RunHistory:
         self._times.pop(key, None)
         if len(self._records) >= MAX_RECORDS:
             oldest = next(iter(self._records))
-            del self._records[oldest]
+            if self._records.pop(oldest).rates:
+                _, project, route = oldest.split("/", 2)
+                self._fetchers[route].remove(project)
+                if not self._fetchers[route]:
+                    del self._fetchers[route]
             self._changed.add(oldest)
             self._times.pop(oldest, None)
-        self._records[key] = record
+        self.load(record)
         self._changed.add(key)
         self.revision += 1
 
@@ -221,6 +230,12 @@ class RunHistory:
         if record is None or now_ms - record.at_ms > DOWNLOAD_TTL_MS:
             return 0
         return median_high(record.rates)
+
+    def shared_fetch_rate(self, source: str, region: str, now_ms: int) -> int:
+        """Return the median of `fetch_rate` over the projects that have one, or 0."""
+        projects = self._fetchers.get(f"{region}/{source}", ())
+        rates = (self.fetch_rate(each, source, region, now_ms) for each in projects)
+        return median_high([rate for rate in rates if rate] or [0])
 
 
 def counts_against(run: Run) -> bool:

@@ -202,7 +202,8 @@ class Planner:
         usable = [
             (v.region, offers[v.region]) for v in verdicts if v.feasible and v.region in offers
         ]
-        scorer = Scorer(scheduling_class, members, facts, self._router.weights)
+        free = {v.region: v.factor("free_units") for v in verdicts}
+        scorer = Scorer(scheduling_class, members, facts, self._router.weights, free.__getitem__)
         plan = Plan(verdicts=verdicts, warnings=warnings, sizes=sizes)
         plan = with_scores(plan, scheduling_class, scorer, usable, members, facts)
         if plan.chosen:

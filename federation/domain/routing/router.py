@@ -478,7 +478,9 @@ class Router:
 
     def scorer(self, scheduling_class: SchedulingClass, facts: RoutingInputs) -> Scorer:
         """Return what scores the offers for a class."""
-        return Scorer(scheduling_class, self._fleet.members, facts, self.weights)
+        free, index = self.candidate_set(scheduling_class, facts.now).free, self._columns.index
+        members = self._fleet.members
+        return Scorer(scheduling_class, members, facts, self.weights, lambda r: free[index[r]])
 
     def input_revisions(self) -> str:
         """Describe the revisions of all decision inputs other than summaries."""

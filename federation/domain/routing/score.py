@@ -6,7 +6,7 @@ Plans, offer rounds and runs that leave a queue all get their numbers here.
 """
 
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing import fitting
@@ -36,7 +36,10 @@ RegionOffer = tuple[str, Offer]
 
 
 class Scorer:
-    """Scores offers at one moment. It keeps its estimates, so it must not outlive an event."""
+    """Scores offers at one moment. It keeps its estimates, so it must not outlive an event.
+
+    `free_units` returns how many tasks fit into what a region has free, going by its summary.
+    """
 
     def __init__(
         self,
@@ -44,12 +47,14 @@ class Scorer:
         members: Mapping[str, FleetMember],
         facts: RoutingInputs,
         weights: RouterWeights,
+        free_units: Callable[[str], float],
     ) -> None:
         self._class = scheduling_class
         self._members = members
         self._facts = facts
         self._weights = weights
-        self._known: dict[tuple[str, int], tuple[TimeEstimate, Quote, float]] = {}
+        self._free_units = free_units
+        self._known: dict[tuple[str, int], tuple[TimeEstimate, Quote]] = {}
 
     def rank(self, offers: Iterable[RegionOffer], waited_ms: int = 0) -> list[OfferPart]:
         """Split offers into the units that start now and those that wait, and sort them.
@@ -65,24 +70,20 @@ class Scorer:
         return rank(parts, self._class.objective)
 
     def _by_free_units(self, region_offer: RegionOffer) -> tuple[float, str]:
-        region, offer = region_offer
-        member = self._members[region]
-        request = self._class.requests[max(offer.variant, 0)]
-        return member.inflight - fitting.free_units(request, member.classes), region
+        region, _ = region_offer
+        return self._members[region].inflight - self._free_units(region), region
 
-    def _look_up(self, region: str, variant: int) -> tuple[TimeEstimate, Quote, float]:
-        """Return the estimate and the quote of a variant, and how many fit the empty region."""
+    def _look_up(self, region: str, variant: int) -> tuple[TimeEstimate, Quote]:
         if (region, variant) not in self._known:
             member = self._members[region]
             _, estimate = estimate_variant(self._class, variant, member, self._facts)
             price = quote_class(self._class, variant, member, self._facts, estimate.run_ms)
-            slots = fitting.capacity_units(self._class.requests[variant], member.classes)
-            self._known[region, variant] = estimate, price, max(1.0, slots)
+            self._known[region, variant] = estimate, price
         return self._known[region, variant]
 
     def _parts(self, region: str, offer: Offer, waited_ms: int) -> Iterator[OfferPart]:
         variant = max(offer.variant, 0)
-        estimate, price, slots = self._look_up(region, variant)
+        estimate, price = self._look_up(region, variant)
         run_ms = estimate.run_ms * scored_work_ms(self._class) / self._class.work.ms
         base = self._base_part(region, offer, estimate, price)
         if offer.saturated:
@@ -99,12 +100,13 @@ class Scorer:
             yield self._scored(changed(base, units=units_now), estimate, min_wait_ms, 0)
         if units_now and units_now == offer.units:
             return
+        slots = fitting.capacity_units(self._class.requests[variant], self._members[region].classes)
         queued = changed(
             base,
             units=offer.units - units_now,
             wait_ms=offer.known_wait_ms or offer.expected_wait_ms or max(1, round(estimate.run_ms)),
             preempts=offer.preempts > 0,
-            interval_ms=max(1, round(estimate.run_ms / slots)),
+            interval_ms=max(1, round(estimate.run_ms / max(1.0, slots))),
         )
         if queued.preempts:
             wait_ms = max(queued.wait_ms, min_wait_ms)
@@ -148,7 +150,7 @@ class Scorer:
             failure = max(failure, _REPEATED_FAILURE)
         gives_up = failure**scheduling_class.attempts
         # Only the score assumes hours for work of unknown length. A deadline is the user's own.
-        plain, _, _ = self._look_up(part.region, part.variant)
+        plain, _ = self._look_up(part.region, part.variant)
         miss = plain.miss_probability(wait_ms, scheduling_class.deadline_ms)
         over_budget = part.over_budget_nanos / max(1, part.cost_nanos)
         penalty = weights.risk_penalty * miss + weights.budget_penalty * over_budget

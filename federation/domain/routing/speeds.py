@@ -35,7 +35,7 @@ _MAX_UNLISTED_SPEED = 0.5
 
 
 def speed_of(
-    single: SchedulingClass, node: NodeClass | None, facts: RoutingInputs
+    single: SchedulingClass, node: NodeClass | None, facts: RoutingInputs, region: str = ""
 ) -> tuple[float, bool]:
     """Return a node's speed relative to `single.work`, and whether it is a guess.
 
@@ -58,7 +58,7 @@ def speed_of(
     reference = named_model(work.on) or work.model or usual
     ratio = model.power / reference.power
     if model != reference and not model.has_sheet:
-        if single.home and model == usual:
+        if single.home and region == single.home and model == usual:
             return 1.0, True
         if single.home or reference.has_sheet:
             ratio = min(ratio, _MAX_UNLISTED_SPEED)
@@ -87,13 +87,15 @@ def expected_node(single: SchedulingClass, member: FleetMember, facts: RoutingIn
     common one if the task must wait.
     """
     (request,) = single.requests
-    nodes = [each for each in member.classes if fitting.fits(request, each)]
-    if len(nodes) == 1 or not request.devices:
-        return nodes[0]
-    one_rank = changed(request, nodes=1)
-    if free := [each for each in nodes if fitting.free_units(one_rank, (each,))]:
-        return min(free, key=lambda each: speed_of(single, each, facts)[0])
-    return max(nodes, key=lambda each: each.nodes * each.max_devices)
+    nodes = [each for each in member.classes if each.max_devices >= request.devices]
+    if request.devices and len(nodes) > 1:
+        one_rank = changed(request, nodes=1)
+        region = member.hello.region
+        for node in sorted(nodes, key=lambda each: speed_of(single, each, facts, region)[0]):
+            if fitting.free_units(one_rank, (node,)):
+                return node
+        nodes.sort(key=lambda each: -each.nodes * each.max_devices)
+    return next(each for each in nodes if fitting.fits(request, each))
 
 
 class UsualModels:
@@ -103,12 +105,15 @@ class UsualModels:
         self._fleet = fleet
         self._revision = -1
         self._known = BoundedCache[object, tuple[DeviceModel | None]]()
+        self._last: tuple[SchedulingClass, DeviceModel | None] | None = None
 
     def of(self, scheduling_class: SchedulingClass) -> DeviceModel | None:
         """Return the home's most common model that fits, or else the median over the regions."""
         if self._revision != self._fleet.hardware_revision:
             self._revision = self._fleet.hardware_revision
             self._known = BoundedCache()
+        elif self._last is not None and self._last[0] is scheduling_class:
+            return self._last[1]  # A round asks again for each node class of each region.
         # Tasks differ mostly in their other resources, which would fill the cache.
         requests = scheduling_class.all_requests or scheduling_class.requests
         requests = tuple([changed(each, cpu=1, memory=1, disk=0) for each in requests])
@@ -117,6 +122,7 @@ class UsualModels:
         if known is None:
             known = (self._find(*key),)
             self._known.put(key, known)
+        self._last = scheduling_class, known[0]
         return known[0]
 
     def _find(

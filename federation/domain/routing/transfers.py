@@ -1,7 +1,8 @@
 """How long a region takes to fetch data (docs/reference/routing.md, "Transfer rates").
 
 A link between two regions is measured by its receiver, for all projects. A download from a server
-is measured by the run that needs it, and counts only for that project. No filter may use a rate.
+is measured by the run that needs it, and counts only for that project, unless the server is in a
+region. No filter may use a rate.
 """
 
 import math
@@ -10,6 +11,9 @@ from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.scheduling_class import Input, SchedulingClass, staging_ms
 from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, MAX_BYTES_PER_S, bounded_rate
+
+MAX_SHARED_FACTOR = 10
+"""How far the downloads of other projects can move a link's rate from the region's bandwidth."""
 
 
 def bandwidth_of(region: str, facts: RoutingInputs) -> tuple[float, bool]:
@@ -29,6 +33,10 @@ def link_rate(
     bandwidth, is_assumed = bandwidth_of(region, facts)
     # What the source reports about itself must not change the estimates of other regions.
     limit = facts.latencies.declared_bandwidth(source) or math.inf
+    if shared := facts.history.shared_fetch_rate(source, region, facts.now.utc_ms):
+        # A project chooses the server behind its `at`, so its effect on other projects is bounded.
+        usual = min(limit, bandwidth)
+        return min(max(shared, usual / MAX_SHARED_FACTOR), usual * MAX_SHARED_FACTOR), False
     return (limit, False) if limit < bandwidth else (bandwidth, is_assumed)
 
 

@@ -93,7 +93,6 @@ def _factors(
     capacity = max((fitting.capacity_units(r, s.member.classes) for r in requests), default=0.0)
     assert capacity >= 0 <= free, "unit counts cannot be negative"
     reliability = facts.history.reliability(s.region, scheduling_class.kind, facts.now.utc_ms)
-    near, near_assumed = _nearness(s)
     bandwidth, gravity_assumed = bandwidth_of(s.region, facts)
     transfer_bytes = bytes_to_move(scheduling_class.inputs, s.region)
     warm_ms = staging_ms(scheduling_class.inputs, s.region, bandwidth)
@@ -102,32 +101,20 @@ def _factors(
     gravity = float(weights.gravity(warm_ms, float(scheduling_class.work.ms)))
     health = summary.health if summary is not None else 0.0
     available = float(weights.available_units(free, float(s.member.inflight), capacity))
-    factor = float(weights.factor(reliability.share, health, near, gravity))
     pressure = s.member.pressure(devices=scheduling_class.uses_devices)
-    factor *= weights.headroom(pressure.saturation)
+    factor = reliability.share * health * gravity * weights.headroom(pressure.saturation)
     return (
         Weight("free_units", free),
         Weight("in_flight", float(s.member.inflight)),
         Weight("capacity", capacity),
         Weight("success", reliability.share, not any(reliability)),
         Weight("health", health),
-        Weight("nearness", near, near_assumed),
         Weight("gravity", gravity, gravity_assumed and transfer_bytes > 0),
         *([Weight("cache_saves", saved_ms / 1000)] if saved_ms else []),
         Weight("saturation", pressure.saturation),
         Weight("reclaim_risk", pressure.reclaim_risk),
         Weight("weight", available * factor),
     )
-
-
-def _nearness(s: FilterInput) -> tuple[float, bool]:
-    bound = s.scheduling_class.latency
-    if bound is None:
-        return 1.0, False
-    rtt = round_trip(bound, s.region, s.facts.latencies)
-    if rtt is None:
-        return weights.L_MIN, True
-    return float(weights.nearness(rtt.p95_ms, float(bound.max_rtt))), False
 
 
 def why_waiting(verdicts: Sequence[Verdict]) -> tuple[WaitReason, str]:

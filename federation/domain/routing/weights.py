@@ -1,8 +1,8 @@
 """The sampling weight of a region, as a product of factors (docs/reference/routing.md).
 
-    w = max(free - inflight, FULL_REGION_SHARE * capacity) * S * H * L * G * F
+    w = max(free - inflight, FULL_REGION_SHARE * capacity) * S * H * G * F
 
-S is the success rate, H the health, L the nearness, G the data gravity and F the forecast. The
+S is the success rate, H the health, G the data gravity and F the forecast. The
 functions accept numbers or arrays, so verdicts and candidate sets share them.
 """
 
@@ -14,7 +14,6 @@ from numpy.typing import NDArray
 Floats = NDArray[np.float64]
 N = TypeVar("N", float, Floats)
 
-L_MIN = 0.05
 FULL_REGION_SHARE = 0.05
 """The share of its capacity that a full region counts as free, so that it is still sampled."""
 MAX_AVAILABLE_UNITS = 100_000.0
@@ -29,12 +28,6 @@ def available_units(free: N, inflight: N, capacity: N) -> N:
     return units
 
 
-def nearness(p95_ms: N, bound_ms: float) -> N:
-    """Return L: 1 at zero latency, falling to `L_MIN` at the task's limit."""
-    near: N = np.clip((bound_ms - p95_ms) / bound_ms, L_MIN, 1.0)
-    return near
-
-
 def gravity(staging_ms: N, work_ms: float) -> N:
     """Return G: 1 if nothing is staged, 0.5 if staging takes as long as the work."""
     return 1.0 / (1.0 + staging_ms / max(work_ms, 1.0))
@@ -43,9 +36,3 @@ def gravity(staging_ms: N, work_ms: float) -> N:
 def headroom(saturation: N) -> N:
     """Return F: 1 without a forecast, falling to 0.2 for a pool that is certain to saturate."""
     return 1.0 - 0.8 * saturation
-
-
-def factor(success: N, health: N, near: N, data_gravity: N) -> N:
-    """Return the product of all factors other than the available units."""
-    product: N = success * health * near * data_gravity
-    return product

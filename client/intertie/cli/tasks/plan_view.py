@@ -39,7 +39,6 @@ _FACTOR_MEANINGS = {
     "capacity": "how many tasks of this size fit if the region is empty",
     "success": "share of similar runs that succeed there",
     "health": "health of the region's nodes, from 0 to 1 (all healthy)",
-    "nearness": "share of the latency limit that the round trip leaves; 1 without a limit",
     "gravity": "share of the time spent working, not copying inputs; 1 if nothing is copied",
     "cache_saves": "seconds of staging that the region's caches are expected to save",
     "saturation": "chance that the region is full within five minutes",

@@ -183,10 +183,9 @@ class Candidates:
     def _factor(
         self, scheduling_class: SchedulingClass, part: Slice, facts: RoutingInputs
     ) -> Floats:
-        """Return the weight factors. Classes with equal latency, data and work share them."""
+        """Return the weight factors. Classes with equal data and work share them."""
         key = (
             scheduling_class.kind,
-            scheduling_class.latency,
             scheduling_class.inputs,
             scheduling_class.work.ms,
             scheduling_class.uses_devices,
@@ -195,11 +194,8 @@ class Candidates:
         if result is None:
             rows = part.rows
             success = self.ratings.success(scheduling_class.kind, facts)[rows]
-            near, gravity = (
-                self._near(scheduling_class, rows, facts),
-                self._gravity(scheduling_class, rows, facts),
-            )
-            result = weights.factor(success, self._columns.health[rows], near, gravity)
+            gravity = self._gravity(scheduling_class, rows, facts)
+            result = success * self._columns.health[rows] * gravity
             result *= weights.headroom(
                 self._columns.saturation[rows, int(scheduling_class.uses_devices)]
             )
@@ -285,15 +281,6 @@ class Candidates:
         columns = self._columns
         node = columns.kinds[int(columns.kind[row, slot])] if slot >= 0 else None
         return stated_run_ms(scheduling_class, node) <= scheduling_class.deadline_ms
-
-    def _near(self, scheduling_class: SchedulingClass, rows: Rows, facts: RoutingInputs) -> Floats:
-        bound = scheduling_class.latency
-        if bound is None:
-            return np.ones(len(rows))
-        regions = self._columns.regions
-        result = (round_trip(bound, regions[row], facts.latencies) for row in rows.tolist())
-        p95 = np.array([bound.max_rtt if known is None else known.p95_ms for known in result])
-        return weights.nearness(p95, float(bound.max_rtt))
 
     def _gravity(
         self, scheduling_class: SchedulingClass, rows: Rows, facts: RoutingInputs

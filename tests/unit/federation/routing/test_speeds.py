@@ -93,6 +93,13 @@ def test_unlisted_model_is_slow_even_beside_another_unlisted_home(labs: CoreHarn
     assert (times["new"], times["k80"]) == (10, 20)
 
 
+def test_unlisted_model_of_the_home_is_slow_in_other_regions(labs: CoreHarness) -> None:
+    labs.connect("home", classes=(node("k80"),))
+    set_home(labs, "home")
+    times = hours(labs, job(estimate=changed(TEN_HOURS, on="V100")))
+    assert (times["home"], round(times["k80"])) == (10, 40)
+
+
 def test_finished_runs_overrule_the_data_sheet_for_their_project(labs: CoreHarness) -> None:
     before = hours(labs, job(), "other")
     for _ in range(3):
