@@ -45,6 +45,7 @@ _RULES = {
     "least_loaded": "least_loaded_{}",
 }
 """How the metrics of each rule are named. The simple rules use no history."""
+_CAUSES = ("untried_model_at_home", "untried_model", "transfer", "spared_guest", "wait", "other")
 
 
 @dataclass(frozen=True)
@@ -76,6 +77,29 @@ class ScoredSituation:
         return self._start_h(outcome) + max(
             self.run_h(lab), first_run_h + failure_chance * repeat_h
         )
+
+    def cause(self) -> str:
+        """Return which of the `_CAUSES` has cost the most time in the run with a history."""
+        chosen, best = self.outcomes["warm"], min(self.pins, key=self.expected_h)
+        if best.guests_lost_gpu_h and not chosen.guests_lost_gpu_h:
+            return "spared_guest"
+        models = {chosen.lab.model, best.lab.model}
+        speed = "other"
+        if len(models) > 1 and not models <= chosen.earlier_models:
+            speed = (
+                "untried_model_at_home"
+                if chosen.lab.name == self.situation.home
+                else "untried_model"
+            )
+        wait_h = (chosen.placed_ms - best.placed_ms) / HOUR_MS
+        hours = {
+            "wait": wait_h,
+            "transfer": self._start_h(chosen) - self._start_h(best) - wait_h,
+            speed: self.run_h(chosen.lab) - self.run_h(best.lab),
+        }
+        rest_h = self.expected_h(chosen) - self.expected_h(best) - sum(hours.values())
+        hours["other"] = hours.get("other", 0) + rest_h
+        return max(hours, key=hours.__getitem__)
 
     def run_h(self, lab: LabSite) -> float:
         """Return the duration of an undisturbed run."""
@@ -143,6 +167,22 @@ def figures(scored: Sequence[ScoredSituation]) -> Iterator[Figure]:
         ):
             metric = pattern.format(name)
             yield Figure(metric, value, unit, _TARGETS.get(metric, ""))
+
+
+def causes(scored: Sequence[ScoredSituation]) -> Iterator[Figure]:
+    """Divide `regret_mean` minus 1 by its causes, and yield the regret if each model was tried."""
+    for cause in _CAUSES:
+        excess = sum(each.regret("warm") - 1 for each in scored if each.cause() == cause)
+        yield Figure(f"regret_from_{cause}", excess / len(scored), "of the mean")
+    regrets = [
+        each.regret("warm")
+        for each in scored
+        if {pin.lab.model for pin in each.pins} <= each.outcomes["warm"].earlier_models
+    ]
+    if regrets:
+        note = f"{len(regrets)} situations"
+        yield Figure("regret_mean_models_tried", fmean(regrets), "times the best", note)
+        yield Figure("regret_p95_models_tried", quantile(regrets, 0.95), "times the best", note)
 
 
 def release_figures(seed: int, count: int, ours: Sequence[Figure]) -> Iterator[Figure]:
@@ -231,7 +271,7 @@ def main() -> int:
     out = Report("decisions", options.output == "json")
     out.add(Figure("situations", len(scored), f"from seed {options.seed}"))
     ours = list(figures(scored))
-    for figure in ours:
+    for figure in (*ours, *causes(scored)):
         out.add(figure)
     if not options.without_release:
         for figure in release_figures(options.seed, options.situations, ours):

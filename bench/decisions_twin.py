@@ -42,6 +42,8 @@ class RunOutcome(NamedTuple):
     placed_ms: int
     ended_ms: int
     guests_lost_gpu_h: float
+    earlier_models: frozenset[str] = frozenset()
+    """The device models on which the job has finished before."""
 
 
 def routed(situation: Situation, *, has_history: bool) -> RunOutcome:
@@ -52,7 +54,7 @@ def routed(situation: Situation, *, has_history: bool) -> RunOutcome:
         for number, submission in enumerate(situation.earlier):
             play.submit(submission, f"{_EARLIER}-{number}")
     (outcome,) = play.measure()
-    return outcome
+    return outcome._replace(earlier_models=play.earlier_models())
 
 
 def pinned(situation: Situation) -> list[RunOutcome]:
@@ -125,6 +127,11 @@ class _Play:
         results = self._simulation.results()[earlier:]
         guests = [each for each in results if each.name == _GUEST]
         return [self._outcome(each, guests) for each in results if each.name == _MEASURED]
+
+    def earlier_models(self) -> frozenset[str]:
+        results = self._simulation.results()
+        finished = (each for each in results if each.name.startswith(_EARLIER) and each.ended_ms)
+        return frozenset(self._labs[each.runs[-1].region].model for each in finished)
 
     def _outcome(self, result: TaskResult, guests: Sequence[TaskResult]) -> RunOutcome:
         assert result.ended_ms, f"the job of situation {self._situation.number} has not ended"

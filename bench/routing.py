@@ -1,10 +1,11 @@
 """Speed of the router: `python -m bench.routing [-o json]`.
 
-- routed: tasks per second on one core, through classification, filters, weights and sampling.
-  Resource requests come from the Alibaba openb 2023 trace if it is available. Filter results are
-  shared per scheduling class, but regions are sampled for each task.
+- routed: tasks per second on one core, through classification, filters, sampling and the scoring
+  of offers. As in production, the waiting tasks of a scheduling class share a round. Resource
+  requests come from the Alibaba openb 2023 trace if it is available.
 - cold: p99 latency of the first decision for a new scheduling class, in wall-clock and CPU time.
-- against 0.6: the rate of `routed` with 200 regions, relative to that of release 0.6.1.
+- against 0.6: the rate of `routed` with 200 regions, relative to that of release 0.6.1, and the
+  same with one round for each task.
 - memory: size of the router's tables per region.
 
 Regions are synthetic. Each has 8 node classes and sends one summary per second.
@@ -19,12 +20,12 @@ import time
 import tracemalloc
 from collections.abc import Iterator
 
+from bench import routing_rounds
 from bench.datasets import DATA, ROOT, describe_missing
 from bench.harness import Figure, Report, quantile
 from bench.previous_release import figures_of, release_tree, require_release
 from federation.domain.regions.fleet import Fleet
-from federation.domain.routing.sampling import sample_cumulative
-from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.routing.offers import MAX_UNITS
 from federation.domain.timing import Timing
 from intertie.base.clock import SystemClock
 from intertie.base.garbage_collection import tune_for_service
@@ -58,11 +59,13 @@ BOUNDS = (Residency(),) * 6 + (
 TICK_MS = BATCH / 50_000 * 1_000
 """Virtual time that passes per batch, during which summaries arrive."""
 _ROUTE_AMONG_200 = """
-from bench import routing
+from bench import routing, routing_rounds
 routing.tune_for_service()
-routing.routed(routing.Report("routing", as_json=True), regions=200, tasks=100_000)
+routing.BATCH = {batch}
+routing.Setup.route = lambda setup, batch: routing_rounds.route(setup, batch, {max_units})
+routing.routed(routing.Report("routing", as_json=True), regions=200, tasks=6 * {batch})
 """
-"""Each version runs its own `routed`, because that calls the router's methods."""
+"""Each version sets up its own fleet, and both route with today's `routing_rounds`."""
 
 
 def resource_requests() -> list[tuple[Resources, str]]:
@@ -188,26 +191,7 @@ class Setup:
 
     def route(self, batch: list[TaskSpec]) -> int:
         """Route each spec of a batch. Return how many had an eligible region."""
-        router, fleet, rng = self.router, self.fleet, self.rng
-        by_class: dict[SchedulingClass, list[TaskSpec]] = {}
-        of = router.classes.of
-        for spec in batch:
-            by_class.setdefault(of(spec), []).append(spec)
-        sent: dict[int, int] = {}
-        routable = 0
-        for scheduling_class, tasks in by_class.items():
-            found = router.candidate_set(scheduling_class, self.now)
-            for _ in tasks:
-                sampled = sample_cumulative(found.ends, rng.getrandbits(63), 2)
-                if sampled:
-                    routable += 1
-                    row = found.rows.item(sampled[0])
-                    sent[row] = sent.get(row, 0) + 1
-        regions = router.regions
-        for row, count in sent.items():
-            member = fleet.members[regions[row]]
-            fleet.update(member, inflight=member.inflight + count)
-        return routable
+        return routing_rounds.route(self, batch)
 
 
 def routed(out: Report, regions: int = REGIONS, tasks: int = TASKS) -> None:
@@ -238,14 +222,18 @@ def routed(out: Report, regions: int = REGIONS, tasks: int = TASKS) -> None:
 
 def against_release(out: Report) -> None:
     """Compare the best of three alternating runs, because other load only ever slows one."""
-    ours: list[float] = []
-    old: list[float] = []
-    with release_tree() as release:
-        for _ in range(3):
-            for tree, rates in ((ROOT, ours), (release, old)):
-                rates.append(figures_of(tree, ["-c", _ROUTE_AMONG_200])["routed_per_cpu_s"])
-    out.add(Figure("routed_200_per_cpu_s", max(ours), "tasks/s of CPU", f"0.6: {max(old):,.0f}"))
-    out.add(Figure("routed_200_vs_0_6", max(ours) / max(old), "ratio", "target >= 0.7"))
+    cases = (
+        ("routed_200", BATCH, MAX_UNITS, "target >= 0.7"),
+        ("routed_200_singly", 250, 1, "one round for each task"),
+    )
+    with release_tree("routing_rounds") as release:
+        for name, batch, max_units, note in cases:
+            command = ["-c", _ROUTE_AMONG_200.format(batch=batch, max_units=max_units)]
+            rates = [figures_of(tree, command)["routed_per_cpu_s"] for tree in (ROOT, release) * 3]
+            ours = max(rates[::2])
+            old = max(rates[1::2])
+            out.add(Figure(f"{name}_per_cpu_s", ours, "tasks/s of CPU", f"0.6: {old:,.0f}"))
+            out.add(Figure(f"{name}_vs_0_6", ours / old, "ratio", note))
 
 
 def cold(out: Report, regions: int, metric: str, target: str, count: int = COLD) -> None:

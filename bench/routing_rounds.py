@@ -1,0 +1,52 @@
+"""The router's work in the offer rounds of `bench.routing`. It also runs on the code of 0.6."""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any
+
+from federation.domain.routing import ranking
+from federation.domain.routing.offers import MAX_UNITS
+from intertie.model.federation_session import Offer
+from intertie.model.spec import TaskSpec
+
+
+def route(setup: Any, batch: Sequence[TaskSpec], max_units: int = MAX_UNITS) -> int:
+    """Route a batch with a `bench.routing.Setup`. Return how many tasks had an eligible region.
+
+    A round is for up to `max_units` tasks of one class. Each region that it asks offers them all.
+    """
+    router, fleet = setup.router, setup.fleet
+    rank = _rank if hasattr(router, "scorer") else _rank_as_0_6
+    routable = 0
+    for scheduling_class, count in Counter(map(router.classes.of, batch)).items():
+        for first in range(0, count, max_units):
+            units = min(max_units, count - first)
+            offer = Offer(
+                id="o1",
+                units=units,
+                units_now=units,
+                expected_wait_ms=0,
+                hold_ms=1000,
+                incarnation="i1",
+            )
+            asked = router.sample(scheduling_class, setup.now).asked
+            if asked:
+                best = rank(setup, scheduling_class, [(region, offer) for region in asked])[0]
+                member = fleet.members[best.region]
+                fleet.update(member, inflight=member.inflight + units)
+                routable += units
+    return routable
+
+
+def _rank(setup: Any, scheduling_class: Any, offers: list[tuple[str, Offer]]) -> Any:
+    return setup.router.scorer(scheduling_class, setup.router.facts(setup.now)).rank(offers)
+
+
+def _rank_as_0_6(setup: Any, scheduling_class: Any, offers: list[tuple[str, Offer]]) -> Any:
+    old: Any = ranking
+    parts = []
+    for region, offer in offers:
+        member = setup.fleet.members[region]
+        parts += setup.router.rate_offer(scheduling_class, member, offer, setup.now)
+    parts = old.drop_long_waits(parts, len(setup.fleet.members))
+    return old.rank(parts, scheduling_class.objective, scheduling_class.work.ms)
