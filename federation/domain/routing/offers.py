@@ -28,7 +28,7 @@ from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.fitting import format_count
 from federation.domain.routing.moves import MOVE_PAUSE_MS, Moves
 from federation.domain.routing.quote import quote
-from federation.domain.routing.ranking import count_waiting, first_choice, starts_soon
+from federation.domain.routing.ranking import count_waiting, first_choice, is_believed, starts_soon
 from federation.domain.routing.router import RegionSample, Router
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.score import RegionOffer, Scorer, assumed_offer
@@ -375,6 +375,8 @@ class OfferRounds:
         # 1. What starts soon takes tasks, except for the first ones, if these do better by waiting.
         # Free units are filled before queues, because a place in a queue can still be had later.
         for part in sorted(filter(starts_soon, ranked), key=_is_queue):
+            if assigned.total() and not is_believed(part):
+                continue  # A better region may have more units in the next round.
             first = count_waiting(ranked, part, queued)
             task_ids = list(islice(queue.tasks, first, first + part.units))
             filled[part] = self._fill(queue, round_, part, task_ids, decision_id)

@@ -83,7 +83,8 @@ def _best_by_measure(
 
     Otherwise a task would wait without limit for the cheapest or nearest region.
     """
-    soon = [part for part in parts if starts_soon(part) and (part.is_home or not part.preempts)]
+    believed = filter(is_believed, parts)
+    soon = [part for part in believed if starts_soon(part) and (part.is_home or not part.preempts)]
     if not soon:
         return parts
     first = min(soon, key=measure)
@@ -127,6 +128,11 @@ def _or_last(value: float | None) -> float:
 def starts_soon(part: OfferPart) -> bool:
     """Return whether the units start within seconds, or after a grace period, which is enforced."""
     return part.wait_ms <= REROUTE_MS or part.preempts
+
+
+def is_believed(part: OfferPart) -> bool:
+    """Return whether the score accepts the offered wait. It does not after a wait in vain."""
+    return part.score.wait_ms <= max(part.wait_ms, REROUTE_MS)
 
 
 def count_waiting(ranked: Sequence[OfferPart], part: OfferPart, taken: Mapping[str, int]) -> int:

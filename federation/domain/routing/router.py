@@ -421,6 +421,8 @@ class Router:
         if waits_for_best(scheduling_class):
             members = (self._fleet.members[regions[row]] for row in rows)
             best = best_regions(scheduling_class, members, self.facts(now))
+        # Otherwise a region that only promises to start a task would get it back for ever.
+        best = {region for region in best if not scheduling_class.has_left_twice(region)}
         return [row for row in rows if regions[row] in best]
 
     def start_times(self, scheduling_class: SchedulingClass, now: Now) -> StartTimes | None:

@@ -229,6 +229,10 @@ class SchedulingClass:
         """Whether the first usable variant needs devices."""
         return self.requests[self.pinned or 0].devices > 0
 
+    def has_left_twice(self, region: str) -> bool:
+        """Return whether the tasks have repeatedly waited in vain in a region's queue."""
+        return any(each.region == region and each.is_repeated for each in self.left_queues)
+
     @property
     def has_preference(self) -> bool:
         """Whether its placement tries some regions, or its best variant, before the others."""

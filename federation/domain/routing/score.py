@@ -93,7 +93,7 @@ class Scorer:
         before_ms = left.waited_ms if left is not None else 0
         # A queue can have emptied since the task left it, so a promise to start is believed once
         # more. The task's own home has no reason to lie.
-        is_doubted = left is not None and left.is_repeated and not base.is_home
+        is_doubted = self._class.has_left_twice(region) and not base.is_home
         min_wait_ms = before_ms if is_doubted else 0
         units_now = min(offer.units_now, offer.units)
         if units_now:
@@ -124,6 +124,7 @@ class Scorer:
         grid = price.grid_g_per_kwh
         hours = estimate.run_ms / HOUR_MS * scheduling_class.relative_size(offer.variant)
         pressure = self._members[region].pressure(devices=scheduling_class.uses_devices)
+        is_preferred = region in scheduling_class.prefer and not offer.saturated
         return OfferPart(
             region=region,
             variant=max(offer.variant, 0),
@@ -136,7 +137,7 @@ class Scorer:
             carbon_g_per_kw=None if grid is None else grid * hours,
             rtt_ms=rtt.p95_ms if rtt else None,
             is_home=is_home(scheduling_class, region, self._members[region].terms),
-            is_preferred=region in scheduling_class.prefer and not offer.saturated,
+            is_preferred=is_preferred and not scheduling_class.has_left_twice(region),
             is_speed_guessed=estimate.is_speed_guessed,
             has_checkpoint=region == scheduling_class.checkpoint_region,
         )
