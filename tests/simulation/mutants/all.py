@@ -7,6 +7,7 @@ from tests.simulation.mutants import (
     home_leases,
     isolation,
     projects,
+    queue_moves,
     region,
     replicas,
 )
@@ -20,4 +21,5 @@ MUTANTS = (
     *home_leases.MUTANTS,
     *isolation.MUTANTS,
     *catalog.MUTANTS,
+    *queue_moves.MUTANTS,
 )

@@ -109,4 +109,6 @@ DETECTIONS: Mapping[str, Detection] = {
     "leave_last_disks_behind": Detection("I22"),
     "keep_stale_index_row": Detection("I23"),
     "never_retry_copy": Detection("L8"),
+    "leave_queues_without_delay": Detection("L9", "task_stays_longer_in_each_queue"),
+    "believe_every_promise": Detection("L9", "region_promises_a_start_and_keeps_the_run"),
 }

@@ -2,12 +2,13 @@
 
 from collections.abc import Callable, Sequence
 
-from tests.simulation.mutants import catalog, home_leases, isolation, projects
+from tests.simulation.mutants import catalog, home_leases, isolation, projects, queue_moves
 from tests.simulation.mutants.recorded import DETECTIONS, SEEDS
 from tests.simulation.mutants.rewriting import Mutant, mutated
 from tests.simulator.checkers.base import Violation
 from tests.simulator.swarm.faulty_parties import generate_faulty_plan
 from tests.simulator.swarm.generate import generate_base_plan, generate_plan, plan_of
+from tests.simulator.swarm.lying_regions import generate_lying_plan
 from tests.simulator.swarm.run import simulate
 
 
@@ -21,6 +22,8 @@ def detect(mutant: Mutant, seed: int) -> Violation | None:
     generate = generate_plan if needs_projects else generate_base_plan
     if mutant in isolation.MUTANTS:
         generate = generate_faulty_plan
+    elif mutant in queue_moves.MUTANTS:
+        generate = generate_lying_plan
     elif mutant in catalog.MUTANTS:
         generate = plan_of
     with mutated(mutant):

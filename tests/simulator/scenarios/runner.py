@@ -9,6 +9,7 @@
                                        on_disconnect and move_after unset.
     submit a output=model              Submit a task with an output. `input=a` reads it.
     submit a prepare=8s prefer=suzhou  Submit a task whose preparation takes this long.
+    submit a estimate=30s              Submit a task that states its duration.
     submit b native=suzhou             Submit a native task to a region.
     submit a cut=output                Submit a task that ends with a truncated output.
     cancel a                           Cancel a task.
@@ -47,6 +48,7 @@ from intertie.model.spec import (
     Accelerators,
     CheckpointSpec,
     DataItem,
+    Estimate,
     Gang,
     IfUnavailable,
     OutputSpec,
@@ -69,6 +71,7 @@ from tests.simulator.engine.history import (
     ClusterHealed,
     Committed,
     Entry,
+    FaultEvent,
     MessageSent,
     ProcessEvent,
     ShardAccessed,
@@ -205,6 +208,8 @@ class ScenarioRunner:
             spec = changed(spec, run=changed(spec.run, env=env), model_weights=(WEIGHTS,))
         if "prefer" in options:
             spec = changed(spec, placement=Placement(prefer=(options["prefer"],)))
+        if "estimate" in options:
+            spec = changed(spec, estimate=Estimate(duration=_ms(options["estimate"])))
         if "output" in options:
             spec = changed(spec, outputs=(OutputSpec(path=options["output"]),))
         if "input" in options:
@@ -302,6 +307,9 @@ class ScenarioRunner:
             magnitude=float(options.get("magnitude", "0")),
         )
         self._undo[tuple(positional)] = ALL_KINDS[kind](self._cluster, fault)
+        self._checkers.observe(
+            FaultEvent(at_ms=self._cluster.loop.now_ms, kind=kind, target=target)
+        )
         self._advance(1)
 
     def _do_heal(self, positional: list[str], _: Options) -> None:

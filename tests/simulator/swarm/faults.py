@@ -14,6 +14,7 @@ from tests.simulator.replicas.faults import REPLICA_FAULTS
 from tests.simulator.services.federation import FEDERATION
 from tests.simulator.services.stale_leader import FIRST_LEADER, StaleLeader
 from tests.simulator.swarm.cluster import Cluster
+from tests.simulator.swarm.lying_regions import LIES
 from tests.simulator.swarm.plan import Fault
 from tests.simulator.swarm.restores import federation_restore, region_restore
 from tests.simulator.swarm.store_faults import damaged_files, failing_copies, full_store
@@ -283,6 +284,7 @@ KINDS: Mapping[str, Inject] = {
 ALL_KINDS = {
     **KINDS,
     **{kind: _replica_fault(kind) for kind in REPLICA_FAULTS},
+    **LIES,
     "faulty_node": _faulty_node,
     "failing_copies": failing_copies,
     "full_store": full_store,

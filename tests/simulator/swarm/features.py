@@ -47,4 +47,6 @@ FEATURES = (
     "update applied to the next run",
     "update refused",
     "task beside faulty parties",
+    "task beside a lying region",
+    "task left a second queue",
 )

@@ -28,6 +28,7 @@ from tests.simulator.services.workload import Workload
 from tests.simulator.swarm.data import add_data
 from tests.simulator.swarm.faults import KINDS
 from tests.simulator.swarm.faulty_parties import generate_faulty_plan
+from tests.simulator.swarm.lying_regions import generate_lying_plan
 from tests.simulator.swarm.plan import ClientRequest, Fault, NodePlan, Plan, RegionPlan
 from tests.simulator.swarm.projects import add_projects
 from tests.simulator.swarm.updates import add_updates
@@ -65,6 +66,8 @@ _REQUEST_KINDS = ("cancel", "native", "evict", "reclaim", "drain", "cordon", "re
 
 def plan_of(seed: int, *, has_updates: bool = True) -> Plan:
     """Return the plan that the command line runs for a seed. Every fifth has faulty parties."""
+    if seed % 20 == 9:
+        return generate_lying_plan(seed)
     plan = add_data(generate_faulty_plan(seed) if seed % 5 == 4 else generate_plan(seed))
     if has_updates:
         plan = add_updates(plan)
