@@ -66,7 +66,7 @@ _REQUEST_KINDS = ("cancel", "native", "evict", "reclaim", "drain", "cordon", "re
 
 def plan_of(seed: int, *, has_updates: bool = True) -> Plan:
     """Return the plan that the command line runs for a seed. Every fifth has faulty parties."""
-    if seed % 20 == 9:
+    if seed % 20 == 19:
         return generate_lying_plan(seed)
     plan = add_data(generate_faulty_plan(seed) if seed % 5 == 4 else generate_plan(seed))
     if has_updates:

@@ -138,7 +138,8 @@ def generate_lying_plan(seed: int) -> Plan:
         regions=(*liars, region("oslo", "NO/NO-03/fjord", 3)),
         faults=tuple(faults),
         requests=tuple(requests),
-        workload=Workload(min_duration_ms=200, max_duration_ms=3_000),
+        workload=Workload(min_duration_ms=200, max_duration_ms=3_000, leaves_files=True),
+        has_copies=True,
         safety_ms=20_000,
     )
 
