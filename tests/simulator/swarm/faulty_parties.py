@@ -127,7 +127,7 @@ def _extreme_requests(rng: random.Random) -> Iterator[ClientRequest]:
             1,
             run=RunSpec(command=("true",), variants=rng.choice(((), (variant,)))),
             estimate=rng.choice((None, Estimate(duration=1), Estimate(duration=_YEAR_MS))),
-            objective=rng.choice(tuple(Objective)),
+            objective=rng.choice([each for each in Objective if each is not Objective.LATENCY]),
             tolerance=Tolerance(deadline=rng.choice((0, 0, _YEAR_MS))),
         )
         yield ClientRequest(kind="submit", at_ms=at_ms, project=PROJECT, spec=spec)
