@@ -6,6 +6,7 @@ from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.off_peak import best_regions
 from federation.domain.routing.ranking import (
+    MAX_ASSUMED_RISK_WAIT_MS,
     MEASURES,
     REROUTE_MS,
     TIE,
@@ -117,6 +118,9 @@ def _reason(ranked: Sequence[OfferPart], objective: Objective) -> str:
         return f"only a data sheet says that {rival.region} is faster"
     if is_worse and best.score.destroyed_ms and rival.wait_ms:
         return f"{rival.region} cannot start it at once"
+    if is_worse and best.score.is_run_assumed and rival.score.wait_ms > MAX_ASSUMED_RISK_WAIT_MS:
+        limit = format_estimate(MAX_ASSUMED_RISK_WAIT_MS)
+        return f"work of unknown length waits at most {limit} for a safer region"
     is_sooner = (
         best.score.is_run_assumed and best.score.delay_ms < rival.score.delay_ms - REROUTE_MS
     )

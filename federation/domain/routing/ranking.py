@@ -18,6 +18,8 @@ REROUTE_MS = 10_000
 """About how long it takes to route a task again. A shorter wait is not worth a change of region."""
 MAX_SPARING_DELAY_MS = HOUR_MS
 """How much later a task may end because it spares the guests at its home."""
+MAX_ASSUMED_RISK_WAIT_MS = HOUR_MS
+"""Otherwise one reclaim could keep a short task of unknown length waiting for days."""
 
 MEASURES: Mapping[Objective, Callable[[OfferPart], float]] = {
     Objective.COST: lambda part: part.cost_nanos,
@@ -67,6 +69,7 @@ def without_guess(part: OfferPart, home: OfferPart) -> OfferPart:
 def _lowest(parts: list[OfferPart]) -> OfferPart:
     for home in [part for part in parts if part.is_home and part.score.destroyed_ms]:
         parts = [part for part in parts if part is home or _may_replace(part, home)]
+    parts = [part for part in parts if not _waits_long_for_safety(part, parts)]
     lowest = min(parts, key=lambda part: part.score.total_ms)
     equal = [part for part in parts if is_equal(part, lowest)]
     if lowest.score.is_run_assumed:
@@ -91,6 +94,15 @@ def _best_by_measure(
     parts = soon + [p for p in parts if p not in soon and p.score.total_ms <= first.score.total_ms]
     limit = min(map(measure, parts)) * (1 + TIE)
     return [part for part in parts if measure(part) <= limit]
+
+
+def _waits_long_for_safety(part: OfferPart, parts: Sequence[OfferPart]) -> bool:
+    """Return whether only the losses of an assumed run make a long wait better than a start."""
+    own = part.score
+    if not (own.is_run_assumed and part.wait_ms and own.wait_ms > MAX_ASSUMED_RISK_WAIT_MS):
+        return False
+    free = (other.score for other in parts if not other.wait_ms)
+    return any(other.total_ms - other.lost_ms < own.total_ms - own.lost_ms for other in free)
 
 
 def _may_replace(other: OfferPart, home: OfferPart) -> bool:

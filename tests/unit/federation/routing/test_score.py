@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from federation.domain.events import PlanTask, SetProjectHome
+from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.routing.prices import Prices
 from federation.domain.timing import Timing
@@ -127,6 +128,20 @@ def test_a_task_spares_guests_only_if_it_starts_at_once_and_loses_under_an_hour(
 ) -> None:
     harness = federation(home=V100, away=away_model)
     assert choose(harness, job(2), home=destroys(destroyed_h), away=away).chosen == chosen
+
+
+@pytest.mark.parametrize(
+    ("hours", "wait_min", "chosen"), [(0, 55, "home"), (0, 65, "away"), (10, 65, "home")]
+)
+def test_a_reclaim_delays_a_task_of_unknown_length_by_at_most_an_hour(
+    hours: float, wait_min: int, chosen: str
+) -> None:
+    harness = federation(home=V100, away=V100)
+    record = HistoryRecord(key="lends/away", at_ms=harness.clock.now().utc_ms, bad=1.0)
+    harness.core.router.history.load(record)
+    plan = choose(harness, job(hours), home=waits(wait_min))
+    assert plan.chosen == chosen
+    assert ("unknown length waits at most 60 min" in plan.conclusion) == (chosen == "away")
 
 
 def with_origin(harness: CoreHarness) -> Latency:
