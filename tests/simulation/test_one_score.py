@@ -144,3 +144,23 @@ def test_a_short_job_borrows_instead_of_destroying_days_of_a_guest() -> None:
     guest = task(60 * 60, spec(8, placement=Placement(only=("us",))), project="theirs")
     (result,) = simulate([lab("de"), lab("us")], [guest, ours(0.1, at=40)])
     assert [run.region for run in result.runs] == ["de"]
+
+
+def test_a_sweep_that_arrives_during_a_round_stays_with_its_data() -> None:
+    regions = [lab("de", bandwidth=100 * MBIT), lab("us", bandwidth=100 * MBIT)]
+    results = simulate(regions, [ours(1, 1, data=data("de"))] * 24)
+    assert max(map(hours, results)) == 3
+
+
+def test_a_task_that_prefers_its_home_takes_it_back_from_a_guest() -> None:
+    guest = task(60 * 60, spec(8, placement=Placement(only=("us",))), project="theirs")
+    own = ours(1, at=40, placement=Placement(prefer=("us",)))
+    (result,) = simulate([lab("de"), lab("us")], [guest, own])
+    assert [run.region for run in result.runs] == ["us"]
+
+
+@pytest.mark.parametrize(("size", "region"), [(TB // 10_000, "de"), (2 * TB, "us")])
+def test_the_cheapest_run_includes_the_billed_copy(size: int, region: str) -> None:
+    regions = [lab("de", usd=1.5, bandwidth=100 * MBIT), lab("us", usd=2)]
+    (result,) = simulate(regions, [ours(1, data=data("us", size), objective=Objective.COST)])
+    assert [run.region for run in result.runs] == [region]

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from federation.domain.regions.fleet import FleetMember
+from federation.domain.routing.duration import scored_work_ms
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.off_peak import best_regions
 from federation.domain.routing.ranking import (
@@ -23,8 +24,9 @@ from intertie.model.decision import OfferPart
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.spec import Objective
 from intertie.model.task import Plan
-from intertie.model.units import format_estimate, format_millis
+from intertie.model.units import MINUTE_MS, format_estimate, format_millis
 
+_NOTABLE_WAIT_MS = 10 * MINUTE_MS
 _BEST_BY = {
     Objective.COST: "the cheapest",
     Objective.CARBON: "the greenest",
@@ -66,8 +68,28 @@ def with_scores(
     if not ranked:
         waits = "It waits, because no region can start it now." if feasible else ""
         return changed(plan, conclusion=waits)
-    sentence = conclusion(ranked, scheduling_class.objective)
-    return changed(plan, chosen=first_choice(ranked).region, conclusion=sentence)
+    return changed(
+        plan,
+        chosen=first_choice(ranked).region,
+        conclusion=conclusion(ranked, scheduling_class.objective),
+        warnings=(*plan.warnings, *_length_warnings(ranked, scheduling_class)),
+    )
+
+
+def _length_warnings(ranked: Sequence[OfferPart], scheduling_class: SchedulingClass) -> list[str]:
+    """Warn if a task waits beside a free region only because it is assumed to be long."""
+    own = first_choice(ranked).score
+    free = [part for part in ranked if not part.wait_ms and part.units]
+    sooner = min(free, key=lambda part: part.score.delay_ms, default=None)
+    if not own.is_run_assumed or sooner is None:
+        return []
+    if own.wait_ms < _NOTABLE_WAIT_MS or own.delay_ms <= sooner.score.delay_ms:
+        return []
+    return [
+        f"it waits although {sooner.region} is free, because a task of unknown length counts as "
+        f"{format_estimate(scored_work_ms(scheduling_class))}. If it is much shorter, set "
+        "`run.timeout`, or submit it with `estimate.duration`."
+    ]
 
 
 def with_parts(plan: Plan, ranked: Sequence[OfferPart]) -> Plan:
@@ -96,23 +118,32 @@ def conclusion(ranked: Sequence[OfferPart], objective: Objective) -> str:
 
 
 def _reason(ranked: Sequence[OfferPart], objective: Objective) -> str:
-    """Compare the best offer with the one that the reader would have expected."""
-    best = ranked[0]
+    """Compare the chosen offer with the one that the reader would have expected."""
+    best = first_choice(ranked)
     others = [part for part in ranked if part.region != best.region]
     free = [part for part in others if not part.wait_ms]
+    measure = MEASURES.get(objective)
+    if best.region != ranked[0].region:
+        return f"it keeps its rights there, and can still move when {ranked[0].region} is free"
     if best.wait_ms and not best.preempts:
         if not free:
             return "no region can start it now"
         rival = free[0]
     elif not others:
         return "no other region can take it now"
+    elif preferred := [part for part in others if part.is_preferred]:
+        rival = preferred[0]
+    elif measure is not None:
+        rival = min(others, key=measure)
     else:
         rival = next((part for part in others if part.is_home), (free or others)[0])
     if best.is_preferred and not rival.is_preferred:
         return "its placement prefers that region"
-    measure = MEASURES.get(objective)
     if measure is not None and measure(best) * (1 + TIE) < measure(rival):
         return f"that is {_BEST_BY[objective]} region that can take it"
+    if rival.wait_ms and (rival.is_preferred or (measure and measure(rival) < measure(best))):
+        which = _BEST_BY[objective] if not rival.is_preferred else "the preferred"
+        return f"{which} region, {rival.region}, cannot start it now"
     is_worse = best.score.total_ms > rival.score.total_ms and not is_equal(best, rival)
     if is_worse and is_free_home(best) and without_guess(rival, best) != rival:
         return f"only a data sheet says that {rival.region} is faster"

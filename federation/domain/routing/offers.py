@@ -385,6 +385,8 @@ class OfferRounds:
                 queued[part.region] += filled[part]
             elif part.preempts and filled[part]:
                 break  # An offer preempts for only a few units. The next round follows at once.
+            elif filled[part] and filled[part] == round_.offers[part.region].units:
+                break  # It may have more than it was asked for, and has named no wait for the rest.
         # 2. Otherwise tasks enter the queue of a region, where they can get a reservation.
         part = first_choice(ranked)
         if not starts_soon(part) and queue.blocked is None:

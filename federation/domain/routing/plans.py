@@ -206,6 +206,7 @@ class Planner:
         scorer = Scorer(scheduling_class, members, facts, self._router.weights, free.__getitem__)
         plan = Plan(verdicts=verdicts, warnings=warnings, sizes=sizes)
         plan = with_scores(plan, scheduling_class, scorer, usable, members, facts)
+        warnings = plan.warnings
         if plan.chosen:
             warnings += _reclaim_warnings(scheduling_class, members[plan.chosen])
         remedy = plan.remedy

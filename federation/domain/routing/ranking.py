@@ -42,7 +42,7 @@ def rank(parts: Iterable[OfferPart], objective: Objective) -> list[OfferPart]:
 def _best(parts: list[OfferPart], objective: Objective) -> OfferPart:
     if len(parts) == 1:
         return parts[0]
-    if any(part.is_preferred and not part.wait_ms for part in parts):
+    if any(part.is_preferred and (not part.wait_ms or _takes_back(part)) for part in parts):
         parts = [part for part in parts if part.is_preferred]
     if objective in MEASURES:
         parts = _best_by_measure(parts, MEASURES[objective])
@@ -51,6 +51,10 @@ def _best(parts: list[OfferPart], objective: Objective) -> OfferPart:
     if home is not None and _lowest([without_guess(part, home) for part in parts]) is home:
         return home
     return _lowest(parts)
+
+
+def _takes_back(part: OfferPart) -> bool:
+    return part.is_home and part.preempts
 
 
 def is_free_home(part: OfferPart) -> bool:

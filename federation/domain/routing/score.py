@@ -20,6 +20,7 @@ from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.speeds import MAX_ESTIMATE_MS
 from federation.domain.routing.variants import estimate_variant
 from intertie.base.values import changed
+from intertie.billing.pricing.prices import MAX_QUOTE_NANOS
 from intertie.model.decision import OfferPart, Score
 from intertie.model.federation_session import Offer
 from intertie.model.spec import Objective
@@ -125,12 +126,15 @@ class Scorer:
         hours = estimate.run_ms / HOUR_MS * scheduling_class.relative_size(offer.variant)
         pressure = self._members[region].pressure(devices=scheduling_class.uses_devices)
         is_preferred = region in scheduling_class.prefer and not offer.saturated
+        # The quote leaves out staging, but a run pays for the time of a long copy.
+        billed_ms = max(0, estimate.transfer_ms - (offer.staging_allowance_ms or 0))
+        staging_nanos = price.per_hour.total_nanos * billed_ms / HOUR_MS if price.per_hour else 0
         return OfferPart(
             region=region,
             variant=max(offer.variant, 0),
             units=0,
             wait_ms=0,
-            cost_nanos=price.nanos,
+            cost_nanos=min(price.nanos + round(staging_nanos), MAX_QUOTE_NANOS),
             over_budget_nanos=max(0, price.nanos - budget.total_nanos) if budget else 0,
             saturated=bool(offer.saturated),
             saturation=pressure.saturation,

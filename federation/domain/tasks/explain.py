@@ -32,7 +32,7 @@ from intertie.model.decision import Decision
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.spec import Objective
 from intertie.model.states import RunState, TaskState, WaitReason
-from intertie.model.task import Plan, Run, Task, Wait
+from intertie.model.task import Plan, Run, Task, Verdict, Wait
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_millis
 from intertie.model.variants import declared_speed, required_variant, with_variant
@@ -256,6 +256,9 @@ class Explainer:
         if not any(part.region == region and part.score.run_ms for part in parts):
             return plan  # Version 0.6 stored no scores.
         sentence = past_conclusion(parts, region, Objective(decision.objective))
+        if not plan.verdicts:  # It has ended.
+            regions = dict.fromkeys(part.region for part in parts)
+            plan = changed(plan, verdicts=tuple(Verdict(region=r, feasible=True) for r in regions))
         return changed(with_parts(plan, parts), conclusion=sentence)
 
     def explain_decision(self, task: Task, decision: Decision) -> Plan:

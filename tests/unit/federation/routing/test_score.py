@@ -226,3 +226,28 @@ def test_regions_that_never_keep_their_promise_cannot_hold_a_task(promise: Offer
     task = harness.task(task)
     assert (task.state, present(task.run).region) == (TaskState.ASSIGNED, "honest")
     assert len(task.runs) <= 10
+
+
+@pytest.mark.parametrize(("hours", "wait_min", "warns"), [(0, 180, 1), (0, 5, 0), (8, 180, 0)])
+def test_a_wait_that_rests_on_an_assumed_length_has_a_warning(
+    hours: float, wait_min: int, warns: int
+) -> None:
+    plan = choose(federation(home=V100, away=K80), job(hours), home=waits(wait_min))
+    assert plan.chosen == "home"
+    assert sum("although away is free" in each for each in plan.warnings) == warns
+
+
+def test_a_task_that_misses_the_nearest_region_names_it() -> None:
+    harness = federation(near=V100, far=V100, other=V100)
+    harness.core.router.latencies = KnownLatencies({("near", "near"): Measured(0.2)}, {})
+    spec = job(objective=Objective.LATENCY, latency=Latency(origin="near"))
+    plan = choose(harness, spec, near=waits(60), other=waits(20))
+    assert plan.conclusion.endswith("because the nearest region, near, cannot start it now.")
+
+
+def test_a_task_that_waits_at_home_with_a_worse_score_says_why() -> None:
+    plan = choose(federation(home=V100, away=V100), job(1), home=waits(60), away=waits(30))
+    assert plan.conclusion == (
+        "It waits for its home home, because it keeps its rights there, and can still move when "
+        "away is free."
+    )
