@@ -164,3 +164,10 @@ def test_the_cheapest_run_includes_the_billed_copy(size: int, region: str) -> No
     regions = [lab("de", usd=1.5, bandwidth=100 * MBIT), lab("us", usd=2)]
     (result,) = simulate(regions, [ours(1, data=data("us", size), objective=Objective.COST)])
     assert [run.region for run in result.runs] == [region]
+
+
+def test_among_many_idle_slow_regions_a_task_waits_for_the_fast_one() -> None:
+    slow = [changed(lab(f"r{n}", K80), jurisdiction="DE") for n in range(12)]
+    own = ours(10, at=0.02, estimate=Estimate(duration=10 * HOUR, on=V100))
+    (result,) = simulate([*slow, lab("us")], [busy("us", 0.5), own], home="")
+    assert hours(result) == 10.5

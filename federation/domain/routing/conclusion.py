@@ -120,30 +120,22 @@ def conclusion(ranked: Sequence[OfferPart], objective: Objective) -> str:
 def _reason(ranked: Sequence[OfferPart], objective: Objective) -> str:
     """Compare the chosen offer with the one that the reader would have expected."""
     best = first_choice(ranked)
-    others = [part for part in ranked if part.region != best.region]
-    free = [part for part in others if not part.wait_ms]
-    measure = MEASURES.get(objective)
     if best.region != ranked[0].region:
         return f"it keeps its rights there, and can still move when {ranked[0].region} is free"
-    if best.wait_ms and not best.preempts:
-        if not free:
-            return "no region can start it now"
-        rival = free[0]
-    elif not others:
+    rival = _rival(best, ranked, objective)
+    if rival is None and best.wait_ms and not best.preempts:
+        return "no region can start it now"
+    if rival is None:
         return "no other region can take it now"
-    elif preferred := [part for part in others if part.is_preferred]:
-        rival = preferred[0]
-    elif measure is not None:
-        rival = min(others, key=measure)
-    else:
-        rival = next((part for part in others if part.is_home), (free or others)[0])
+    measure = MEASURES.get(objective)
     if best.is_preferred and not rival.is_preferred:
         return "its placement prefers that region"
     if measure is not None and measure(best) * (1 + TIE) < measure(rival):
         return f"that is {_BEST_BY[objective]} region that can take it"
-    if rival.wait_ms and (rival.is_preferred or (measure and measure(rival) < measure(best))):
-        which = _BEST_BY[objective] if not rival.is_preferred else "the preferred"
-        return f"{which} region, {rival.region}, cannot start it now"
+    if rival.wait_ms and rival.is_preferred and not best.is_preferred:
+        return f"the preferred region, {rival.region}, cannot start it now"
+    if rival.wait_ms and measure is not None and measure(rival) < measure(best):
+        return f"{_BEST_BY[objective]} region, {rival.region}, cannot start it now"
     is_worse = best.score.total_ms > rival.score.total_ms and not is_equal(best, rival)
     if is_worse and is_free_home(best) and without_guess(rival, best) != rival:
         return f"only a data sheet says that {rival.region} is faster"
@@ -158,6 +150,19 @@ def _reason(ranked: Sequence[OfferPart], objective: Objective) -> str:
     if is_equal(best, rival) and not is_sooner:
         return _tie_reason(best, rival)
     return _largest_difference(best, rival)
+
+
+def _rival(best: OfferPart, ranked: Sequence[OfferPart], objective: Objective) -> OfferPart | None:
+    """Return the offer that the reader would have expected instead of `best`, if there is one."""
+    others = [part for part in ranked if part.region != best.region]
+    free = [part for part in others if not part.wait_ms]
+    if best.wait_ms and not best.preempts:
+        return next(iter(free), None)
+    preferred = [part for part in others if part.is_preferred]
+    if objective in MEASURES and not preferred:
+        return min(others, key=MEASURES[objective], default=None)
+    homes = [part for part in others if part.is_home]
+    return next(iter(preferred or homes or free or others), None)
 
 
 def _tie_reason(best: OfferPart, rival: OfferPart) -> str:

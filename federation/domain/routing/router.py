@@ -376,7 +376,7 @@ class Router:
     def _leaders(
         self, scheduling_class: SchedulingClass, candidates: CandidateSet, rows: Rows, now: Now
     ) -> list[str]:
-        """Return the free regions, among many, that their summaries show to be best for a class."""
+        """Return the regions, among many, that their summaries show to be best for a class."""
         free = rows[candidates.free[rows] > 0]
         free = free[np.argsort(-candidates.weight[free])] if len(free) else rows
         facts = self.facts(now)
@@ -402,7 +402,9 @@ class Router:
                 if kinds[at].model not in by_model:
                     by_model[kinds[at].model], _ = speed_of(single, kinds[at], facts)
                 speeds[at] = by_model[kinds[at].model]
-            leaders.append(self.regions[free[speeds[self._columns.kind[free]].max(1).argmax()]])
+            for among in (free, np.concatenate((free, rows))):  # The fastest may be worth a wait.
+                fastest = speeds[self._columns.kind[among]].max(1).argmax()
+                leaders.append(self.regions[among[fastest]])
         return leaders
 
     def _without_avoided(self, scheduling_class: SchedulingClass, rows: Rows, now: Now) -> Rows:
