@@ -229,7 +229,8 @@ class Explainer:
     ) -> Plan:
         """Score the regions for a task that waits for capacity, with the last round's offers."""
         if task.members is not None:
-            task = self._arrays.first_member(task) or task
+            live = self._arrays.live_members(task)
+            task = next((each for each in live if self._queue.class_queue_of(each.id)), task)
         queue = self._queue.class_queue_of(task.id)
         if queue is None or queue.blocked is not None:
             return plan
