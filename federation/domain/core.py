@@ -57,6 +57,7 @@ from federation.domain.routing.plans import Planner
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
 from federation.domain.routing.savings_moves import SavingsMoves
+from federation.domain.routing.waiting.wakeups import Wakeups
 from federation.domain.rows import SPEC
 from federation.domain.services.catalog import Catalog
 from federation.domain.services.controller import ServiceController
@@ -176,11 +177,15 @@ class FederationCore:
         self.projects = Projects(
             effects, order, default_max_priority, default_quotas, registry.records
         )
-        self.queue = TaskQueue()
+        self.queue = TaskQueue(
+            lambda woken: self.offers.on_wake(woken), lambda empty: self.offers.on_drop(empty)
+        )
         self.blob_usage = BlobUsage()
         self.timing = timing
         self.members = ProjectMembers(effects)
-        self.quotas = QuotaTracker(effects, self.projects.quotas, self.queue.wake_blocked)
+        self.quotas = QuotaTracker(
+            self.projects.quotas, lambda project: self.wakeups.on_limit_change(project)
+        )
         lookups = self._routing_lookups(order)
         self.router = router = Router(
             fleet, timing, rng, lookups, prices or Prices(), latencies, policy
@@ -188,6 +193,7 @@ class FederationCore:
         if place:
             router.places[FEDERATION] = place
 
+        self.wakeups = Wakeups(effects, timing, fleet, router, self.queue, self.projects)
         self._init_spending(timing)
         self.copies = CopyController(effects, timing, fleet, registry, router, tasks, self._requeue)
 
@@ -301,13 +307,13 @@ class FederationCore:
         self.offers = OfferRounds(
             effects,
             timing,
-            rng,
             fleet,
             router,
             tasks,
             queue,
             self.projects,
             moves,
+            self.wakeups,
             offer_ids,
             assigner.assign,
         )
@@ -376,7 +382,7 @@ class FederationCore:
             replica=replica,
             is_project=self.accounts.exists,
             end_session=self._sessions.close,
-            wake_queue=self.queue.wake,
+            wake_queue=self.wakeups.on_terms_change,
         )
         departures = self.copies.departures
         self.drains = RegionDrains(
@@ -567,7 +573,14 @@ class FederationCore:
 
     def _placement_components(self) -> Iterator[Component]:
         yield Component(
-            tick=(TickPhase.PLACEMENT, self.offers.tick), on_disconnect=self.offers.on_session_close
+            timer=self.offers,
+            tick=(TickPhase.PLACEMENT, self.offers.tick),
+            on_disconnect=self.offers.on_session_close,
+        )
+        yield Component(
+            on_task=self.wakeups.on_task_change,
+            on_connect=lambda hello: self.wakeups.on_terms_change(hello.region),
+            on_permissions=self.wakeups.wake_all,
         )
         # The history affects a task's scheduling class, so update it before the task is queued.
         yield Component(
@@ -604,8 +617,6 @@ class FederationCore:
         yield Component(
             timer=self.queue,
             tick=(TickPhase.TASKS, lambda: self.queue.release_due(self.effects.now.boot_ns)),
-            on_connect=lambda _: self._wake_queue(),
-            on_permissions=self._wake_queue,
         )
         yield Component(
             timer=self._inventory,
@@ -777,7 +788,7 @@ class FederationCore:
                 self._change_policy(event)
             case events.WeightsChanged():
                 self.router.weights = event.weights
-                self.queue.wake(self.effects.now.boot_ns)
+                self.wakeups.wake_all()
             case events.EtcdObserved():
                 self._on_etcd_observed(event)
             case events.SetProject() | events.SetAccount() | events.UsageRated():
@@ -905,7 +916,10 @@ class FederationCore:
         except IntertieError as rejection:
             self.effects.fail(event.correlation_id, rejection)
             return
-        self.queue.wake(self.effects.now.boot_ns)
+        if isinstance(event, events.SetProject):
+            self.wakeups.wake_all(event.id)
+        else:
+            self.wakeups.on_funds_change()
         self.effects.reply(event.correlation_id, reply)
 
     def _on_run_update(self, region: str, update: protocol.RunUpdate) -> None:
@@ -932,8 +946,9 @@ class FederationCore:
                 if not is_for_plan and not self.savings.on_offer(region, message):
                     self.offers.on_offer(region, message)
             case Summary():
+                before = self.fleet.members[region]
                 if self.fleet.apply_summary(region, message, self.effects.now):
-                    self.queue.wake(self.effects.now.boot_ns)
+                    self.wakeups.on_summary(before, self.fleet.members[region])
                     self.copies.on_summary(message)
             case CopyStatus():
                 self.copies.on_status(region, message)
@@ -967,13 +982,10 @@ class FederationCore:
         # This needs no timer: while any region could take a task, its inventory causes ticks.
         now_ns = self.effects.now.boot_ns
         if self.ledger.expire_fenced(lambda region: self.fleet.is_lost(region, now_ns)):
-            self.queue.wake(now_ns)
+            self.wakeups.on_funds_change()
 
     def _requeue(self, task_id: str) -> None:
         self._enqueuer.requeue(task_id)
-
-    def _wake_queue(self) -> None:
-        self.queue.wake(self.effects.now.boot_ns)
 
 
 def _stored_values(rows: Sequence[LoadedRow]) -> Iterator[object]:

@@ -17,6 +17,7 @@ class Timing(Value, frozen=True, kw_only=True):
         offer_wait_ms: How long to wait for offers.
         hold_ms: How long a region reserves the resources that it offers.
         summary_max_age_ms: A region with an older summary gets no new tasks.
+        sweep_interval_ms: A waiting class without a round for this long is due for the sweep.
         inventory_interval_ms: How often a region is asked for its run inventory.
         grant_ahead_ms: How much run time is granted in advance.
         savings_delay_ms: How long a saving must last before a task moves for it. 0 means never.
@@ -29,6 +30,7 @@ class Timing(Value, frozen=True, kw_only=True):
     offer_wait_ms: int = 1_000
     hold_ms: int = 3_000
     summary_max_age_ms: int = 30_000
+    sweep_interval_ms: int = 10_000
     inventory_interval_ms: int = 60_000
     grant_ahead_ms: int = MAX_GRANT_MS
     savings_delay_ms: int = 600_000

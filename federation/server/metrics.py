@@ -77,6 +77,7 @@ class FederationMetrics:
         yield from self._credential_samples
         if not isinstance(core := commit_loop.runtime.core, FederationCore):
             return
+        yield m.SWEEP_STARTS, (), core.offers.sweep_starts
         states = Counter(task.state for task in core.tasks.live.values() if task.members is None)
         yield from ((m.TASKS, (s,), states[s]) for s in TaskState if s not in TASK_FINAL)
         for region in core.registry.records.values():

@@ -126,6 +126,10 @@ TASKS_ENDED = CounterMetric(
     "Tasks that reached a final state. Only failed tasks have a class.",
     ("state", "failure_class"),
 )
+SWEEP_STARTS = CounterMetric(
+    "intertie_federation_sweep_starts_total",
+    "Tasks that got free resources only through the sweep, because no event had woken them.",
+)
 TASK_WAIT = HistogramMetric(
     "intertie_federation_task_wait_seconds",
     "Time from the submission of a task, or the end of its dependencies, to its first start.",

@@ -112,7 +112,7 @@ class SingleRegion:
         if self.is_connected:
             self.renewals += 1
             self.region.push(RenewalSent(seq=self.renewals, sent_ns=self.now_ns))
-            self._send_to_federation(LeaseRenew(seq=self.renewals))
+            self.send_to_federation(LeaseRenew(seq=self.renewals))
         for node in self.nodes.values():
             if node.is_up and node.session:
                 self.region.push(
@@ -282,7 +282,7 @@ class SingleRegion:
             case SendAssignment() if self.is_connected:
                 self._assign(effect)
             case Send(message=ResyncRequest()) if self.is_connected:
-                self._send_to_federation(ResyncPage())  # A region of the same backup knows no more.
+                self.send_to_federation(ResyncPage())  # A region of the same backup knows no more.
             case Send() if self.is_connected and not isinstance(effect.message, FederationHello):
                 if isinstance(effect.message, LeaseGrant):
                     assert effect.message.lease_ms
@@ -328,7 +328,7 @@ class SingleRegion:
             )
         )
 
-    def _send_to_federation(self, message: object) -> None:
+    def send_to_federation(self, message: object) -> None:
         core = self.federation.core
         assert isinstance(core, FederationCore)
         member = core.fleet.members.get("suzhou")
@@ -338,7 +338,7 @@ class SingleRegion:
     def _from_region(self, effect: object) -> None:
         match effect:
             case ToFederation(message=message) if self.is_connected:
-                self._send_to_federation(message)
+                self.send_to_federation(message)
             case Reply(correlation_id, value):
                 self.responses[correlation_id] = value
             case Fail(correlation_id, error):

@@ -33,8 +33,7 @@ from intertie.rules.residency import OnDeny, Policy, Zone
 from intertie.rules.scheduling.rehearsal import Change
 from intertie.rules.scheduling.settings import QueuePolicy, SchedulerSettings
 from intertie.rules.scheduling.snapshot import Arrival, NodeGroup, RegionSnapshot, TwinSnapshot
-from twin.workload.federation import FederationSimulation
-from twin.workload.idle import IdleRounds
+from twin.workload.federation import _TIMING, FederationSimulation
 from twin.workload.results import TaskResult
 
 MINUTE, HOUR = 60_000, 3_600_000
@@ -267,14 +266,9 @@ def test_skipping_offer_rounds_keeps_the_mean_wait(monkeypatch: pytest.MonkeyPat
         return fmean(each.waited_ms for tasks in results for each in tasks)
 
     skipping = mean_wait_ms()
-    worth_asking = IdleRounds._worth_asking
-
-    def every_region(idle: IdleRounds, sleeper: Any, _changed: object = ()) -> Any:
-        sleeper.refused.clear()
-        return worth_asking(idle, sleeper)
-
-    monkeypatch.setattr("twin.workload.idle._SHORT_WAIT_MS", 10**15)
-    monkeypatch.setattr(IdleRounds, "_worth_asking", every_region)
+    monkeypatch.setattr(
+        "twin.workload.federation._TIMING", changed(_TIMING, sweep_interval_ms=5_000)
+    )
     assert skipping == pytest.approx(mean_wait_ms(), rel=0.15)
 
 

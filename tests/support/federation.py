@@ -196,7 +196,7 @@ class CoreHarness:
         """Advance the clock, with a tick at every deadline, and return the effects."""
         effects: list[object] = []
         until = self.clock.now().boot_ns + round(seconds * 1e9)
-        for _ in range(10_000):
+        for _ in range(20_000):
             due = self.core.deadline
             now = self.clock.now().boot_ns
             if due is None or due > until:

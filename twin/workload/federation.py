@@ -37,7 +37,6 @@ from intertie.rules.scheduling.snapshot import Arrival, TwinSnapshot
 from serverlib.runtime.effects import Fail, Tick
 from twin.workload.cluster import Timeline
 from twin.workload.conditions import AS_DECLARED, TrueConditions
-from twin.workload.idle import IdleRounds
 from twin.workload.region import INCARNATION, RegionContext, SimulatedRegion
 from twin.workload.results import TaskResult
 from twin.workload.stranded import why_stranded
@@ -45,8 +44,9 @@ from twin.workload.tasks import SimulatedTask, new_task, tasks_of
 
 _MIN_EPOCH_MS = 1_000 * WEEK_MS
 """Production code treats a UTC time of 0 as unset. Earlier snapshots move by whole weeks."""
-_TIMING = Timing(summary_max_age_ms=10**12, inventory_interval_ms=10**12)
+_TIMING = Timing(summary_max_age_ms=10**12, inventory_interval_ms=10**12, sweep_interval_ms=10**12)
 """Regions send a summary only after a change, and no message is lost."""
+_MIN_SWEEP_MS = 10_000
 _ACTOR = "twin"
 _NO_CHANGE = Change()
 
@@ -89,7 +89,8 @@ class FederationSimulation:
             each.name: SimulatedRegion(each, core.router.prices.of(each.name), context)
             for each in snapshot.regions
         }
-        self._idle = IdleRounds(core, self.regions, seed)
+        self._stale: dict[str, None] = {}
+        """The regions that have changed since their last summary."""
         self._unfinished = set(self._tasks)
         self._progress_ms = max([0, *(task.arrival.submit_ms for task in self._tasks.values())])
         self._conditions = conditions
@@ -312,9 +313,17 @@ class FederationSimulation:
                 self.regions[name].schedule()
             self._changed.clear()
             self._read_inbox()
-            if regions:
-                self._begin()
-                self._idle.on_change(regions)
+            self._stale.update(dict.fromkeys(regions))
+        if self._stale and self._core.queue.classes():
+            self._send_summaries()
+
+    def _send_summaries(self) -> None:
+        """Summaries take time to build, so they are sent only while the federation needs them."""
+        for name, region in self.regions.items():
+            if not region.is_lost and (name in self._stale or region.pool.policy.hours):
+                message = region.summary()
+                self._handle(events.MessageReceived(session=1, region=name, message=message))
+        self._stale.clear()
 
     def _read_inbox(self) -> None:
         while self._inbox:
@@ -322,23 +331,20 @@ class FederationSimulation:
 
     def _tick(self) -> None:
         """Run the core's timers, and complete the offer rounds that this starts."""
-        core, now_ns = self._core, self._now().boot_ns
-        self._begin()
-        core.queue.release_due(now_ns)
-        due = [q for q in core.queue.classes() if q.due_ns <= now_ns and self._idle.before_round(q)]
-        if not due and ((due_ns := core.deadline) is None or due_ns > now_ns):
-            return
-        if (review_ns := core.savings.deadline) is not None and review_ns <= now_ns:
-            self._idle.send_summaries()
+        core = self._core
+        self._send_summaries()
         self._handle(Tick())
         core.drains.deadline = None
-        rounds = [(q, q.round) for q in core.queue.classes() if q.round is not None or q in due]
+        rounds = core.offers.open_rounds()
         for queue, round_ in rounds:
-            if round_ is not None and queue.movable:
+            if queue.movable:
                 self._report_waits(round_.id, list(queue.movable))
         self._read_inbox()
-        for queue, round_ in rounds:
-            self._idle.after_round(queue, round_)
+        for queue, _ in rounds:
+            if queue.empty_rounds and (queue.tasks or queue.movable) and queue.wait is not None:
+                # The real sweep would take nearly all the time of a simulation. This one is slower.
+                delay_ms = max(_MIN_SWEEP_MS, (self._timeline.now_ms - queue.wait.since_ms) // 4)
+                core.wakeups.wake_at(queue, self._now().boot_ns + delay_ms * NS_PER_MS)
 
     def _report_waits(self, round_id: str, movable: list[str]) -> None:
         """Update the start estimates of queued runs, but only if an offer could move them."""
@@ -403,7 +409,6 @@ def _new_core(snapshot: TwinSnapshot, change: Change, now: Now, seed: int) -> Fe
         default_max_priority=Priority.GUARANTEED,
     )
     core.router.weights = change.router or snapshot.router
-    core.queue.max_active_classes = sys.maxsize  # A sleeping class would never yield its slot.
     for project in snapshot.projects:
         core.projects.load(changed(project, payer="", monthly_budget=None, updated_ms=now.utc_ms))
     return core

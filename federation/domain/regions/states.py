@@ -38,7 +38,7 @@ class RegionStates:
         replica: The actor that ends expired cordons.
         is_project: Returns whether a name belongs to a project.
         end_session: Ends the session with a given number of a region.
-        wake_queue: Takes the time (boot_ns) and lets queued tasks look for a region again.
+        wake_queue: Takes a region whose state has changed, so that queued tasks can react.
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class RegionStates:
         replica: str,
         is_project: Callable[[str], bool],
         end_session: Callable[[str, int], None],
-        wake_queue: Callable[[int], None],
+        wake_queue: Callable[[str], None],
     ) -> None:
         self._effects = effects
         self._fleet = fleet
@@ -138,8 +138,7 @@ class RegionStates:
             if session := self._fleet.session_of(region):
                 self._end_session(region, session)
             self._effects.emit(CloseSession(region=region, error=not_a_member))
-        elif to is RegionState.ACTIVE:
-            self._wake_queue(now.boot_ns)
+        self._wake_queue(region)
 
     def tick(self) -> None:
         """Activate the regions whose cordon has expired."""

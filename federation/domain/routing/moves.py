@@ -9,12 +9,18 @@ leaves a queue, it must stay twice as long in the next one, so it cannot bounce 
 """
 
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
-from federation.domain.routing.ranking import REROUTE_MS, count_waiting, first_choice, starts_soon
+from federation.domain.routing.ranking import (
+    REROUTE_MS,
+    TIE,
+    count_waiting,
+    first_choice,
+    starts_soon,
+)
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import withdrawn_runs
 from federation.domain.routing.score import RegionOffer, Scorer, assumed_offer
@@ -76,6 +82,12 @@ class Moves:
         elif task.id not in self._due_ns and not self._queue.is_movable(task.id):
             self._since_ns.setdefault(task.id, self._effects.now.boot_ns)
             self._start_timer(task.id)
+        elif before is not None and (queue := self._queue.class_queue_of(task.id)) is not None:
+            now_ms = self._effects.now.utc_ms
+            delay_ms = expected_wait_ms(task.runs[-1], now_ms)
+            delay_ms -= expected_wait_ms(before.runs[-1], now_ms)
+            if queue.passes_over and delay_ms > REROUTE_MS:
+                self._queue.wake(queue)  # The offer that it has declined may now be the better one.
 
     def tick(self) -> None:
         """Make the runs movable that have waited long enough."""
@@ -95,7 +107,7 @@ class Moves:
             returned = changed(task, attempts=task.attempts - 1)
             with self._router.errors.contain():
                 scheduling_class = self._router.classes.of_task(returned)
-                self._queue.add_movable(task_id, scheduling_class, self._effects.now.boot_ns)
+                self._queue.add_movable(task_id, scheduling_class)
 
     def waited_ms(self, queue: ClassQueue) -> int:
         """Return how long the first task or movable run of a class has waited."""
@@ -108,6 +120,48 @@ class Moves:
         """Return how long a task's run has waited in its region."""
         now_ns = self._effects.now.boot_ns
         return (now_ns - self._since_ns.get(task_id, now_ns)) // NS_PER_MS
+
+    def review_delays_ms(
+        self, queue: ClassQueue, scorer: Scorer, ranked: Sequence[OfferPart]
+    ) -> Iterator[int]:
+        """Yield, for each offer that a class has declined, when time alone could make it the best.
+
+        An estimated wait counts as at least the time already waited. So the score of waiting rises
+        once the estimate has passed, and the gap to the declined offer tells when they meet.
+        """
+        now_ns = self._effects.now.boot_ns
+        waited_ms = self.waited_ms(queue)
+        for part in ranked:
+            if not part.units or not (starts_soon(part) or (part.is_home and queue.movable)):
+                continue
+            delays_ms = []
+            if queue.tasks and starts_soon(part):
+                better = (each for each in ranked[: ranked.index(part)] if each.wait_ms)
+                delays_ms.append(max((_tie_ms(e, part) for e in better), default=0) - waited_ms)
+            for task_id in islice(queue.movable, _MAX_STAYING):
+                task = self._tasks.live[task_id]
+                if starts_soon(part) or task.region != part.region:
+                    delays_ms.append(self._stay_ms(task, scorer, part))
+            promised_ms = (self._promised_ns.get(part.region, 0) - now_ns) // NS_PER_MS
+            for delay_ms in delays_ms:
+                if delay_ms > 0:
+                    yield max(MOVE_PAUSE_MS, delay_ms)
+                elif promised_ms >= 0:
+                    yield promised_ms + 1
+                else:  # Something other than the time waited has decided.
+                    yield max(MOVE_PAUSE_MS, waited_ms // 4)
+
+    def _stay_ms(self, task: Task, scorer: Scorer, part: OfferPart) -> int:
+        """Return how much longer a queued run must wait before it could leave for an offer part."""
+        run = task.runs[-1]
+        (stay,) = scorer.rank([(run.region, assumed_offer(run.variant, 1))])
+        limit_ms = _RETURN_HOME_MS
+        if starts_soon(part):
+            limit_ms = max(0, _tie_ms(stay, part)) + REROUTE_MS
+        waited_ms = self.run_waited_ms(task.id)
+        if waited_ms < _min_stay_ms(task):
+            return _min_stay_ms(task) - waited_ms
+        return limit_ms - waited_ms
 
     def withdraw(
         self, queue: ClassQueue, scorer: Scorer, ranked: Sequence[OfferPart]
@@ -168,7 +222,7 @@ class Moves:
         """Return whether a queued run should leave for an offer part."""
         run = task.runs[-1]
         waited_ms = self.run_waited_ms(task.id)
-        if waited_ms < REROUTE_MS * (2 ** len(withdrawn_runs(task)) - 1):
+        if waited_ms < _min_stay_ms(task):
             return False
         wait_ms = max(waited_ms, expected_wait_ms(run, self._effects.now.utc_ms))
         # A move takes time, and a wait elsewhere is only an estimate, so it counts twice.
@@ -185,6 +239,16 @@ class Moves:
 
     def _start_timer(self, task_id: str) -> None:
         self._due_ns[task_id] = self._effects.now.boot_ns + REROUTE_MS * NS_PER_MS
+
+
+def _min_stay_ms(task: Task) -> int:
+    return REROUTE_MS * ((1 << len(withdrawn_runs(task))) - 1)
+
+
+def _tie_ms(waiting: OfferPart, other: OfferPart) -> int:
+    """Return the wait at which a queue stops having a clearly better score than another offer."""
+    gap_ms = other.score.total_ms - waiting.score.total_ms - TIE * other.score.finish_ms
+    return round(waiting.score.wait_ms + gap_ms)
 
 
 def _keeps_fetching(task: Task, part: OfferPart) -> bool:

@@ -9,17 +9,15 @@ preferred ones have offered nothing for `spill_after`.
 The score decides between an offer that starts now and a place in a queue (`ranking.py`). Most tasks
 that prefer a queue wait at the federation, where they see all regions.
 
-Rounds start in queue order (`intertie.rules.scheduling.order`). Before a class asks a region, the
-classes that are ahead of it and wait for capacity ask that region again. A region answers requests
-in order and reserves what it offers, so free resources go to the front of the queue.
+Woken classes start their rounds in queue order (`intertie.rules.scheduling.order`), as far as the
+offer budget of their projects allows. A region answers requests in order and reserves what it
+offers, so free resources go to the front of the queue. `waiting/` decides which classes are woken.
 """
 
-import heapq
-import random
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from itertools import islice, takewhile
+from itertools import islice
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
@@ -32,6 +30,9 @@ from federation.domain.routing.ranking import count_waiting, first_choice, is_be
 from federation.domain.routing.router import RegionSample, Router
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.score import RegionOffer, Scorer, assumed_offer
+from federation.domain.routing.waiting.order import OrderedClasses
+from federation.domain.routing.waiting.search import OfferLevel, level_of
+from federation.domain.routing.waiting.wakeups import Wakeups
 from federation.domain.tasks.billing.projects import Projects
 from federation.domain.tasks.billing.quotas import spec_size
 from federation.domain.tasks.deadlines import remaining_ms
@@ -49,20 +50,21 @@ from intertie.model.spec import Priority
 from intertie.model.states import RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.model.units import format_millis
-from intertie.rules.scheduling.order import OrderKey, service_rate
+from intertie.rules.scheduling.order import service_rate
+from serverlib.runtime.timers import earliest
 
 MAX_UNITS = 256
 """The maximum number of tasks that one round asks for."""
 MAX_ROUND_SPEC_BYTES = 256 << 10
 """A round assigns no further task after specs of this size, which it encodes in one step."""
 MAX_OUTSTANDING_OFFERS = 32
-"""A region with this many open requests is not asked again, so a slow region is not flooded."""
-MAX_CLASSES_AHEAD = 4
-"""At most this many classes repeat their request before a class behind them asks a region."""
-_MAX_CHECKED_AHEAD = 32
-_BACKOFF_MS, _MAX_BACKOFF_MS = 200, 10_000
-_WAKE_DIVISOR, _MAX_WAKE_DELAY_MS = 4, 1_000
-"""An update from a region can shorten a backoff to a quarter, or to one second if that is less."""
+"""A region that answers too late, and has this many open requests, is left out of new rounds."""
+_RETRY_MS, _MAX_RETRIES = 200, 4
+"""A round that lacks an answer is repeated this often, with a delay that doubles."""
+_NOTHING_FREE = "no region has free resources now"
+_TAKES_TURNS = "its project queues many kinds of tasks, which take turns to ask for offers"
+_MAX_UNASKED, _UNASKED_PAUSE_NS = 32, 50 * NS_PER_MS
+"""A project pauses after this many classes that needed no round, because each takes some time."""
 
 
 class OfferRounds:
@@ -76,56 +78,108 @@ class OfferRounds:
         self,
         effects: EffectBuffer,
         timing: Timing,
-        rng: random.Random,
         fleet: Fleet,
         router: Router,
         tasks: TaskStore,
         queue: TaskQueue,
         projects: Projects,
         moves: Moves,
+        wakeups: Wakeups,
         request_ids: Iterator[int],
         assign: Callable[[Task, str, Offer, str], bool],
     ) -> None:
         self._effects = effects
         self._timing = timing
-        self._rng = rng
         self._fleet = fleet
         self._router = router
         self._tasks = tasks
         self._queue = queue
         self._projects = projects
         self._moves = moves
+        self._wakeups = wakeups
         self._request_ids = request_ids
         self._assign = assign
+        self.sweep_starts = 0
+        """The number of tasks that got free resources only because of the sweep."""
         self._by_round_id: dict[str, ClassQueue] = {}
-        self._outstanding: Counter[str] = Counter()
+        self._outstanding: defaultdict[str, dict[str, OfferRound]] = defaultdict(dict)
+        """The open rounds that have asked each region, by ID."""
+        self._late: set[str] = set()
+        self._woken: dict[ClassQueue, None] = {}
+        self._ready = OrderedClasses(projects.order_key)
+        """The woken classes whose place in the queue order is known."""
+        self._ready_ns: int | None = None
+        self._paused_ns: dict[str, int] = {}
+
+    @property
+    def deadline(self) -> int | None:
+        """When the next round starts or times out (boot_ns)."""
+        if self._woken:
+            return self._effects.now.boot_ns
+        timeouts = (queue.round.until_ns for queue in self._by_round_id.values() if queue.round)
+        return earliest(self._ready_ns, self._wakeups.deadline, *timeouts)
+
+    def open_rounds(self) -> list[tuple[ClassQueue, OfferRound]]:
+        """Return the open rounds with their classes."""
+        return [(queue, queue.round) for queue in self._by_round_id.values() if queue.round]
+
+    def on_wake(self, queue: ClassQueue) -> None:
+        """Start a round for a class at the next tick."""
+        self._wakeups.remove(queue)
+        self._woken[queue] = None
+        queue.is_swept = False
+
+    def on_drop(self, queue: ClassQueue) -> None:
+        """Release a class that has become empty."""
+        self._woken.pop(queue, None)
+        self._ready.discard(queue)
+        self._wakeups.on_drop(queue)
 
     def tick(self) -> None:
-        """Close the rounds that have timed out, and start those that are due."""
+        """Close the rounds that have timed out, and start those of the woken classes."""
         now_ns = self._effects.now.boot_ns
-        due, waiting = [], []
-        for queue in self._queue.classes():
-            if queue.round is not None and queue.round.until_ns <= now_ns:
-                self._on_timeout(queue, queue.round)
-            if queue.round is None and queue.due_ns <= now_ns:
-                with self._contain_errors(queue):
-                    self._wait_for_off_peak(queue)
-            if queue.round is not None or not (queue.tasks or queue.movable):
-                continue
-            if not self._queue.is_active(queue):
-                continue
-            if queue.due_ns <= now_ns:
-                with self._contain_errors(queue):
-                    self.update_order(queue)
-                    due.append(queue)
-            elif queue.lacks_capacity and queue.tasks:
-                waiting.append(queue)
-        if not due:
-            return
-        ahead = heapq.nsmallest(_MAX_CHECKED_AHEAD, waiting, key=self._order_key)
-        for queue in sorted(due, key=self._order_key):
+        for queue, round_ in self.open_rounds():
+            if round_.until_ns <= now_ns:
+                self._on_timeout(queue, round_)
+        self._wakeups.tick(is_class_ready=bool(self._woken))
+        for queue in list(self._woken):
+            self._ready_ns = now_ns
             with self._contain_errors(queue):
-                self._start(queue, ahead)
+                self._wait_for_off_peak(queue)
+                if queue.tasks or queue.movable:
+                    self._update_order(queue)
+                    self._ready.add(queue)
+            self._woken.pop(queue, None)
+        if self._ready_ns is not None and self._ready_ns <= now_ns:
+            self._start_ready()
+
+    def _start_ready(self) -> None:
+        """Start rounds in queue order. A project that must pause does not hold up the others."""
+        now_ns = self._effects.now.boot_ns
+        paused_ns = {project: ns for project, ns in self._paused_ns.items() if ns > now_ns}
+        self._paused_ns = paused_ns
+        unasked: Counter[str] = Counter()
+
+        def is_paused(queue: ClassQueue, _: object) -> bool:
+            return queue.scheduling_class.project in paused_ns
+
+        has_progressed = False
+        for queue, _ in self._ready.walk(is_paused):
+            project = queue.scheduling_class.project
+            self._ready.discard(queue)
+            with self._contain_errors(queue):
+                if not self._start(queue):
+                    self._ready.add(queue)
+                    paused_ns[project] = self._wakeups.budget.available_ns(project)
+                    continue
+            has_progressed = True
+            unasked[project] += queue.round is None
+            if unasked[project] == _MAX_UNASKED:
+                paused_ns[project] = now_ns + _UNASKED_PAUSE_NS
+        if not self._ready:
+            self._ready_ns = None
+        else:  # A walk reads only the first classes of a long line.
+            self._ready_ns = now_ns if has_progressed else min(paused_ns.values())
 
     def _contain_errors(self, queue: ClassQueue) -> AbstractContextManager[None]:
         return self._router.errors.contain(queue.tasks, queue.movable)
@@ -138,6 +192,7 @@ class OfferRounds:
             if offer.units:
                 self._effects.send(region, OfferRelease(id=offer.id))
             return
+        self._late.discard(region)
         round_.offers[region] = clamp_offer(offer, round_.variants[region])
         if round_.is_complete or round_.is_overdue or self._wins_at_home(queue, round_, region):
             self._close(queue, round_)
@@ -162,13 +217,11 @@ class OfferRounds:
 
     def on_session_close(self, region: str) -> None:
         """Remove a disconnected region from all open rounds."""
-        for queue in self._queue.classes():
-            round_ = queue.round
-            if round_ is None or region not in round_.regions:
-                continue
+        self._queue.expire_reasons()
+        for round_ in self._outstanding.pop(region, {}).values():
+            queue = self._by_round_id[round_.id]
             round_.regions = tuple(r for r in round_.regions if r != region)
             round_.offers.pop(region, None)
-            self._outstanding[region] -= 1
             if round_.is_complete:
                 self._close(queue, round_)
 
@@ -186,7 +239,7 @@ class OfferRounds:
                 delayed = DelayedTask(self._queue.pop(task.id), due_ns, starts.wait_for(start))
                 self._queue.add_delayed(task.id, delayed)
 
-    def update_order(self, queue: ClassQueue) -> None:
+    def _update_order(self, queue: ClassQueue) -> None:
         """Compute the place of a class in the queue order from its first task."""
         first = self._tasks.live[next(iter(queue.tasks or queue.movable))]
         scheduling_class = queue.scheduling_class
@@ -198,42 +251,48 @@ class OfferRounds:
             service_ms = work_ms * service_rate(scheduling_class.requests[0])
         queue.order = info, self._projects.order.due_ms(info, self._effects.now.utc_ms, service_ms)
 
-    def _order_key(self, queue: ClassQueue) -> OrderKey:
-        return self._projects.order_key(*queue.order)
+    def _start(self, queue: ClassQueue) -> bool:
+        """Start a round, or let the class wait without one.
 
-    def _start(self, queue: ClassQueue, waiting: Sequence[ClassQueue]) -> None:
-        """Start a round, after the rounds of the `waiting` classes that are ahead of this one."""
-        router = self._router
-        scheduling_class = queue.scheduling_class
-        now = self._effects.now
-        sample = self._sample(queue)
-        if not sample.asked:
-            self._back_off(queue, WaitReason.NO_MATCHING_REGION, "")
-            queue.explain = lambda: router.explain_no_match(scheduling_class, self._effects.now)
-            return
-        key = self._order_key(queue)
-        competitors = (
-            other
-            for other in takewhile(lambda other: self._order_key(other) < key, waiting)
-            if other.round is None
-            and any(router.is_feasible(other.scheduling_class, r, now) for r in sample.asked)
-        )
-        for other in islice(competitors, MAX_CLASSES_AHEAD):
-            with self._contain_errors(other):
-                if (shared := self._sample(other, sample.asked)).asked:
-                    self.update_order(other)
-                    self._request(other, shared)
-        self._request(queue, sample)
-
-    def _sample(self, queue: ClassQueue, also: Sequence[str] = ()) -> RegionSample:
-        now = self._effects.now
-        return self._router.sample(
-            queue.scheduling_class,
+        Returns:
+            False if the class must first wait for the offer budget. It then asks no region at all,
+            because a round that lacks the best region could send its tasks to a far worse one.
+        """
+        own, now = queue.scheduling_class, self._effects.now
+        woken_for = self._wakeups.region_of(queue)
+        sample = self._router.sample(
+            own,
             now,
-            preferred=queue.scheduling_class.has_preference and not queue.has_spilled(now.boot_ns),
-            busy=[r for r, count in self._outstanding.items() if count >= MAX_OUTSTANDING_OFFERS],
-            also=also,
+            preferred=own.has_preference and not queue.has_spilled(now.boot_ns),
+            busy=[r for r in self._late if len(self._outstanding[r]) >= MAX_OUTSTANDING_OFFERS],
+            also=[woken_for],
         )
+        is_over_budget = self._wakeups.budget.available_ns(own.project) > now.boot_ns
+        if not sample.feasible:
+            self._set_wait(queue, WaitReason.NO_MATCHING_REGION, "")
+            self._wakeups.wait_for_match(queue)
+        elif not sample.asked:
+            self._set_wait(queue, WaitReason.NO_CAPACITY, "its regions are slow to answer")
+            self._wakeups.wait_for_match(queue)
+            self._wakeups.wake_at(queue, now.boot_ns + self._timing.offer_wait_ms * NS_PER_MS)
+        elif woken_for or queue.is_swept or not is_over_budget:
+            self._request(queue, sample)
+        elif self._router.free_regions(own, now):
+            if queue.wait is None:
+                self._set_wait(queue, WaitReason.QUOTA, _TAKES_TURNS)
+            return False
+        else:
+            self._wait_unasked(queue, sample)
+        return True
+
+    def _wait_unasked(self, queue: ClassQueue, sample: RegionSample) -> None:
+        """Let a class wait that is over budget, and for which no summary shows free resources."""
+        if queue.blocked is not None:
+            queue.blocked = None
+            self._wakeups.on_limit_change(queue.scheduling_class.project)
+        if not queue.lacks_capacity:
+            self._set_wait(queue, WaitReason.NO_CAPACITY, _NOTHING_FREE)
+        self._wakeups.wait_unasked(queue, sample.asked, has_choice=sample.feasible > 1)
 
     def _request(self, queue: ClassQueue, sample: RegionSample) -> None:
         assert queue.round is None, "a class has one round at a time"
@@ -265,8 +324,15 @@ class OfferRounds:
         # The round opens only now, so that an error above leaves nothing to undo.
         queue.round = round_
         self._by_round_id[round_.id] = queue
+        if not queue.is_swept:
+            round_.cost_ns = self._wakeups.budget.charge(scheduling_class.project, now.boot_ns)
+        elif queue.blocked is None and self._wakeups.has_waiting_classes:
+            round_.found = {}  # The sweep ignores the queue order, so others may be ahead.
         for region, variants in round_.variants.items():
-            self._outstanding[region] += 1
+            round_.revisions[region] = self._wakeups.revision_of(region)
+            for earlier in self._outstanding[region].values():
+                earlier.followers.append((region, queue, round_))
+            self._outstanding[region][round_.id] = round_
             self._effects.send(region, for_region(request, scheduling_class, region, variants))
 
     def _on_timeout(self, queue: ClassQueue, round_: OfferRound) -> None:
@@ -274,6 +340,7 @@ class OfferRounds:
 
         Asking other regions instead would only add load when regions are already slow.
         """
+        self._late.update(region for region in round_.regions if region not in round_.offers)
         awaited = set(round_.sample.favorites).intersection(round_.regions) - round_.offers.keys()
         if (round_.offers and not awaited) or round_.is_overdue:
             self._close(queue, round_)
@@ -286,8 +353,8 @@ class OfferRounds:
         now_ns, penalties = self._effects.now.boot_ns, self._router.penalties
         del self._by_round_id[round_.id]
         for region in round_.regions:
-            self._outstanding[region] -= 1
-            assert self._outstanding[region] >= 0, "more offers than requests"
+            del self._outstanding[region][round_.id]
+        was_blocked = queue.blocked is not None
         queue.blocked = None
         ranked: list[OfferPart] = []
         assigned: Counter[str] = Counter()
@@ -308,27 +375,53 @@ class OfferRounds:
         for region, offer in sorted(round_.offers.items()):
             count = assigned[region]
             if count < offer.units:
-                self._effects.send(region, OfferRelease(id=offer.id))
+                self._release(round_, region, count)
             if count:
                 penalties.clear(queue.scheduling_class, region)
             elif not offer.units_now or offer.saturated:
                 penalties.record(queue.scheduling_class, region, now_ns)
+        round_.followers.clear()
+        if was_blocked and queue.blocked is None:
+            self._wakeups.on_limit_change(queue.scheduling_class.project)
         if assigned.total() or moved:
-            queue.empty_rounds = 0
-            queue.wait = None
-            queue.lacks_capacity = False
-            queue.due_ns = queue.min_due_ns = now_ns + (MOVE_PAUSE_MS * NS_PER_MS if moved else 0)
-            if round_.preferred:
-                queue.preferred_empty_since_ns = 0
-        elif queue.blocked is not None:
-            if round_.preferred and len(queue.scheduling_class.variants) > 1:
-                # Another region may have a variant that the quota or the balance allows.
-                queue.preferred_empty_since_ns = queue.preferred_empty_since_ns or now_ns
-            self._back_off(queue, *queue.blocked)
-        else:
+            self._on_progress(queue, round_, has_moved=bool(moved))
+        elif round_.found:
+            self._wakeups.on_sweep_find(queue, round_.found, has_choice=round_.sample.feasible > 1)
+        elif queue.tasks or queue.movable:
             with self._contain_errors(queue):
                 self._on_empty_round(queue, round_, ranked)
         self._queue.end_round(queue)
+
+    def _release(self, round_: OfferRound, region: str, used: int) -> None:
+        """Release an offer. The classes that have got less because of its hold ask again."""
+        offer = round_.offers[region]
+        self._effects.send(region, OfferRelease(id=offer.id))
+        if not offer.hold_ms or used >= max(offer.units_now, 1):
+            return
+        misled = []
+        for asked, queue, later in round_.followers:
+            answer = later.offers.get(region)
+            if asked == region and (answer is None or level_of(answer) < level_of(offer)):
+                later.revisions[region] = -1
+                misled.append(queue)
+        self._wakeups.on_hold_released(region, misled)
+
+    def _on_progress(self, queue: ClassQueue, round_: OfferRound, *, has_moved: bool) -> None:
+        """Continue after a round that has assigned or moved tasks."""
+        project, now_ns = queue.scheduling_class.project, self._effects.now.boot_ns
+        queue.empty_rounds = 0
+        queue.wait = None
+        queue.lacks_capacity = queue.passes_over = False
+        if round_.preferred:
+            queue.preferred_empty_since_ns = 0
+        self._wakeups.budget.refund(project, round_.cost_ns)
+        if self._paused_ns.pop(project, None) is not None and self._ready:
+            self._ready_ns = now_ns
+        self._wakeups.on_progress(queue)
+        if has_moved:
+            self._wakeups.wake_at(queue, now_ns + MOVE_PAUSE_MS * NS_PER_MS)
+        else:
+            self.on_wake(queue)
 
     def _valid_offers(self, queue: ClassQueue, round_: OfferRound) -> list[RegionOffer]:
         """Return the offers of a round that are still valid."""
@@ -381,6 +474,9 @@ class OfferRounds:
             task_ids = list(islice(queue.tasks, first, first + part.units))
             filled[part] = self._fill(queue, round_, part, task_ids, decision_id)
             assigned[part.region] += filled[part]
+            is_swept = queue.is_swept or self._wakeups.is_swept(part.region)
+            if is_swept and queue.wait is not None and not part.wait_ms:
+                self.sweep_starts += filled[part]
             if _is_queue(part):
                 queued[part.region] += filled[part]
             elif part.preempts and filled[part]:
@@ -425,6 +521,9 @@ class OfferRounds:
     ) -> int:
         if not task_ids:
             return 0
+        if round_.found is not None:
+            round_.found[part.region] = None
+            return 0
         queue.blocked = None
         count = 0
         for id_ in task_ids:
@@ -442,12 +541,42 @@ class OfferRounds:
     def _on_empty_round(
         self, queue: ClassQueue, round_: OfferRound, ranked: Sequence[OfferPart]
     ) -> None:
-        now_ns = self._effects.now.boot_ns
+        """Let a class wait for an event, or until time alone may change the outcome."""
+        own, now_ns = queue.scheduling_class, self._effects.now.boot_ns
+        queue.empty_rounds += 1
+        queue.preferred_regions = round_.regions if round_.preferred else ()
+        levels = [level_of(offer) for offer in round_.offers.values()]
+        best = max(levels, default=OfferLevel.NOTHING)
+        queue.passes_over = queue.blocked is None and best >= OfferLevel.START_SOON
+        # If a quota or a balance blocks it, another region may have a variant that they allow.
+        if round_.preferred and (queue.blocked is None or len(own.variants) > 1):
+            queue.preferred_empty_since_ns = queue.preferred_empty_since_ns or now_ns
+        self._set_wait(queue, *(queue.blocked or self._why_empty(queue, round_, ranked)))
+        self._update_order(queue)
+        self._wakeups.wait_for_capacity(queue, round_)
+        delays_ms = []
+        if queue.blocked is None:
+            delays_ms += self._moves.review_delays_ms(queue, self._scorer(queue), ranked)
+            if queue.empty_rounds == 1 and queue.tasks and best:
+                delays_ms.append(_RETRY_MS)  # It enters a long queue only in its second round.
+        if len(levels) < len(round_.revisions) and queue.empty_rounds <= _MAX_RETRIES:
+            delays_ms.append(_RETRY_MS << (queue.empty_rounds - 1))
+        timers_ns = [now_ns + delay_ms * NS_PER_MS for delay_ms in delays_ms]
+        if round_.preferred and queue.preferred_empty_since_ns:
+            timers_ns.append(queue.spill_at_ns)
+        if round_.is_outdated:
+            timers_ns.append(now_ns)
+        if round_.sample.deferred:
+            timers_ns += self._router.refusals.avoided(own, now_ns).values()
+        if timers_ns:
+            self._wakeups.wake_at(queue, min(timers_ns))
+
+    def _why_empty(
+        self, queue: ClassQueue, round_: OfferRound, ranked: Sequence[OfferPart]
+    ) -> tuple[WaitReason, str]:
         reasons = {region: o.refusal or o.saturated for region, o in round_.offers.items()}
         refusals = "; ".join(f"{region}: {why}" for region, why in reasons.items() if why)
-        if round_.preferred and not queue.preferred_empty_since_ns:
-            queue.preferred_empty_since_ns = now_ns
-        detail = refusals or "no region has free resources now"
+        detail = refusals or _NOTHING_FREE
         if waits := [(o.expected_wait_ms, r) for r, o in round_.offers.items() if o.position]:
             wait_ms, region = min(waits)
             when = f"in {format_millis(round(wait_ms + 499, -3))}"
@@ -463,28 +592,27 @@ class OfferRounds:
             detail += f"; {format_count(overpriced, 'other region')} would cost too much"
             detail += " (to pay more, submit the task with a higher `budget.per_hour`)"
         is_full = {offer.is_storage_full for offer in round_.offers.values()} == {True}
-        self._back_off(queue, WaitReason.STORAGE if is_full else WaitReason.NO_CAPACITY, detail)
-        if round_.preferred:  # Ask the other regions as soon as `spill_after` has passed.
-            queue.due_ns = max(now_ns, min(queue.due_ns, queue.spill_at_ns))
+        return WaitReason.STORAGE if is_full else WaitReason.NO_CAPACITY, detail
 
-    def _back_off(self, queue: ClassQueue, reason: WaitReason, detail: str) -> None:
-        now = self._effects.now
-        backoff_ms = min(_BACKOFF_MS * 2**queue.empty_rounds, _MAX_BACKOFF_MS)
-        backoff_ms = int(backoff_ms * (0.5 + self._rng.random()))
-        queue.empty_rounds = min(queue.empty_rounds + 1, 10)
-        queue.due_ns = now.boot_ns + backoff_ms * NS_PER_MS
-        wake_delay_ms = min(backoff_ms // _WAKE_DIVISOR, _MAX_WAKE_DELAY_MS)
-        queue.min_due_ns = now.boot_ns + wake_delay_ms * NS_PER_MS
-        queue.explain = None
+    def _set_wait(self, queue: ClassQueue, reason: WaitReason, detail: str) -> None:
+        own = queue.scheduling_class
+
+        def explain() -> tuple[WaitReason, str]:
+            # The class gets no round when its regions go away, so the reader finds that out.
+            now = self._effects.now
+            if detail and self._router.has_feasible(own, now):
+                return reason, detail
+            return self._router.explain_no_match(own, now)
+
+        queue.explain = explain
+        queue.explained_at = -1
         queue.lacks_capacity = reason in (WaitReason.NO_CAPACITY, WaitReason.STORAGE)
         queue.wait = Wait(
             reason=reason,
             detail=detail,
-            since_ms=queue.wait.since_ms if queue.wait else now.utc_ms,
-            next="looks for a region again",
-            next_ms=now.utc_ms + backoff_ms,
+            since_ms=queue.wait.since_ms if queue.wait else self._effects.now.utc_ms,
+            next="looks for a region again when something changes",
         )
-        self._queue.give_way(queue, now.boot_ns)
 
 
 def _is_queue(part: OfferPart) -> bool:

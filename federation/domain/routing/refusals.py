@@ -64,13 +64,14 @@ class RegionRefusals:
         """End a region's series of refusals."""
         self._series.pop(region, None)
 
-    def avoided(self, scheduling_class: SchedulingClass, now_ns: int) -> set[str]:
-        """Return the regions that a class avoids now."""
+    def avoided(self, scheduling_class: SchedulingClass, now_ns: int) -> dict[str, int]:
+        """Return the regions that a class avoids now, and until when (boot_ns)."""
         own = self._until_ns.get(scheduling_class, {})
-        regions = {region for region, until_ns in own.items() if now_ns < until_ns}
+        regions = {region: until_ns for region, until_ns in own.items() if now_ns < until_ns}
         for region, series in self._series.items():
-            if now_ns < series.last_ns + AVOID_NS and series.applies_to(scheduling_class.project):
-                regions.add(region)
+            until_ns = series.last_ns + AVOID_NS
+            if now_ns < until_ns and series.applies_to(scheduling_class.project):
+                regions[region] = max(until_ns, regions.get(region, 0))
         return regions
 
     def repeated(self, region: str, now_ns: int) -> RefusalSeries | None:

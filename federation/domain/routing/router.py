@@ -248,6 +248,18 @@ class Router:
             return not self.candidate_set(scheduling_class, now).fails[self._columns.index[region]]
         return False
 
+    def has_feasible(self, scheduling_class: SchedulingClass, now: Now) -> bool:
+        """Return whether any region passes all filters for a scheduling class."""
+        with self.errors.contain():
+            return bool(len(self.candidate_set(scheduling_class, now).rows))
+        return False
+
+    def free_regions(self, scheduling_class: SchedulingClass, now: Now) -> list[str]:
+        """Return the feasible regions whose summaries show free resources, by falling weight."""
+        candidates = self.candidate_set(scheduling_class, now)
+        rows = candidates.rows[candidates.free[candidates.rows] > 0]
+        return [self.regions[row] for row in rows[np.argsort(-candidates.weight[rows])].tolist()]
+
     def alternatives(self, task: Task, region: str, now: Now) -> dict[str, bool]:
         """Return the other regions that a task may use, and whether each is known to suit it.
 

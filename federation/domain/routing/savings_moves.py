@@ -199,7 +199,7 @@ class SavingsMoves:
         now = self.effects.now
         rows = router.candidate_set(scheduling_class, now).rows
         regions = {router.regions[row] for row in rows.tolist()}
-        regions -= router.refusals.avoided(scheduling_class, now.boot_ns)
+        regions -= router.refusals.avoided(scheduling_class, now.boot_ns).keys()
         if preferred := spec_of(task).placement.prefer:
             regions &= set(preferred)
         regions = {region for region in regions if self.links.keeps_sources(task, region)}

@@ -3,16 +3,15 @@
 Each class is a FIFO queue with at most one open offer round (docs/tasks/routing.md). A delayed task
 waits outside its class until it is due.
 
-Only `MAX_ACTIVE_CLASSES` classes of one project are active, and the others take turns with them.
-The cost of routing therefore does not grow with the number of classes that a project queues.
+A class that needs a round is *woken*. If the round assigns nothing, the class waits until an event
+wakes it again (`routing/waiting/wakeups.py`).
 """
 
 import heapq
 import operator
-from collections import OrderedDict, defaultdict
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
 
 from federation.domain.routing.router import RegionSample
 from federation.domain.routing.scheduling_class import SchedulingClass
@@ -26,9 +25,6 @@ from intertie.rules.scheduling.order import OrderKey
 
 NEVER = 2**62
 """The `due_ns` of a task that stays delayed until it is requeued."""
-MAX_ACTIVE_CLASSES = 64
-"""The older half of a project's active classes never gives way, which preserves their order."""
-_MAX_TURN_NS = 1_000_000_000
 
 
 @dataclass(slots=True)
@@ -43,11 +39,21 @@ class OfferRound:
     until_ns: int
     sample: RegionSample
     is_overdue: bool = False
+    is_outdated: bool = False
+    """Whether its class was woken after the request, and so needs another round."""
     spec_bytes: int = 0
     """The size of the specs that it has assigned."""
     offers: dict[str, Offer] = field(default_factory=dict)
     variants: dict[str, tuple[int, ...]] = field(default_factory=dict)
     """The variants that each region was asked for, best first."""
+    revisions: dict[str, int] = field(default_factory=dict)
+    """`Wakeups.revision_of` each region at the request, or -1 if its answer is misleading."""
+    followers: list[tuple[str, "ClassQueue", "OfferRound"]] = field(default_factory=list)
+    """The rounds that have asked one of its regions since, and so may have seen its hold."""
+    found: dict[str, None] | None = None
+    """If set, the round assigns nothing, and only collects the regions that would take a task."""
+    cost_ns: int = 0
+    """What the offer budget has charged for it."""
 
     @property
     def preferred(self) -> bool:
@@ -69,15 +75,16 @@ class ClassQueue:
         movable: The IDs of tasks that wait in a region's queue and could be moved to another.
         order: The queue order inputs of the first task, and its due time (UTC), at the last round.
         lacks_capacity: Whether the last round found feasible regions, but assigned nothing.
-        due_ns: When the next round may start.
-        min_due_ns: The earliest time to which `TaskQueue.wake` may move `due_ns`. Summaries arrive
-            constantly, so waking must be limited.
+        is_swept: Whether only the sweep has woken it for this round.
+        passes_over: Whether the last round declined an offer that starts soon.
+        preferred_regions: The regions of the last round, if it asked only preferred ones.
         empty_rounds: The number of consecutive rounds that assigned nothing.
         preferred_empty_since_ns: Since when the preferred regions have offered nothing, or 0.
         blocked: Why the current round could not use an offer: a quota, a budget or a balance.
         offers: The valid offers of the last round, with their regions.
         wait: Why the tasks wait.
         explain: Computes the reason and detail of `wait` on demand, because few are ever read.
+        explained_at: The revision of the queue for which `wait` was computed.
     """
 
     scheduling_class: SchedulingClass
@@ -86,14 +93,16 @@ class ClassQueue:
     order: tuple[QueueInfo, int] = (QueueInfo(), 0)
     lacks_capacity: bool = False
     round: OfferRound | None = None
-    due_ns: int = 0
-    min_due_ns: int = 0
+    is_swept: bool = False
+    passes_over: bool = False
+    preferred_regions: tuple[str, ...] = ()
     empty_rounds: int = 0
     preferred_empty_since_ns: int = 0
     blocked: tuple[WaitReason, str] | None = None
     offers: Sequence[tuple[str, Offer]] = ()
     wait: Wait | None = None
     explain: Callable[[], tuple[WaitReason, str]] | None = None
+    explained_at: int = -1
 
     @property
     def spill_at_ns(self) -> int:
@@ -104,6 +113,12 @@ class ClassQueue:
         """Return whether the preferred regions have offered nothing for `spill_after`."""
         return bool(self.preferred_empty_since_ns) and now_ns >= self.spill_at_ns
 
+    def may_ask(self, region: str, now_ns: int) -> bool:
+        """Return False if the class still waits for preferred regions, and this is not one."""
+        if not self.preferred_regions or self.has_spilled(now_ns):
+            return True
+        return region in self.preferred_regions or region in self.scheduling_class.prefer
+
 
 class DelayedTask(Value, frozen=True):
     """The class of a delayed task, when it joins that class (boot_ns), and why it waits."""
@@ -113,23 +128,19 @@ class DelayedTask(Value, frozen=True):
     wait: Wait
 
 
-@dataclass(slots=True)
-class _Turns:
-    """The classes of one project: active ones, those never tried, and those tried before."""
-
-    active: dict[SchedulingClass, None] = field(default_factory=dict)
-    new: OrderedDict[SchedulingClass, None] = field(default_factory=OrderedDict)
-    tried: OrderedDict[SchedulingClass, None] = field(default_factory=OrderedDict)
-
-
 class TaskQueue:
-    """The class queues and the delayed tasks. Tasks are identified by ID."""
+    """The class queues and the delayed tasks. Tasks are identified by ID.
 
-    def __init__(self) -> None:
-        self.max_active_classes = MAX_ACTIVE_CLASSES
+    `on_wake` gets a class that needs a round, and `on_drop` one that has become empty.
+    """
+
+    def __init__(
+        self, on_wake: Callable[[ClassQueue], None], on_drop: Callable[[ClassQueue], None]
+    ) -> None:
+        self._on_wake = on_wake
+        self._on_drop = on_drop
+        self._revision = 0
         self._classes: dict[SchedulingClass, ClassQueue] = {}
-        self._active: dict[SchedulingClass, ClassQueue] = {}
-        self._turns: defaultdict[str, _Turns] = defaultdict(_Turns)
         self._class_of: dict[str, ClassQueue] = {}
         self._movable: dict[str, ClassQueue] = {}
         self._delayed: dict[str, DelayedTask] = {}
@@ -140,17 +151,21 @@ class TaskQueue:
     ) -> None:
         """Add a task at the end of its class, or at the start.
 
-        A round becomes due unless the class is backing off.
+        If the other tasks of the class have found nothing, one more at the end needs no round.
         """
         assert task not in self, f"{task} is already queued"
-        class_queue = self._class_of[task] = self._open(scheduling_class, now_ns)
+        class_queue = self._class_of[task] = self._open(scheduling_class)
+        if first or class_queue.passes_over or not class_queue.tasks:
+            self.wake(class_queue)
         class_queue.tasks[task] = now_ns
         if first:
             class_queue.tasks.move_to_end(task, last=False)
 
-    def add_movable(self, task: str, scheduling_class: SchedulingClass, now_ns: int) -> None:
+    def add_movable(self, task: str, scheduling_class: SchedulingClass) -> None:
         """Continue the offer rounds for a task that waits in the queue of a region."""
-        class_queue = self._movable[task] = self._open(scheduling_class, now_ns)
+        class_queue = self._movable[task] = self._open(scheduling_class)
+        if class_queue.passes_over or not class_queue.movable:
+            self.wake(class_queue)
         class_queue.movable[task] = None
 
     def is_movable(self, task: str) -> bool:
@@ -162,52 +177,30 @@ class TaskQueue:
         class_queue = self._movable.pop(task, None)
         if class_queue is not None:
             del class_queue.movable[task]
+            if class_queue.tasks and not class_queue.movable:
+                self.wake(class_queue)  # Its next task may now enter the queue of a region.
             self._drop_if_empty(class_queue)
 
     def _drop_if_empty(self, class_queue: ClassQueue) -> None:
         if not class_queue.tasks and not class_queue.movable and class_queue.round is None:
-            key = class_queue.scheduling_class
-            turns = self._turns[key.project]
-            for classes in (self._classes, self._active, turns.active, turns.new, turns.tried):
-                classes.pop(key, None)
-            self._activate_next(turns, 0)
+            del self._classes[class_queue.scheduling_class]
+            self._on_drop(class_queue)
 
-    def _activate_next(self, turns: _Turns, due_ns: int) -> None:
-        if len(turns.active) < self.max_active_classes and (waiting := turns.new or turns.tried):
-            key, _ = waiting.popitem(last=False)
-            turns.active[key], self._active[key] = None, self._classes[key]
-            self._active[key].due_ns = self._active[key].min_due_ns = due_ns
-
-    def give_way(self, class_queue: ClassQueue, now_ns: int) -> None:
-        """Replace a class that backs off with the next one of its project, if any is waiting."""
-        key = class_queue.scheduling_class
-        turns = self._turns[key.project]
-        if not (turns.new or turns.tried) or key in islice(turns.active, MAX_ACTIVE_CLASSES // 2):
-            return
-        del turns.active[key], self._active[key]
-        turns.tried[key] = None
-        self._activate_next(turns, min(class_queue.due_ns, now_ns + _MAX_TURN_NS))
-
-    def is_active(self, class_queue: ClassQueue) -> bool:
-        """Return whether a class may start a round."""
-        return class_queue.scheduling_class in self._active
+    def wake(self, class_queue: ClassQueue) -> None:
+        """Give a class a round, after the one that it has open."""
+        if class_queue.round is None:
+            self._on_wake(class_queue)
+        else:
+            class_queue.round.is_outdated = True
 
     def block(self, task: str, reason: WaitReason, detail: str) -> None:
         """End the assignments of a task's class in this round. The task keeps its place."""
         self._class_of[task].blocked = reason, detail
 
-    def _open(self, scheduling_class: SchedulingClass, now_ns: int) -> ClassQueue:
-        class_queue = self._classes.get(scheduling_class)
-        if class_queue is None:
-            class_queue = self._classes[scheduling_class] = ClassQueue(
-                scheduling_class, due_ns=now_ns
-            )
-            turns = self._turns[scheduling_class.project]
-            turns.new[scheduling_class] = None
-            self._activate_next(turns, now_ns)
-        elif class_queue.empty_rounds == 0 or not class_queue.tasks:
-            class_queue.due_ns = min(class_queue.due_ns, now_ns)
-        return class_queue
+    def _open(self, scheduling_class: SchedulingClass) -> ClassQueue:
+        if scheduling_class not in self._classes:
+            self._classes[scheduling_class] = ClassQueue(scheduling_class)
+        return self._classes[scheduling_class]
 
     def add_delayed(self, task: str, delayed: DelayedTask) -> None:
         """Add a task that joins its class at `delayed.due_ns`."""
@@ -268,18 +261,16 @@ class TaskQueue:
         class_queue = self._class_of.get(task)
         if class_queue is None:
             return None
-        if class_queue.wait is None and not self.is_active(class_queue):
-            detail = (
-                f"its project queues over {MAX_ACTIVE_CLASSES} kinds of tasks, which take turns"
-            )
-            return Wait(reason=WaitReason.QUOTA, detail=detail)
-        if class_queue.wait is not None and class_queue.explain is not None:
+        is_current = class_queue.explained_at == self._revision
+        if class_queue.wait is not None and class_queue.explain is not None and not is_current:
             reason, detail = class_queue.explain()
-            class_queue.wait, class_queue.explain = (
-                changed(class_queue.wait, reason=reason, detail=detail),
-                None,
-            )
+            class_queue.wait = changed(class_queue.wait, reason=reason, detail=detail)
+            class_queue.explained_at = self._revision
         return class_queue.wait
+
+    def expire_reasons(self) -> None:
+        """Compute wait reasons again when they are next read, because a region has changed."""
+        self._revision += 1
 
     def ahead_of(
         self, task: str, order_key: Callable[[QueueInfo, int], OrderKey]
@@ -299,14 +290,9 @@ class TaskQueue:
         counts = {next(iter(q.tasks)): len(q.tasks) for q in ahead if q.tasks}
         return counts | {next(iter(own.tasks)): operator.indexOf(own.tasks, task)}
 
-    @property
-    def pending(self) -> int:
-        """The number of tasks that wait for an offer."""
-        return sum(len(queue.tasks) for queue in self.classes())
-
     def classes(self) -> list[ClassQueue]:
-        """Return the active classes. Each has tasks, movable runs or an open round."""
-        return list(self._active.values())
+        """Return all classes. Each has tasks, movable runs or an open round."""
+        return list(self._classes.values())
 
     def end_round(self, class_queue: ClassQueue) -> None:
         """Clear the round of a class, and drop the class if it is empty."""
@@ -314,26 +300,7 @@ class TaskQueue:
         class_queue.round = None
         self._drop_if_empty(class_queue)
 
-    def wake(self, now_ns: int) -> None:
-        """Shorten the backoff of all classes, because resources may have become available."""
-        for class_queue in self._active.values():
-            class_queue.due_ns = min(class_queue.due_ns, max(now_ns, class_queue.min_due_ns))
-
-    def wake_blocked(self, project: str, now_ns: int) -> None:
-        """Make the classes that compete for a project's quota due together.
-
-        They then ask in queue order. Otherwise, the first whose backoff ends would get the quota.
-        """
-        active = (self._active[key] for key in self._turns[project].active)
-        blocked = [class_queue for class_queue in active if class_queue.blocked is not None]
-        if len(blocked) > 1:
-            for class_queue in blocked:
-                class_queue.due_ns = min(class_queue.due_ns, now_ns)
-
     @property
     def deadline(self) -> int | None:
-        """When the next round starts or times out, or a delayed task is due (boot_ns)."""
-        due_times = [w.round.until_ns if w.round else w.due_ns for w in self._active.values()]
-        if self._due:
-            due_times.append(self._due[0][0])
-        return min(due_times, default=None)
+        """When the next delayed task is due (boot_ns)."""
+        return self._due[0][0] if self._due else None

@@ -10,6 +10,7 @@ from tests.simulation.mutants import (
     queue_moves,
     region,
     replicas,
+    waiting,
 )
 
 MUTANTS = (
@@ -22,4 +23,5 @@ MUTANTS = (
     *isolation.MUTANTS,
     *catalog.MUTANTS,
     *queue_moves.MUTANTS,
+    *waiting.MUTANTS,
 )

@@ -26,6 +26,17 @@ class Detection:
 
 
 DETECTIONS: Mapping[str, Detection] = {
+    "miss_freed_resources": Detection("L10"),
+    "miss_returned_reclaim": Detection("L10"),
+    "miss_released_quota": Detection("L10"),
+    "miss_raised_quota": Detection("L10"),
+    "miss_new_price": Detection("L10"),
+    "miss_new_policy": Detection("L10"),
+    "miss_lending_hour": Detection("L10"),
+    "miss_new_node": Detection("L10"),
+    "miss_uncordon": Detection("L10"),
+    "miss_spill_after": Detection("L10"),
+    "never_sweep": Detection("L10"),
     "ack_without_commit": Detection("I13"),
     "reuse_core_after_failed_commit": Detection("I14", "unknown_commit_outcome"),
     "skip_request_id_lookup": Detection("OWN", "unknown_commit_outcome"),

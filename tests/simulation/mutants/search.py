@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
-from tests.simulation.mutants import catalog, home_leases, isolation, projects, queue_moves
+from tests.simulation.mutants import catalog, home_leases, isolation, projects, queue_moves, waiting
 from tests.simulation.mutants.recorded import DETECTIONS, SEEDS
 from tests.simulation.mutants.rewriting import Mutant, mutated
 from tests.simulator.checkers.base import Violation
@@ -10,6 +10,7 @@ from tests.simulator.swarm.faulty_parties import generate_faulty_plan
 from tests.simulator.swarm.generate import generate_base_plan, generate_plan, plan_of
 from tests.simulator.swarm.lying_regions import generate_lying_plan
 from tests.simulator.swarm.run import simulate
+from tests.simulator.swarm.waiting import WaitingRun
 
 
 def detect(mutant: Mutant, seed: int) -> Violation | None:
@@ -27,7 +28,10 @@ def detect(mutant: Mutant, seed: int) -> Violation | None:
     elif mutant in catalog.MUTANTS:
         generate = plan_of
     with mutated(mutant):
-        violations = simulate(generate(seed)).violations
+        if mutant in waiting.MUTANTS:
+            violations = tuple(WaitingRun(seed).run())
+        else:
+            violations = simulate(generate(seed)).violations
     return next((v for v in violations if v.invariant in expected), None)
 
 

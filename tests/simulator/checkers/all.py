@@ -28,6 +28,7 @@ from tests.simulator.checkers.tasks.duplicate_runs import DuplicateRunChecker
 from tests.simulator.checkers.tasks.durability import DurabilityChecker
 from tests.simulator.checkers.tasks.lost_tasks import LostTaskChecker
 from tests.simulator.checkers.tasks.pipelines import PipelineChecker
+from tests.simulator.checkers.tasks.prompt_starts import PromptStartChecker
 from tests.simulator.checkers.tasks.queue_moves import QueueMoveChecker
 from tests.simulator.checkers.tasks.tokens import TokenChecker
 from tests.simulator.checkers.tasks.updates import UpdateChecker
@@ -68,6 +69,7 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         CatalogIndexChecker(federation),
         MessageStormChecker(),
         LivenessChecker(federation),
+        PromptStartChecker(federation),
         IsolationChecker(),
         CopyChecker(federation),
         QueueMoveChecker(),

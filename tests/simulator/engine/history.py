@@ -179,6 +179,15 @@ class ClusterHealed(Value, frozen=True):
     nodes: frozenset[str]
 
 
+class TaskStartable(Value, frozen=True):
+    """The last obstacle to the start of a pending task has gone, through `cause`."""
+
+    at_ms: int
+    task: str
+    within_ms: int
+    cause: str
+
+
 class BreakerEvent(Value, frozen=True):
     """A mass-expiry circuit breaker opened, which pauses rescheduling, or closed."""
 
@@ -208,6 +217,7 @@ Entry = (
     | TasksListed
     | FaultEvent
     | ClusterHealed
+    | TaskStartable
     | BreakerEvent
     | InternalError
 )

@@ -165,7 +165,7 @@ class RegionService:
         """If set, the reason with which it refuses every assignment."""
         self._grid: GridData | None = None
         self.files = SimulatedFiles(self.region, recorder)
-        self.copies = SimulatedHolder(host, self.files, self._files_of, self._send_to_federation)
+        self.copies = SimulatedHolder(host, self.files, self._files_of, self.send_to_federation)
         self.mirrored = 0
         """Number of metering records in the mirror: those written before the last lease grant."""
         self.fetched: Sequence[bytes] = ()
@@ -334,7 +334,7 @@ class RegionService:
             case CopyRequest() | ReleaseCopy():
                 self.copies.serve(message)
             case ResyncRequest():
-                self._send_to_federation(self._resync_page(message.page))
+                self.send_to_federation(self._resync_page(message.page))
             case _:
                 if isinstance(message, LeaseGrant) and message.lease_ms > 0:
                     self._renew_ms = max(100.0, message.lease_ms / RENEWALS)
@@ -396,10 +396,11 @@ class RegionService:
             return
         self._seq += 1
         self.host.push(RenewalSent(seq=self._seq, sent_ns=self.host.clock.boot_ns))
-        self._send_to_federation(LeaseRenew(seq=self._seq))
+        self.send_to_federation(LeaseRenew(seq=self._seq))
         self.host.call_later(self._renew_ms, self._renew, session_id)
 
-    def _send_to_federation(self, message: FromRegion) -> None:
+    def send_to_federation(self, message: FromRegion) -> None:
+        """Send a message on the current session, if there is one."""
         if self._stream is not None:
             recorder = self._recorder
             recorder.add(
@@ -454,7 +455,7 @@ class RegionService:
         match effect:
             case ToFederation(session_id=session_id, message=message):
                 if session_id == self._session_id:
-                    self._send_to_federation(message)
+                    self.send_to_federation(message)
                     if isinstance(message, Summary) and session_id != self._renewing:
                         self._renewing = session_id  # All runs are reported before the summary.
                         self._renew(session_id)

@@ -186,9 +186,10 @@ class Cluster:
         region.has_copies = self.plan.has_copies
         self.regions[plan.id] = region
         for node in plan.nodes:
-            self._add_node(region, node)
+            self.add_node(region, node)
 
-    def _add_node(self, region: RegionService, plan: NodePlan) -> None:
+    def add_node(self, region: RegionService, plan: NodePlan) -> None:
+        """Add a machine to a region. The caller starts its host."""
         host = self._host(plan.id, plan.ppm, plan.offset_ms)
         kernel = Kernel(host, region.region, self._behaviour_of, self.recorder)
         supervisor = Supervisor(host, kernel, kill_ms=KILL_MS)

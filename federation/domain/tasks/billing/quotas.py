@@ -5,7 +5,6 @@ from collections.abc import Callable
 
 import msgspec
 
-from federation.domain.effects import EffectBuffer
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
@@ -25,18 +24,16 @@ _QUEUED = frozenset({TaskState.PENDING, TaskState.ASSIGNED, TaskState.HELD})
 class QuotaTracker:
     """Counts by project. `limits` returns the quotas that apply to a project.
 
-    `on_release` gets a project and the time (boot_ns) when a part of its device quota becomes free.
+    `on_release` gets a project when a part of its device quotas becomes free.
     """
 
     def __init__(
         self,
-        effects: EffectBuffer,
         limits: Callable[[str], Quotas],
-        on_release: Callable[[str, int], None],
+        on_release: Callable[[str], None],
     ) -> None:
         self.limits = limits
         self._on_release = on_release
-        self._effects = effects
         self._device_millis: Counter[str] = Counter()
         self._user_millis: Counter[tuple[str, str]] = Counter()
         self._queued: Counter[str] = Counter()
@@ -64,8 +61,8 @@ class QuotaTracker:
         """Count thousandths of devices that a run may hold. Negative ones release them."""
         self._device_millis[project] += millis
         self._user_millis[project, user] += millis
-        if millis < 0 and self.limits(project).device_millis is not None:
-            self._on_release(project, self._effects.now.boot_ns)
+        if millis < 0:
+            self._on_release(project)
 
     def queue_space(self, project: str) -> int:
         """Return how many more tasks a project may queue. It can be negative."""
@@ -86,12 +83,12 @@ class QuotaTracker:
         """Return an error if a spec needs more devices than a quota would ever allow."""
         limits = self.limits(project)
         if (devices := limits.device_millis) is not None:
-            needed = min(map(_min_millis, resource_requests(spec)))
+            needed = min(map(min_device_millis, resource_requests(spec)))
             if needed > devices:
                 detail = f"may use {format_milli(devices)} devices, not {format_milli(needed)}"
                 return _exceeded(project, detail, "Request fewer", "devices")
         if (devices := limits.user_device_millis) is not None:
-            needed = min(map(_min_millis, resource_requests(spec)))
+            needed = min(map(min_device_millis, resource_requests(spec)))
             if needed > devices:
                 detail = (
                     f"allows {format_milli(devices)} devices per user, not {format_milli(needed)}"
@@ -150,8 +147,11 @@ def _millis(request: ResourceRequest) -> int:
     return request.device_millis * request.nodes
 
 
-def _min_millis(request: ResourceRequest) -> int:
-    """A share that is given as memory can be very small, on a device that is large enough."""
+def min_device_millis(request: ResourceRequest) -> int:
+    """Return the least that a run counts against a device quota, in thousandths.
+
+    A share that is given as memory can be very small, on a device that is large enough.
+    """
     return 1 if request.sharing and not request.fraction else _millis(request)
 
 

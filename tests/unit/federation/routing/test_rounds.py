@@ -9,7 +9,6 @@ from federation.domain.events import PlanTask
 from federation.domain.routing.decisions import DECISION, replay_differences
 from federation.domain.routing.history import HistoryRecord, RunHistory
 from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
-from federation.domain.routing.offers import MAX_OUTSTANDING_OFFERS
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.what_if import WhatIf
 from intertie.base.values import changed
@@ -71,26 +70,6 @@ def plan(harness: CoreHarness, spec: TaskSpec, **more: Any) -> Plan:
 
 def taken_back(**amount: int) -> WhatIf:
     return WhatIf(reclaims=(WhatIfReclaim(region="eu", **amount),))
-
-
-def test_summaries_wake_class_at_limited_rate(harness: CoreHarness) -> None:
-    """A large federation receives summaries constantly, and they must not defeat the backoff."""
-    harness.connect()
-    task = harness.submit(make_spec())
-    for _ in range(8):
-        for _, request in offer_requests(harness, 0.6):
-            harness.offer(request, units=0, units_now=0)
-    requested = 0
-    for _ in range(100):  # One second in total.
-        harness.send_summary()
-        for _, request in offer_requests(harness, 0.01):
-            requested += 1
-            harness.offer(request, units=0, units_now=0)
-    assert requested <= 4
-    harness.clock.advance(1.0)
-    harness.send_summary()
-    assert len(harness.place()) == 1, "what became free is taken within a second"
-    assert harness.state(task) is TaskState.ASSIGNED
 
 
 def test_preferred_region_is_asked_first(harness: CoreHarness) -> None:
@@ -273,13 +252,6 @@ def test_rejection_penalty_decays(harness: CoreHarness) -> None:
     memory = harness.core.router.penalties
     assert memory.factors(scheduling_class, harness.clock.now().boot_ns)[region] < 0.2
     assert not memory.factors(scheduling_class, harness.clock.now().boot_ns + 100 * 10**9)
-
-
-def test_outstanding_offer_requests_are_limited(harness: CoreHarness) -> None:
-    harness.connect()
-    for number in range(MAX_OUTSTANDING_OFFERS + 5):
-        harness.submit(make_spec(resources=Resources(cpu=100 + number)))
-    assert len(offer_requests(harness, 0.001)) == MAX_OUTSTANDING_OFFERS
 
 
 def test_stored_decision_replays_identically(harness: CoreHarness) -> None:

@@ -3,12 +3,11 @@
 import pytest
 
 from federation.domain.events import SetProject
-from federation.domain.tasks.queue import MAX_ACTIVE_CLASSES
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.project import ProjectSettings, Quotas
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec
-from intertie.model.states import RunState, TaskState, WaitReason
+from intertie.model.states import RunState, WaitReason
 from serverlib.runtime.effects import Fail
 from tests.support.federation import PROJECT, CoreHarness, all_of, make_gpu_class, make_spec
 
@@ -94,19 +93,14 @@ def test_a_user_at_their_device_limit_does_not_block_a_colleague() -> None:
     assert [assignment.task.id for assignment in harness.place()] == [tasks[1].id]
 
 
-def test_distinct_unplaceable_tasks_take_turns_and_delay_no_other_project() -> None:
+def test_distinct_unplaceable_tasks_delay_no_other_task() -> None:
     harness = CoreHarness()
     harness.connect()
     for n in range(1, 301):
         run = RunSpec(command=("true",), timeout=n * 60_000)
         harness.submit(make_spec(run=run, resources=Resources(cpu=10**6)))
     own, other = harness.submit(), harness.submit(project="other")
-    assert len(harness.core.queue.classes()) == MAX_ACTIVE_CLASSES + 1
-    assert [assignment.task.id for assignment in harness.place()] == [other.id]
-    for _ in range(40):
-        harness.advance(0.1)
-        harness.place()
-    assert harness.state(own) is TaskState.ASSIGNED
+    assert {assignment.task.id for assignment in harness.place()} == {own.id, other.id}
     harness.check_invariants()
 
 
