@@ -148,7 +148,7 @@ class OfferRounds:
                 self._wait_for_off_peak(queue)
                 if queue.tasks or queue.movable:
                     self._update_order(queue)
-                    self._ready.add(queue)
+                    self._ready.add(queue, self._is_admitted(queue))
             self._woken.pop(queue, None)
         if self._ready_ns is not None and self._ready_ns <= now_ns:
             self._start_ready()
@@ -161,7 +161,7 @@ class OfferRounds:
         unasked: Counter[str] = Counter()
 
         def is_paused(queue: ClassQueue, _: object) -> bool:
-            return queue.scheduling_class.project in paused_ns
+            return queue.scheduling_class.project in paused_ns and not self._is_admitted(queue)
 
         has_progressed = False
         for queue, _ in self._ready.walk(is_paused):
@@ -169,7 +169,7 @@ class OfferRounds:
             self._ready.discard(queue)
             with self._contain_errors(queue):
                 if not self._start(queue):
-                    self._ready.add(queue)
+                    self._ready.add(queue, self._is_admitted(queue))
                     paused_ns[project] = self._wakeups.budget.available_ns(project)
                     continue
             has_progressed = True
@@ -180,6 +180,10 @@ class OfferRounds:
             self._ready_ns = None
         else:  # A walk reads only the first classes of a long line.
             self._ready_ns = now_ns if has_progressed else min(paused_ns.values())
+
+    def _is_admitted(self, queue: ClassQueue) -> bool:
+        """Return whether a search or the sweep has woken a class. Both have counted its round."""
+        return queue.is_swept or bool(self._wakeups.region_of(queue))
 
     def _contain_errors(self, queue: ClassQueue) -> AbstractContextManager[None]:
         return self._router.errors.contain(queue.tasks, queue.movable)
@@ -218,6 +222,7 @@ class OfferRounds:
     def on_session_close(self, region: str) -> None:
         """Remove a disconnected region from all open rounds."""
         self._queue.expire_reasons()
+        self._late.discard(region)
         for round_ in self._outstanding.pop(region, {}).values():
             queue = self._by_round_id[round_.id]
             round_.regions = tuple(r for r in round_.regions if r != region)
@@ -259,13 +264,12 @@ class OfferRounds:
             because a round that lacks the best region could send its tasks to a far worse one.
         """
         own, now = queue.scheduling_class, self._effects.now
-        woken_for = self._wakeups.region_of(queue)
         sample = self._router.sample(
             own,
             now,
             preferred=own.has_preference and not queue.has_spilled(now.boot_ns),
             busy=[r for r in self._late if len(self._outstanding[r]) >= MAX_OUTSTANDING_OFFERS],
-            also=[woken_for],
+            also=[self._wakeups.region_of(queue)],
         )
         is_over_budget = self._wakeups.budget.available_ns(own.project) > now.boot_ns
         if not sample.feasible:
@@ -275,7 +279,7 @@ class OfferRounds:
             self._set_wait(queue, WaitReason.NO_CAPACITY, "its regions are slow to answer")
             self._wakeups.wait_for_match(queue)
             self._wakeups.wake_at(queue, now.boot_ns + self._timing.offer_wait_ms * NS_PER_MS)
-        elif woken_for or queue.is_swept or not is_over_budget:
+        elif self._is_admitted(queue) or not is_over_budget:
             self._request(queue, sample)
         elif self._router.free_regions(own, now):
             if queue.wait is None:
@@ -355,6 +359,8 @@ class OfferRounds:
         for region in round_.regions:
             del self._outstanding[region][round_.id]
         was_blocked = queue.blocked is not None
+        was_outdated = round_.is_outdated
+        task_count = len(queue.tasks)
         queue.blocked = None
         ranked: list[OfferPart] = []
         assigned: Counter[str] = Counter()
@@ -381,6 +387,8 @@ class OfferRounds:
             elif not offer.units_now or offer.saturated:
                 penalties.record(queue.scheduling_class, region, now_ns)
         round_.followers.clear()
+        # If tasks have left instead of taking the offers, the next ones may take them.
+        round_.is_outdated = was_outdated or len(queue.tasks) < task_count
         if was_blocked and queue.blocked is None:
             self._wakeups.on_limit_change(queue.scheduling_class.project)
         if assigned.total() or moved:
@@ -554,7 +562,7 @@ class OfferRounds:
         self._set_wait(queue, *(queue.blocked or self._why_empty(queue, round_, ranked)))
         self._update_order(queue)
         self._wakeups.wait_for_capacity(queue, round_)
-        delays_ms = []
+        delays_ms: list[int] = []
         if queue.blocked is None:
             delays_ms += self._moves.review_delays_ms(queue, self._scorer(queue), ranked)
             if queue.empty_rounds == 1 and queue.tasks and best:

@@ -311,17 +311,18 @@ class ServiceController:
 
     def _is_contended(self, revision: Task, region: str) -> bool:
         """Return whether a waiting task could take the resources of a replica in this region."""
-        task_ids = list(self._tasks.at_region.get(region, ()))
-        for queue in self._queue.classes():
-            if self._router.is_feasible(queue.scheduling_class, region, self._effects.now):
-                task_ids += islice(queue.tasks, 1)
+        queues = {id_: each for each in self._queue.classes() for id_ in islice(each.tasks, 1)}
+        task_ids = (*self._tasks.at_region.get(region, ()), *queues)
         for task in (self._tasks.live[id_] for id_ in task_ids):
             spec = spec_of(task)
             observed = self._observed.get(f"{task.project}/{spec.name}") if spec.service else None
             if observed and observed.update:
                 continue  # An update frees what it takes, and two must not wait for each other.
             is_waiting = rollout.state_of(task, None) is ReplicaState.PENDING
-            if is_waiting and in_place.competes(spec_of(revision).resources, spec.resources):
+            if not is_waiting or not in_place.competes(spec_of(revision).resources, spec.resources):
+                continue
+            queue, now = queues.get(task.id), self._effects.now
+            if queue is None or self._router.is_feasible(queue.scheduling_class, region, now):
                 return True
         return False
 

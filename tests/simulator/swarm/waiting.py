@@ -173,12 +173,12 @@ class WaitingRun:
 
     # --- Obstacles -------------------------------------------------------------------------------
 
-    def run_end(self) -> Callable[[], None]:
+    def run_end(self) -> Callable[[], object]:
         """The node and the region's queue are full."""
         numbers = self._fill_node(_TARGET)
         return lambda: self._cancel(numbers)
 
-    def reclaim_end(self) -> Callable[[], None]:
+    def reclaim_end(self) -> Callable[[], object]:
         """The owner has taken the node back. Only the summary shows the end of that."""
         self._lend(Lending(banned_users=("someone",)))
         quantity = Quantity(cpu=_NODE.cpu)
@@ -192,14 +192,14 @@ class WaitingRun:
         )
         return lambda: self._request(_TARGET, lambda id_: return_event("all", id_))
 
-    def quota_release(self) -> Callable[[], None]:
+    def quota_release(self) -> Callable[[], object]:
         """Another run uses the quota of the project, or of the user."""
         self._set_quota(1_000)
         self._run_until(3_000)
         number = self._submit(_TASK)
         return lambda: self._cancel([number])
 
-    def quota_raise(self) -> Callable[[], None]:
+    def quota_raise(self) -> Callable[[], object]:
         """The same, until an administrator raises the quota."""
         quotas = Quotas(device_millis=1_000)
         self._send(ClientRequest(kind="project", at_ms=0, settings=ProjectSettings(quotas=quotas)))
@@ -208,23 +208,23 @@ class WaitingRun:
         raised = ProjectSettings(quotas=Quotas(device_millis=2_000))
         return lambda: self._send(ClientRequest(kind="project", at_ms=0, settings=raised))
 
-    def price(self) -> Callable[[], None]:
+    def price(self) -> Callable[[], object]:
         """The region costs more than the task may pay."""
         self._spec = changed(_TASK, budget=Budget(per_hour=Money("EUR", 2)))
         return lambda: self._send(ClientRequest(kind="tariff", at_ms=0, n=1, region=_TARGET))
 
-    def policy(self) -> Callable[[], None]:
+    def policy(self) -> Callable[[], object]:
         """The region is outside the task's zone."""
         self._spec = changed(_TASK, residency=Residency(within=("west",)))
         self._set_zone("FR")
         return lambda: self._set_zone(dict(SITES)[_TARGET])
 
-    def lending_hour(self) -> Callable[[], None]:
+    def lending_hour(self) -> Callable[[], object]:
         """The region lends from 08:01 on its own clock."""
         self._lend(Lending(hours=(Hours(start_minute=8 * 60 + 1),)))
         return lambda: None
 
-    def new_node(self) -> Callable[[], None]:
+    def new_node(self) -> Callable[[], object]:
         """No node has the device."""
 
         def add() -> None:
@@ -233,12 +233,12 @@ class WaitingRun:
 
         return add
 
-    def uncordon(self) -> Callable[[], None]:
+    def uncordon(self) -> Callable[[], object]:
         """The region is cordoned."""
         self._set_state(RegionState.CORDONED)
         return lambda: self._set_state(RegionState.ACTIVE)
 
-    def spill_after(self) -> Callable[[], None]:
+    def spill_after(self) -> Callable[[], object]:
         """The task prefers a full region for a while."""
         self._fill_node(_OTHER)
         self._event_ms = _QUEUE_AT_MS + 8_000
@@ -246,7 +246,7 @@ class WaitingRun:
         self._spec = changed(_TASK, placement=Placement(prefer=(_OTHER,), spill_after=8_100))
         return lambda: None
 
-    def lost_offers(self) -> Callable[[], None]:
+    def lost_offers(self) -> Callable[[], object]:
         """The region's offers are lost, for longer than rounds are repeated."""
         self._event_ms += 20_000
         self._within_ms = SWEEP_MS
@@ -315,7 +315,7 @@ class WaitingRun:
         self._cluster.loop.run_until(at_ms * MS)
 
 
-OBSTACLES: Mapping[str, Callable[[WaitingRun], Callable[[], None]]] = {
+OBSTACLES: Mapping[str, Callable[[WaitingRun], Callable[[], object]]] = {
     each.__name__: each
     for each in (
         WaitingRun.run_end,

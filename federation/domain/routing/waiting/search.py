@@ -125,6 +125,7 @@ class RegionSearch:
         revision: Counts the restarts. An answer to a request from before a restart is out of date.
         terms_revision: Counts the changes that can alter which classes pass the region's filters.
         asking: The classes that it has woken, until their rounds end.
+        batch: How many it wakes at once. `first_batch` is that number after the next restart.
         restart_ns: When it starts again because of a change (boot_ns), if there was one.
         is_finished: Whether no class is left to ask.
         is_swept: Whether it was the sweep that found the region's last change.
@@ -135,6 +136,7 @@ class RegionSearch:
     terms_revision: int = 0
     asking: set[ClassQueue] = field(default_factory=set)
     batch: int = FIRST_BATCH
+    first_batch: int = FIRST_BATCH
     started_ns: int = 0
     restart_ns: int | None = None
     is_finished: bool = True
@@ -148,6 +150,8 @@ class RegionSearch:
         self.started_ns = now_ns
         self.restart_ns = None
         self.is_finished = False
+        self.batch = self.first_batch
+        self.first_batch = FIRST_BATCH
         self._answered.clear()
         self._refusals.clear()
 

@@ -44,6 +44,7 @@ SEARCH_INTERVAL_NS = 100 * NS_PER_MS
 """However often a region reports changes, its search restarts only once in this time."""
 _SUMMARY_DELAY_NS = 300 * NS_PER_MS
 """A region sends a summary within this time after a run has ended. It shows what is free."""
+_MAX_LAG_NS = 400 * NS_PER_MS
 _SWEEP_YIELD_NS = 1_000 * NS_PER_MS
 _CLASSES_AHEAD = 4
 """This many classes ask for what has just become free, before a newer class can take it."""
@@ -190,16 +191,16 @@ class Wakeups:
 
     def on_progress(self, queue: ClassQueue) -> None:
         """Note that a class has assigned or moved tasks. More may be left for those behind it."""
-        if (search := self._woken_by.get(queue)) is not None:
-            search.batch = min(search.batch + 1, _MAX_BATCH)
         self._end_turn(queue, has_progressed=True)
 
     def _end_turn(self, queue: ClassQueue, *, has_progressed: bool = False) -> None:
         search = self._woken_by.pop(queue, None)
         if search is not None:
             search.asking.discard(queue)
-            if not has_progressed:
-                search.batch = FIRST_BATCH
+            # Small batches waste fewer rounds, but large ones need fewer round trips.
+            is_slow = self._effects.now.boot_ns > search.started_ns + SEARCH_INTERVAL_NS
+            is_growing = has_progressed or is_slow
+            search.batch = min(search.batch + 1, _MAX_BATCH) if is_growing else FIRST_BATCH
             self._resume(search)
 
     def region_of(self, queue: ClassQueue) -> str:
@@ -233,7 +234,9 @@ class Wakeups:
         search.is_swept = False
         now_ns = self._effects.now.boot_ns
         if not self._for_capacity and not search.asking:
+            self._ended.pop(region, None)
             search.restart(search.started_ns)
+            search.is_finished = True
             return
         due_ns = max(now_ns + delay_ns, search.started_ns + SEARCH_INTERVAL_NS)
         search.restart_ns = earliest(search.restart_ns, due_ns)
@@ -252,8 +255,7 @@ class Wakeups:
         if before is None or not before.region:
             return
         if after.is_final or after.region != before.region:
-            if self._for_capacity:
-                self._ended[before.region] = None
+            self._ended[before.region] = None
             self.on_load_change(before.region, _SUMMARY_DELAY_NS)
             self.on_limit_change(after.project)
 
@@ -310,7 +312,7 @@ class Wakeups:
         self._unblocked.clear()
         # That class must not take what a run has just left before those ahead of it have asked.
         for region in list(self._ended) if is_class_ready else ():
-            self._search(region).batch = _CLASSES_AHEAD
+            self._search(region).first_batch = _CLASSES_AHEAD
             self.on_load_change(region)
         if self._next_search_ns is not None and self._next_search_ns <= now_ns:
             for region in [r for r, due_ns in self._search_due_ns.items() if due_ns <= now_ns]:
@@ -339,7 +341,7 @@ class Wakeups:
         return self._searches[region]
 
     def _resume(self, search: RegionSearch) -> None:
-        search.is_finished = False
+        search.is_finished = not self._for_capacity
         if not search.asking and (self._for_capacity or search.restart_ns is not None):
             self._schedule(search, self._effects.now.boot_ns)
 
@@ -352,13 +354,14 @@ class Wakeups:
     def _step(self, search: RegionSearch) -> None:
         """Wake the next classes of a search.
 
-        A change restarts it only when it has nobody left to wake. Otherwise, a region that changes
-        all the time would never get past the first classes.
+        A change restarts it when it has nobody left to wake, or after a short time. If it restarted
+        at once, a region that changes all the time would never get past the first classes.
         """
         now_ns = self._effects.now.boot_ns
         if search.asking:
             return  # The end of their rounds resumes it.
-        if not search.is_finished:
+        is_overdue = search.restart_ns is not None and now_ns > search.restart_ns + _MAX_LAG_NS
+        if not search.is_finished and not is_overdue:
             self._wake_batch(search)
         if search.asking or search.restart_ns is None:
             return
@@ -394,6 +397,8 @@ class Wakeups:
                 filtered += 1
             if len(search.asking) >= search.batch or filtered == _MAX_FILTERED:
                 break
+        if not search.asking:
+            search.batch = FIRST_BATCH
         if not search.asking and (over_budget or filtered == _MAX_FILTERED):
             # The searches of all regions take turns, because each attempt walks the queue.
             self._retry_ns = max(self._retry_ns, now.boot_ns) + ROUND_NS
