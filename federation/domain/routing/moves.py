@@ -116,6 +116,10 @@ class Moves:
         waits_ms = map(self.run_waited_ms, islice(queue.movable, 1))
         return max((now_ns - since_ns) // NS_PER_MS, next(waits_ms, 0))
 
+    def promised_ns(self, region: str) -> int:
+        """Return until when (boot_ns) no more runs are withdrawn for a region."""
+        return self._promised_ns.get(region, 0)
+
     def run_waited_ms(self, task_id: str) -> int:
         """Return how long a task's run has waited in its region."""
         now_ns = self._effects.now.boot_ns
@@ -142,7 +146,7 @@ class Moves:
                 task = self._tasks.live[task_id]
                 if starts_soon(part) or task.region != part.region:
                     delays_ms.append(self._stay_ms(task, scorer, part))
-            promised_ms = (self._promised_ns.get(part.region, 0) - now_ns) // NS_PER_MS
+            promised_ms = (self.promised_ns(part.region) - now_ns) // NS_PER_MS
             for delay_ms in delays_ms:
                 if delay_ms > 0:
                     yield max(MOVE_PAUSE_MS, delay_ms)
@@ -183,7 +187,7 @@ class Moves:
         self, queue: ClassQueue, scorer: Scorer, ranked: Sequence[OfferPart], part: OfferPart
     ) -> int:
         now_ns = self._effects.now.boot_ns
-        if not part.units or now_ns < self._promised_ns.get(part.region, 0):
+        if not part.units or now_ns < self.promised_ns(part.region):
             return 0  # Otherwise every class would give up its place for the same resources.
         withdrawn: list[str] = []
         staying = 0

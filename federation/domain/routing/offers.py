@@ -427,6 +427,8 @@ class OfferRounds:
             self._ready_ns = now_ns
         self._wakeups.on_progress(queue)
         if has_moved:
+            for region in round_.regions:
+                self._wakeups.on_promise(region, self._moves.promised_ns(region))
             self._wakeups.wake_at(queue, now_ns + MOVE_PAUSE_MS * NS_PER_MS)
         else:
             self.on_wake(queue)
@@ -529,7 +531,7 @@ class OfferRounds:
     ) -> int:
         if not task_ids:
             return 0
-        if round_.found is not None:
+        if round_.found is not None and starts_soon(part):
             round_.found[part.region] = None
             return 0
         queue.blocked = None

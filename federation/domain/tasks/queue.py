@@ -51,7 +51,7 @@ class OfferRound:
     followers: list[tuple[str, "ClassQueue", "OfferRound"]] = field(default_factory=list)
     """The rounds that have asked one of its regions since, and so may have seen its hold."""
     found: dict[str, None] | None = None
-    """If set, the round assigns nothing, and only collects the regions that would take a task."""
+    """If set, the round starts no task, and only collects the regions that would start one."""
     cost_ns: int = 0
     """What the offer budget has charged for it."""
 

@@ -128,6 +128,8 @@ class RegionSearch:
         batch: How many it wakes at once. `first_batch` is that number after the next restart.
         restart_ns: When it starts again because of a change (boot_ns), if there was one.
         is_finished: Whether no class is left to ask.
+        has_missed: Whether a class that it has woken since the restart has got nothing.
+        promised_ns: Until when no run may leave another queue for this region (`Moves`).
         is_swept: Whether it was the sweep that found the region's last change.
     """
 
@@ -140,6 +142,8 @@ class RegionSearch:
     started_ns: int = 0
     restart_ns: int | None = None
     is_finished: bool = True
+    has_missed: bool = False
+    promised_ns: int = 0
     is_swept: bool = False
     _answered: set[ClassQueue] = field(default_factory=set)
     _refusals: deque[_Refusal] = field(default_factory=lambda: deque(maxlen=_MAX_REFUSALS))
@@ -150,6 +154,7 @@ class RegionSearch:
         self.started_ns = now_ns
         self.restart_ns = None
         self.is_finished = False
+        self.has_missed = False
         self.batch = self.first_batch
         self.first_batch = FIRST_BATCH
         self._answered.clear()
@@ -181,10 +186,11 @@ class RegionSearch:
         waiting: Mapping[ClassQueue, WaitingClass],
         order_key: Callable[[QueueInfo, int], OrderKey],
         skipped_projects: set[str],
-    ) -> Iterator[ClassQueue]:
+    ) -> Iterator[tuple[ClassQueue, bool]]:
         """Yield the classes to which the region may offer more than before, in queue order.
 
-        The caller checks the filters, which is slower. It may add to `skipped_projects` meanwhile.
+        Each comes with whether it fits the free resources. The caller checks the filters, which is
+        slower. It may add to `skipped_projects` meanwhile.
         """
         refusals = [(order_key(*each.order), each) for each in self._refusals]
         view = _RegionView(member, refusals)
@@ -201,8 +207,10 @@ class RegionSearch:
             state = waiting[queue]
             if queue in self._answered or state.infeasible.get(self.region) == self.terms_revision:
                 continue
-            if view.may_offer_more(queue.scheduling_class, state, key):
-                yield queue
+            if view.may_start(queue.scheduling_class, state, key):
+                yield queue, True
+            elif view.may_queue_or_preempt(queue.scheduling_class, state, key):
+                yield queue, False
 
 
 class _RegionView:
@@ -227,15 +235,21 @@ class _RegionView:
         takes_place = state.takes_place or own.home == self._region
         return OfferLevel.QUEUE_PLACE if takes_place else OfferLevel.START_SOON
 
-    def may_offer_more(self, own: SchedulingClass, state: WaitingClass, key: OrderKey) -> bool:
-        """Return whether an offer may be acceptable, and better than the one that was declined."""
-        declined = state.declined.get(self._region, OfferLevel.NOTHING)
-        if declined is OfferLevel.START_NOW:
+    def may_start(self, own: SchedulingClass, state: WaitingClass, key: OrderKey) -> bool:
+        """Return whether a class fits the free resources, and has not declined them."""
+        if state.declined.get(self._region) is OfferLevel.START_NOW:
             return False
-        if not self.refuses(own, state, key, OfferLevel.START_NOW) and self._fits(own):
-            return True
+        return not self.refuses(own, state, key, OfferLevel.START_NOW) and self._fits(own)
+
+    def may_queue_or_preempt(
+        self, own: SchedulingClass, state: WaitingClass, key: OrderKey
+    ) -> bool:
+        """Return whether a later start may be acceptable, and better than what was declined."""
+        declined = state.declined.get(self._region, OfferLevel.NOTHING)
+        if declined >= OfferLevel.START_SOON:
+            return False
         wanted = max(self.wanted_level(own, state), OfferLevel(declined + 1))
-        return wanted < OfferLevel.START_NOW and not self.refuses(own, state, key, wanted)
+        return not self.refuses(own, state, key, wanted)
 
     def refuses(
         self, own: SchedulingClass, state: WaitingClass, key: OrderKey, level: OfferLevel

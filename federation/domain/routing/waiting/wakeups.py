@@ -88,7 +88,7 @@ class Wakeups:
         self._searches: dict[str, RegionSearch] = {}
         self._search_due_ns: dict[str, int] = {}
         self._next_search_ns: int | None = None
-        self._retry_ns = 0
+        self._turn_ns = 0
         self._woken_by: dict[ClassQueue, RegionSearch] = {}
         self._ended: dict[str, None] = {}
         """The regions in which a run has ended since their last search began."""
@@ -199,6 +199,7 @@ class Wakeups:
             search.asking.discard(queue)
             # Small batches waste fewer rounds, but large ones need fewer round trips.
             is_slow = self._effects.now.boot_ns > search.started_ns + SEARCH_INTERVAL_NS
+            search.has_missed |= not has_progressed
             is_growing = has_progressed or is_slow
             search.batch = min(search.batch + 1, _MAX_BATCH) if is_growing else FIRST_BATCH
             self._resume(search)
@@ -268,6 +269,10 @@ class Wakeups:
             is_missed = search.restart_ns is None and search.is_finished and not search.asking
             self.on_load_change(region)
             search.is_swept = is_missed
+
+    def on_promise(self, region: str, until_ns: int) -> None:
+        """Note that runs were withdrawn for a region, so that no others may be for a while."""
+        self._search(region).promised_ns = until_ns
 
     def on_hold_released(self, region: str, misled: Iterable[ClassQueue]) -> None:
         """Give another turn to the classes that asked while a region held resources in vain."""
@@ -379,15 +384,18 @@ class Wakeups:
         if member is None or not member.session:
             return
         over_budget: set[str] = set()
+        retry_ns: int | None = None
         filtered = 0
-        for queue in search.candidates(
+        for queue, fits in search.candidates(
             member, self._for_capacity, self._waiting, self._order_key, over_budget
         ):
             own = queue.scheduling_class
             if not queue.may_ask(search.region, now.boot_ns):
                 continue
-            if self.budget.available_ns(own.project) > now.boot_ns:
-                over_budget.add(own.project)
+            if (later_ns := self._postponed_ns(search, queue, fits=fits)) is not None:
+                retry_ns = earliest(retry_ns, later_ns)
+                if search.has_missed and self.budget.available_ns(own.project) > now.boot_ns:
+                    over_budget.add(own.project)
             elif self._router.is_feasible(own, search.region, now):
                 self._queue.wake(queue)
                 self._woken_by[queue] = search
@@ -395,12 +403,31 @@ class Wakeups:
             else:
                 self._waiting[queue].infeasible[search.region] = search.terms_revision
                 filtered += 1
+            if filtered == _MAX_FILTERED:
+                retry_ns = earliest(retry_ns, self._next_turn_ns())
             if len(search.asking) >= search.batch or filtered == _MAX_FILTERED:
                 break
-        if not search.asking:
-            search.batch = FIRST_BATCH
-        if not search.asking and (over_budget or filtered == _MAX_FILTERED):
-            # The searches of all regions take turns, because each attempt walks the queue.
-            self._retry_ns = max(self._retry_ns, now.boot_ns) + ROUND_NS
+        if search.asking:
+            return
+        search.batch = FIRST_BATCH
+        if retry_ns is not None:
+            if retry_ns == self._next_turn_ns():
+                self._turn_ns = retry_ns
             search.is_finished = False
-            self._schedule(search, self._retry_ns)
+            self._schedule(search, retry_ns)
+
+    def _postponed_ns(self, search: RegionSearch, queue: ClassQueue, *, fits: bool) -> int | None:
+        """Return when a search looks at a class again, or None if the class may ask now."""
+        now_ns = self._effects.now.boot_ns
+        if not queue.tasks and now_ns < search.promised_ns:
+            return search.promised_ns
+        if self.budget.available_ns(queue.scheduling_class.project) <= now_ns:
+            return None
+        if not fits:
+            return self._next_turn_ns()
+        # Free resources must not stand idle for the budget, so the first attempt needs none.
+        return min(self._next_turn_ns(), now_ns + SEARCH_INTERVAL_NS) if search.has_missed else None
+
+    def _next_turn_ns(self) -> int:
+        """The searches that cannot go on take turns, because each attempt walks the queue."""
+        return max(self._turn_ns, self._effects.now.boot_ns) + ROUND_NS
