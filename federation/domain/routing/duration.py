@@ -23,8 +23,8 @@ from intertie.model.units import HOUR_MS, format_estimate
 SPREAD_GANG_SLOWDOWN = 1.25
 """The assumed factor on the run time of a gang that does not get the topology that it prefers."""
 RESTART_MS = 30_000
-UNKNOWN_RUN_MS = 16 * HOUR_MS
-"""About the mean job of `bench.sharing`. A shorter run would make a slow device look harmless."""
+UNKNOWN_RUN_MS = 12 * HOUR_MS
+"""Chosen with `bench.sharing`. A shorter run would make a slow device look harmless."""
 MAX_LOST_RUNS = 4
 """Other parties feed the rates, so the lost work counts as at most this many run times."""
 _HEALTH_HOURS = 24

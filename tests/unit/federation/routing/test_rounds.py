@@ -426,7 +426,7 @@ def test_estimated_latency_check_names_allow_estimated(harness: CoreHarness) -> 
 def test_plan_lists_assumptions(harness: CoreHarness) -> None:
     harness.connect()
     (verdict,) = plan(harness, make_spec()).verdicts
-    assert "duration 16 h" in verdict.assumed
+    assert "duration 12 h" in verdict.assumed
     assert any(factor.name == "success" and factor.assumed for factor in verdict.weights)
     reported = make_spec(estimate=Estimate(duration=60_000), residency=Residency(within=("DE",)))
     (verdict,) = plan(harness, reported).verdicts
