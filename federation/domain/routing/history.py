@@ -231,11 +231,11 @@ class RunHistory:
             return 0
         return median_high(record.rates)
 
-    def shared_fetch_rate(self, source: str, region: str, now_ms: int) -> int:
-        """Return the median of `fetch_rate` over the projects that have one, or 0."""
+    def fetch_rates(self, source: str, region: str, now_ms: int) -> list[int]:
+        """Return the `fetch_rate` of each project that has one."""
         projects = self._fetchers.get(f"{region}/{source}", ())
         rates = (self.fetch_rate(each, source, region, now_ms) for each in projects)
-        return median_high([rate for rate in rates if rate] or [0])
+        return [rate for rate in rates if rate]
 
 
 def counts_against(run: Run) -> bool:

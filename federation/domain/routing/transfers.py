@@ -6,14 +6,12 @@ region. No filter may use a rate.
 """
 
 import math
+from statistics import median_high, median_low
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.scheduling_class import Input, SchedulingClass, staging_ms
 from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, MAX_BYTES_PER_S, bounded_rate
-
-MAX_SHARED_FACTOR = 10
-"""How far the downloads of other projects can move a link's rate from the region's bandwidth."""
 
 
 def bandwidth_of(region: str, facts: RoutingInputs) -> tuple[float, bool]:
@@ -33,11 +31,12 @@ def link_rate(
     bandwidth, is_assumed = bandwidth_of(region, facts)
     # What the source reports about itself must not change the estimates of other regions.
     limit = facts.latencies.declared_bandwidth(source) or math.inf
-    if shared := facts.history.shared_fetch_rate(source, region, facts.now.utc_ms):
-        # A project chooses the server behind its `at`, so its effect on other projects is bounded.
-        usual = min(limit, bandwidth)
-        return min(max(shared, usual / MAX_SHARED_FACTOR), usual * MAX_SHARED_FACTOR), False
-    return (limit, False) if limit < bandwidth else (bandwidth, is_assumed)
+    usual = min(limit, bandwidth)
+    # A project chooses the server behind its `at`. So the usual rate has a vote too, and wins a
+    # tie, and no single project can change the estimates of another.
+    votes = [usual, *facts.history.fetch_rates(source, region, facts.now.utc_ms)]
+    rate = min(max(usual, median_low(votes)), median_high(votes))
+    return rate, is_assumed and rate == bandwidth
 
 
 def transfer_time(

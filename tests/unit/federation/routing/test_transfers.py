@@ -55,28 +55,22 @@ def test_download_counts_at_once_for_its_project_source_and_region(
 
 
 @pytest.mark.parametrize(
-    ("item", "rate", "expected"),
+    ("rates", "expected"),
     [
-        (AT_HOME, 20 * MIB, 51_200),
-        (AT_HOME, MIB, 85_899),
-        (AT_HOME, 16 * GIB, 859),
-        (IN_BUCKET, 20 * MIB, ASSUMED_S),
+        ([MIB], ASSUMED_S),
+        ([16 * GIB], ASSUMED_S),
+        ([MIB, GIB], ASSUMED_S),
+        ([MIB, 20 * MIB], 51_200),
     ],
 )
-def test_only_a_download_from_a_region_counts_for_other_projects_and_within_a_bound(
-    harness: CoreHarness, item: DataItem, rate: int, expected: int
+def test_downloads_from_a_region_count_for_others_once_two_projects_agree(
+    harness: CoreHarness, rates: list[int], expected: int
 ) -> None:
-    harness.connect("home")
-    download(harness, item, rate)
-    assert seconds(harness, item, project="other") == expected
-
-
-def test_one_project_does_not_slow_a_link_that_another_has_measured(harness: CoreHarness) -> None:
     harness.connect("eu")
     history, now_ms = harness.core.router.history, harness.clock.now().utc_ms
-    history.record_fetch("slow", "home", "eu", MIB, now_ms)
-    history.record_fetch("honest", "home", "eu", GIB, now_ms)
-    assert seconds(harness, AT_HOME, project="other") == 1000
+    for number, rate in enumerate(rates):
+        history.record_fetch(f"project-{number}", "home", "eu", rate, now_ms)
+    assert seconds(harness, AT_HOME, project="other") == expected
 
 
 def test_one_slow_download_is_outvoted(harness: CoreHarness) -> None:
