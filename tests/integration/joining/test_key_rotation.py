@@ -17,6 +17,7 @@ from intertie.billing.metering.log.note import Signer
 from intertie.billing.metering.log.rotation import sign_rotation
 from intertie.billing.pricing.invoice import PAYLOAD_TYPE
 from intertie.errors import Exit
+from intertie.identity.authority import create_root
 from intertie.identity.ca_files import write_authority
 from tests.support.federation_harness import CLOCK
 from tests.support.joining_harness import JoinHarness
@@ -172,13 +173,17 @@ def test_runbook_ends_the_forgeries_of_a_thief(harness: JoinHarness) -> None:
     assert "not that of an intermediate" in intermediate.output
     section = RUNBOOKS.read_text().partition("## A signing key was stolen")[2].partition("\n## ")[0]
     commands = re.findall(r"^ +intertie (.+?)(?: > (.+))?$", section, re.MULTILINE)
-    assert len(commands) == 4
+    assert len(commands) == 6
     for command, file in commands:
         printed = harness.cli(*shlex.split(command)).stdout
         if file:
             Path(file).write_text(printed)
 
     verify(harness, "invoice.json", *thief)
+    other_root = create_root("other.example", CLOCK.now())
+    Path("other.pem").write_bytes(other_root.trust_pem)
+    in_logs = ("bill", "verify", "invoice.json", "--logs", "logs", "--root", "other.pem")
+    assert "no known root CA" in harness.cli(*in_logs, expect=Exit.ERROR).output
     assert "no valid signature" in verify(harness, "forged.json", expect=Exit.ERROR)
     assert "quorum_not_met" in verify(harness, "old.txt", expect=Exit.ERROR)
     harness.cli("bill", "metering", "receipt", "0", "--out", "new.txt")

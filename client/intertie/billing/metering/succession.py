@@ -146,7 +146,8 @@ class Successions:
             raise MeteringError(
                 ErrorCode.UNKNOWN_ROOT,
                 f"a certificate revokes the key {chain[0].vkey}, but no known root CA signed it",
-                remedy="Use the federation's current trust.pem. `bill verify` takes it as --root.",
+                remedy="Use the federation's trust.pem. `bill verify` takes it as --root. If that "
+                "root was retired, pin the current keys (intertie bill metering trust).",
             )
         return tuple(chain)
 

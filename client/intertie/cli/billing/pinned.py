@@ -13,7 +13,7 @@ from intertie.cli.clients import open_client
 from intertie.errors import IntertieError
 from intertie.sdk.metering.directory import read_file
 from intertie.sdk.metering.grants import read_keys
-from intertie.sdk.metering.successions import SUCCESSIONS, read_statements, saved_successions
+from intertie.sdk.metering.successions import SUCCESSIONS, read_statements
 
 SuccessionsFile = Annotated[
     Path | None,
@@ -37,6 +37,9 @@ RootFile = Annotated[
 class PinnedKeys:
     """Follows the statements beside a pinned file, and those that come with the documents.
 
+    Each replacement is checked against the root CA, wherever its file is. An auditor may receive
+    the whole directory from someone else, and can compare only the fingerprints of the keys.
+
     Attributes:
         ctx: Selects the context whose root CA is the default.
         logs: The directory of the logs, if any.
@@ -59,11 +62,11 @@ class PinnedKeys:
 
     def _known(self, pinned: Path) -> Successions:
         texts = read_statements(self.successions) if self.successions else []
-        if self.logs is not None and (self.logs / SUCCESSIONS).exists():
-            texts += read_statements(self.logs / SUCCESSIONS)
-        saved = saved_successions(pinned.parent)
-        known = saved.extended(texts, b"")
-        return saved.extended(texts, self._roots_pem()) if known.unverified else known
+        for directory in dict.fromkeys((pinned.parent, self.logs or pinned.parent)):
+            if (directory / SUCCESSIONS).exists():
+                texts += read_statements(directory / SUCCESSIONS)
+        known = Successions().extended(texts, b"")
+        return Successions().extended(texts, self._roots_pem()) if known.unverified else known
 
     def _roots_pem(self) -> bytes:
         if self.root is not None:

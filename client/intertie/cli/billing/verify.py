@@ -205,6 +205,7 @@ def _verify_feed(
         rest = [f"... and {more} more; -o json lists them"] if more > 0 else []
         print_text([*verdict.errors[:_MAX_PRINTED_FINDINGS], *rest, "NOT OK"])
     else:
+        repeated = f"{verdict.repeated} lines; book each id only once"
         print_fields(
             [
                 ("feed", verdict.source),
@@ -212,6 +213,7 @@ def _verify_feed(
                 ("incomplete", ", ".join(verdict.incomplete)),
                 ("without a close", f"{verdict.open_entries} entries"),
                 ("voided", f"{verdict.voided} entries" if verdict.voided else ""),
+                ("repeated", repeated if verdict.repeated else ""),
                 ("logs", "have the cited records" if logs else "not checked; pass --logs"),
                 ("invoices", ", ".join(compared) or "not checked; pass --invoice"),
             ]

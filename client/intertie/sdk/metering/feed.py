@@ -68,7 +68,15 @@ class FeedCopy:
             IntertieError: GRANT_INVALID if none of `keys` has signed it. OFFSET_MISMATCH if it does
                 not continue the copy.
         """
-        payload = open_envelope(envelope, PAYLOAD_TYPE, keys)
+        try:
+            payload = open_envelope(envelope, PAYLOAD_TYPE, keys)
+        except IntertieError as exc:
+            message = f"The next page of the feed cannot be verified: {exc.message}"
+            remedy = (
+                "Ask an administrator to check `signing keys` in intertie status: a restore may "
+                "have brought back a revoked key. Then read again with the same cursor."
+            )
+            raise error(exc.reason, message, remedy=remedy) from None
         events = _decode_heads(payload)
         source = self.progress.source or events[0].source
         sequence = self.progress.sequence

@@ -5,6 +5,7 @@ The logs confirm an entry's records. They confirm its amount through the invoice
 can change an amount until the close.
 """
 
+import json
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -53,6 +54,7 @@ class FeedVerdict:
         first: The sequence number of the first entry.
         last: That of the last entry. The file cannot show whether later ones exist.
         voided: The number of entries that a restore has voided.
+        repeated: The number of lines that repeat an entry. A sum over the file must skip them.
         closes: The numbers of the invoices and credit notes whose entries add up.
         incomplete: Those whose entries do not, in a feed that may start late.
         open_entries: The number of entries that no close in this feed covers.
@@ -63,6 +65,7 @@ class FeedVerdict:
     first: int = 0
     last: int = 0
     voided: int = 0
+    repeated: int = 0
     closes: list[str] = field(default_factory=list)
     incomplete: list[str] = field(default_factory=list)
     open_entries: int = 0
@@ -193,7 +196,7 @@ class FeedVerifier:
     def _sequence(self, verdict: FeedVerdict) -> Iterator[tuple[int, FeedEvent]]:
         """Yield each signed entry once, with its line number, and check that none is missing."""
         previous: set[str] = set()
-        for page in self._pages():
+        for page in self._pages(verdict):
             for line, event in page:
                 sequence = int(event["sequence"])
                 if not verdict.source:
@@ -203,6 +206,7 @@ class FeedVerifier:
                 if event["source"] != verdict.source:
                     raise _BrokenFeedError(f"line {line}: belongs to the feed {event['source']}")
                 if event["id"] in previous:
+                    verdict.repeated += 1
                     continue
                 expected = verdict.last + 1
                 if sequence > expected or (sequence == expected and event["type"] == _VOID):
@@ -217,7 +221,7 @@ class FeedVerifier:
             previous = {event["id"] for _, event in page}
             self.on_progress(verdict.last)
 
-    def _pages(self) -> Iterator[list[tuple[int, FeedEvent]]]:
+    def _pages(self, verdict: FeedVerdict) -> Iterator[list[tuple[int, FeedEvent]]]:
         """Yield the lines of each page whose signature is valid."""
         lines: list[tuple[int, FeedEvent]] = []
         with self.path.open("rb") as file:
@@ -237,11 +241,13 @@ class FeedVerifier:
                 except IntertieError as exc:
                     where = f"lines {line - size + 1} to {line}"
                     problem = f"changed, or signed by an unknown key ({exc.message})"
-                    raise _BrokenFeedError(f"{where}: {problem}") from None
+                    remedy = "If the key was revoked, read the feed again into a new file."
+                    raise _BrokenFeedError(f"{where}: {problem}. {remedy}") from None
                 # A crash can leave the start of a page before its complete copy.
                 for other_line, other in lines[:-size]:
                     if other not in events:
                         raise _BrokenFeedError(f"line {other_line}: no signature covers it")
+                verdict.repeated += len(lines) - size
                 yield lines[-size:]
                 lines = []
         if lines:
@@ -251,12 +257,19 @@ class FeedVerifier:
 def _parse(line: int, text: bytes) -> FeedEvent:
     try:
         event: FeedEvent = msgspec.json.decode(text, type=FeedEvent)
+        json.loads(text, object_pairs_hook=_refuse_repeated_names)
         int(event["sequence"])
         if isinstance(event["type"], str) and isinstance(event["data"], dict):
             return event
     except (msgspec.MsgspecError, KeyError, TypeError, ValueError):
         pass
     raise _BrokenFeedError(f"line {line}: is not an entry of the feed")
+
+
+def _refuse_repeated_names(members: list[tuple[str, object]]) -> None:
+    """We verify the last of two members with one name, but DuckDB would book the first."""
+    if len(members) != len(dict(members)):
+        raise ValueError("an object repeats a name")
 
 
 def _differences(invoice: Invoice, sums: _InvoiceSums) -> Iterator[str]:

@@ -24,7 +24,7 @@ def read_statements(path: Path) -> list[str]:
 
 
 def saved_successions(directory: Path) -> Successions:
-    """Return what was saved in the directory of the pinned files, which is trusted as they are."""
+    """Return what `update_successions` has verified and saved. Its root may be retired by now."""
     path = directory / SUCCESSIONS
     return Successions.restore(read_statements(path) if path.exists() else ())
 

@@ -1,6 +1,5 @@
 """Turns charges and invoices into entries of the feed, and entries into CloudEvents."""
 
-import time
 from collections.abc import Iterator, Mapping
 from decimal import Decimal
 from typing import Any
@@ -11,6 +10,7 @@ from intertie.billing.pricing.invoice import Invoice
 from intertie.billing.reports import focus
 from intertie.billing.reports.feed import FeedEntryKind, FeedEvent, invoice_key
 from intertie.billing.reports.table import number
+from intertie.formats.text import format_time
 from intertie.model.days import month_after
 
 _CHARGE_COLUMNS = (
@@ -148,16 +148,10 @@ def cloud_event(
         "id": id_,
         "sequence": f"{sequence:020}",
         "type": kind.event_type,
-        "time": rfc3339(at_ms),
+        "time": format_time(at_ms, precise=True),
         "datacontenttype": "application/json",
         "data": data,
     }
     if "BillingAccountId" in data:
         event["subject"] = data["BillingAccountId"]
     return event
-
-
-def rfc3339(utc_ms: int) -> str:
-    """Format a time with milliseconds."""
-    seconds, millis = divmod(utc_ms, 1000)
-    return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds)) + f".{millis:03}Z"

@@ -8,7 +8,7 @@ reader and the feed still share, and a `void` entry says so. Any other cursor is
 import re
 from collections.abc import AsyncIterator, Sequence
 
-from federation.server.billing.feed.entries import cloud_event, entry_data, rfc3339
+from federation.server.billing.feed.entries import cloud_event, entry_data
 from federation.server.billing.feed.publisher import FeedPublisher
 from federation.server.billing.feed.tables import FeedPosition, FeedRow, region_feed
 from intertie.billing.charges.closing import Issuer
@@ -20,6 +20,7 @@ from intertie.billing.reports.feed import (
     page_payload,
 )
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.formats.text import format_time
 
 MAX_PAGE_BYTES = 1 << 20
 """Labels can make entries large. This keeps a page well below gRPC's message limit."""
@@ -123,7 +124,7 @@ class FeedReader:
         restored_ms = self._publisher.restored_ms()
         data = {
             "ChargeDescription": "A restore has lost the entries after this sequence",
-            "x_LostUntil": rfc3339(lost.created_ms),
+            "x_LostUntil": format_time(lost.created_ms, precise=True),
         }
         id_ = f"void-{restored_ms}-{shared.sequence}-{lost.created_ms}"
         kind = FeedEntryKind.VOID
@@ -136,7 +137,7 @@ class FeedReader:
         return error(
             Reason.CURSOR_EXPIRED,
             f"cursor: entries {at.sequence + 1} to {expired.sequence} of {self._source} have "
-            f"expired. They were published up to {rfc3339(expired.created_ms)}.",
+            f"expired. They were published up to {format_time(expired.created_ms)}.",
             remedy="Take their amounts from the invoices (intertie bill invoice), or from feed/ in "
             "the federation's archive. Then read with a new cursor file and --skip-expired.",
         )

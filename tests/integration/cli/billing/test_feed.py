@@ -1,12 +1,16 @@
 """`bill feed` and `bill verify` on a real federation: access, cursors, restores and expiry."""
 
 import json
+import re
 from collections.abc import Iterator
+from contextlib import chdir
 from dataclasses import replace
+from decimal import Decimal
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
+import duckdb
 import pytest
 
 from federation.server.billing.feed import reader
@@ -17,6 +21,7 @@ from tests.support.feed import assert_adds_up, booked
 
 ACME, BETA, EU = "project/acme/ann", "project/beta/bo", "eu:operator/olga"
 FIRST_RECORDS = 20
+GUIDE = Path(__file__).parents[4] / "docs" / "billing" / "billing-systems.md"
 
 
 @pytest.fixture
@@ -50,6 +55,13 @@ def verify(billed: BilledMonth, *arguments: object) -> Any:
     verdict = json.loads(result.stdout)
     assert result.exit_code == (0 if verdict["ok"] else 1)
     return verdict
+
+
+def assert_query_of_the_guide_adds_up(billed: BilledMonth, directory: Path) -> None:
+    (query,) = re.findall(r"```sql\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    with chdir(directory), duckdb.connect() as database:
+        sums = {number: total for number, total, _ in database.execute(query).fetchall()}
+    assert sums == {each.number: Decimal(each.due) for each in billed.invoices()}
 
 
 def test_each_role_reads_its_own_feed_and_foreign_cursors_are_refused(
@@ -115,8 +127,14 @@ def test_verify_finds_each_change_of_a_saved_feed(billed: BilledMonth, tmp_path:
     assert sorted(verdict["closes"]) == sorted(each.number for each in billed.invoices())
     assert "OK: entries 1 to" in billed.harness.ok("bill", "verify", str(file), *checks)
 
+    file.write_text("".join(lines[:4] + lines[3:6] + lines[3:]))  # standard output, two crashes
+    verdict = verify(billed, file)
+    assert (verdict["errors"], verdict["repeated"]) == ([], 4)
+    assert_query_of_the_guide_adds_up(billed, tmp_path)
+
+    two_costs = lines[0].replace('"BilledCost":', '"BilledCost":"999","BilledCost":')
     for changed, message in (
-        (lines[:4] + lines[3:6] + lines[3:], ""),  # as on standard output, after two crashes
+        ([two_costs, *lines[1:]], "line 1: is not an entry"),
         ([json.dumps(json.loads(line)) + "\n" for line in lines], ""),
         (lines[3:], "entries 1 to 3 are missing"),
         (lines[:3] + lines[6:], "entries 4 to 6 are missing"),
@@ -164,6 +182,7 @@ def test_a_restore_voids_exactly_the_lost_entries(
     ids = [each["id"] for each in billed.feed(tmp_path / "behind")]
     assert [each["id"] for each in booked(events)] == ids
     assert_adds_up(events, billed.invoices())
+    assert_query_of_the_guide_adds_up(billed, tmp_path / "ahead")
     assert verify(billed, tmp_path / "ahead/feed.jsonl")["voided"] == len(seen) - len(kept)
     own = [each for each in billed.invoices() if each.payer == "acme"]
     assert_adds_up(billed.feed(tmp_path / "acme", identity=ACME), own)
