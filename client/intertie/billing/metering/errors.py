@@ -40,6 +40,7 @@ _REASONS: Mapping[ErrorCode, Reason] = {
     ErrorCode.FORK: Reason.LOG_FORK,
     ErrorCode.KEY_FORK: Reason.LOG_FORK,
     ErrorCode.ROOT_MISMATCH: Reason.LOG_FORK,
+    ErrorCode.UNKNOWN_ROOT: Reason.DIGEST_MISMATCH,
     ErrorCode.QUORUM_NOT_MET: Reason.NOT_COSIGNED,
     ErrorCode.NO_GRANT: Reason.GRANT_INVALID,
     ErrorCode.OVER_GRANT: Reason.GRANT_INVALID,
