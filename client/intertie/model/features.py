@@ -103,10 +103,14 @@ def _classes_in(hint: object) -> Iterator[type[Any]]:
 
 
 def _is_set(path: tuple[str, ...], default: object, spec: TaskSpec) -> bool:
+    if getattr(spec, path[0]) is None:  # Every submission passes here, and most fields are unset.
+        return len(path) == 1 and default is not None
     return any(getattr(owner, path[-1]) != default for owner in _values_at(path[:-1], spec))
 
 
 def _has_member(path: tuple[str, ...], member: Enum, spec: TaskSpec) -> bool:
+    if isinstance(value := getattr(spec, path[0]), Enum):
+        return value is member
     return member in _values_at(path, spec)
 
 

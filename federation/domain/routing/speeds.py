@@ -88,6 +88,8 @@ def expected_node(single: SchedulingClass, member: FleetMember, facts: RoutingIn
     """
     (request,) = single.requests
     nodes = [each for each in member.classes if each.max_devices >= request.devices]
+    if request.devices and request.device_models:
+        nodes = [each for each in nodes if model_matches(request.device_models, each.model)]
     if request.devices and len(nodes) > 1:
         one_rank = changed(request, nodes=1)
         region = member.hello.region
