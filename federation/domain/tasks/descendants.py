@@ -51,7 +51,7 @@ ALLOWED_FIELDS: Mapping[str, str] = {
     "Tolerance": "interruptible on_disconnect move_after max_attempts retry_on_exit_codes deadline "
     "hang_timeout max_memory reclaimable",
     "Budget": "total per_hour",
-    "PayloadRef": "sha256 regions salt",
+    "PayloadRef": "sha256 regions salt features",
     "TransferBasis": "basis reference expires",
     "Latency": "origin max_rtt allow_estimated measured",
     "MeasuredRtt": "region p95",

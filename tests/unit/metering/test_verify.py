@@ -454,6 +454,7 @@ def test_findings_are_bounded_but_counted(
 def test_every_error_code_has_a_test() -> None:
     names = " ".join(name for name in globals() if name.startswith("test_"))
     exempt = {ErrorCode.BAD_PROOF}  # applies to proofs and receipts, not to logs
+    exempt |= {ErrorCode.KEY_FORK, ErrorCode.UNKNOWN_ROOT}  # in test_succession.py
     assert [code for code in ErrorCode if code.value not in names and code not in exempt] == []
 
 
