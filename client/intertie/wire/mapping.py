@@ -51,7 +51,7 @@ class Converters:
             lambda match: self.nested(match).read,
             strict=self.strict,
         )
-        if "all_conditions" in self.message.fields_by_name:
+        if self.message.fields_by_name.get("all_conditions"):
             return with_all_conditions(read)
         return read
 

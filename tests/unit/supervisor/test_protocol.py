@@ -135,12 +135,12 @@ def test_non_object_frame_is_malformed(line: bytes) -> None:
     assert refused.value.reason == protocol.MALFORMED
 
 
-@pytest.mark.parametrize(("offered", "agreed"), [([3, 3], 3), ([3, 9], 4), ([1, 3], 3)])
+@pytest.mark.parametrize(("offered", "agreed"), [([4, 4], 4), ([3, 9], 4), ([1, 4], 4)])
 def test_negotiation_picks_newest_common_version(offered: list[int], agreed: int) -> None:
     assert protocol.negotiate_version(offered) == agreed
 
 
-@pytest.mark.parametrize("offered", [[5, 5], [2, 2], None, [1], ["1", "1"], [True, True]])
+@pytest.mark.parametrize("offered", [[5, 5], [3, 3], None, [1], ["1", "1"], [True, True]])
 def test_negotiation_fails_without_common_version(offered: object) -> None:
     with pytest.raises(ProtocolError):
         protocol.negotiate_version(offered)
