@@ -175,8 +175,6 @@ class LogShipper:
             pause_s = INTERVAL_S
         except grpc.aio.AioRpcError as failure:
             shipment.problem = error_from_rpc(failure).message
-            if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
-                pause_s = INTERVAL_S
         except (IntertieError, OSError) as exc:
             shipment.problem = str(exc)
         except Exception as exc:  # noqa: BLE001 - the run goes on

@@ -15,7 +15,7 @@ from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.grant import Grant, SignedGrant, verify_grant
 from intertie.billing.metering.record_ids import ID
-from intertie.errors import IntertieError, PeerError, Reason, error, invalid
+from intertie.errors import IntertieError, PeerError, Reason, error
 from intertie.model.federation_session import Assign, Assignment
 from intertie.model.names import TaskName
 from intertie.model.sharing import MERGE_REMOVED, is_merged
@@ -188,8 +188,9 @@ def _signed(assign: Assign) -> SignedGrant:
 def _check_assignment(assignment: Assignment, spec: TaskSpec) -> None:
     if not -1 <= assignment.variant < len(resource_requests(spec)):
         raise _invalid(f"assign.variant: the spec has no variant {assignment.variant}")
-    if is_merged(spec):  # A federation of 0.6.1 still accepts it.
-        raise invalid("checkpoint.restore", MERGE_REMOVED)
+    if is_merged(spec):
+        # A leader of 0.6.1 still accepts it. This reason fails the task if no region can run it.
+        raise error(Reason.PAYLOAD_INVALID, f"checkpoint.restore {MERGE_REMOVED}")
     if not 0 <= assignment.local_retries <= MAX_RETRIES:
         raise _invalid(f"assign.local_retries: is not between 0 and {MAX_RETRIES}")
     if not 0 <= assignment.deadline_ms <= limits.MAX_DURATION_MS:

@@ -268,10 +268,15 @@ async def test_a_server_in_the_wrong_country_refuses_the_uploads_of_the_sdk(user
         assert (stat.exists, stat.size_bytes) == (False, 0)
     assert await Uploader(berlin, residency=GERMANY).upload({ref: content}) == len(content)
 
+    # An upload that names no residency stays only until the gateway refuses its task.
+    await Uploader(china).upload({ref: content})
     spec = changed(user.spec("true", residency=GERMANY), payload=PayloadRef(salt="a" * 64))
+    spec = changed(spec, run=changed(spec.run, files=(ref,)))
     store = StorePayloadRequest(parent=PARENT, serialized_spec=encode_payload(spec))
     with pytest.raises(IntertieError, match="may not be stored in CN"):
         await china.unary(PayloadServiceStub, "StorePayload", store)
+    (stat,) = (await china.unary(BlobServiceStub, "StatBlobs", request)).blobs
+    assert not stat.exists
 
 
 async def test_go_needs_one_secret_and_survives_a_restart_of_the_federation(

@@ -117,6 +117,6 @@ def check_request_id(request_id: str) -> None:
     if REQUEST_ID.fullmatch(request_id) is None:
         raise invalid(
             "request_id",
-            f"{request_id[:60]!r} is not a UUID in lower case",
+            f"{request_id[:60]!r} is not a UUID in lower case.",
             remedy="Generate a new UUID for each request, and reuse it for retries.",
         )

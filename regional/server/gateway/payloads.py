@@ -71,7 +71,12 @@ class PayloadServicer(PayloadServiceServicer):
         salt = spec.payload.salt if spec.payload is not None else ""
         if len(salt) < MIN_SALT or spec.payload != PayloadRef(salt=salt):
             raise invalid("payload", f"must have only a salt, of at least {MIN_SALT} hex digits")
-        await self.check_residency(spec.residency)
+        try:
+            await self.check_residency(spec.residency)
+        except IntertieError:
+            # If their uploads did not name the residency, the task's files are here already.
+            await self._uploads.discard_new(capability().project, spec)
+            raise
         await self._payloads.store(capability().project, data)
         return pb.StorePayloadResponse(spec=metadata_message(data, spec, capability().region))
 

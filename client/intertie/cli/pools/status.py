@@ -12,7 +12,7 @@ from intertie.cli.options import AtRegion, Format, Output
 from intertie.cli.pools.overview import print_overview
 from intertie.cli.printing import print_lines, print_notice, print_structured, print_table
 from intertie.cli.tasks.views import TASKS
-from intertie.errors import Exit, IntertieError, Reason
+from intertie.errors import Exit, IntertieError
 from intertie.formats.text import format_age
 from intertie.identity.spiffe import Role
 from intertie.model.condition import Condition, ServiceStatus
@@ -101,8 +101,7 @@ async def _overview_or_warning(call: Awaitable[PoolOverview | None]) -> PoolOver
     try:
         return await call
     except IntertieError as exc:
-        if exc.reason is not Reason.VERSION_UNSUPPORTED:  # An older server has no overview.
-            print_notice(f"warning: {exc.message} {exc.remedy}")
+        print_notice(f"warning: {exc.message} {exc.remedy}")
         return None
 
 
