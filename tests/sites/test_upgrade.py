@@ -244,7 +244,7 @@ def test_old_and_new_parts_work_together(labs: Consortium) -> None:
 
 
 def test_what_an_old_peer_lacks_is_refused_with_a_reason(labs: Consortium) -> None:
-    plan = "intertie plan away.yaml --set objective=latency"
+    plan = "intertie plan away.yaml --set objective=latency --set latency.origin=east"
     assert "east has version 0.6.1, which lacks `objective: latency`" in " ".join(
         labs.head.run(plan).split()
     )
