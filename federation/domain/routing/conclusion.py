@@ -179,7 +179,9 @@ def _tie_reason(best: OfferPart, rival: OfferPart) -> str:
 
 
 def _largest_difference(best: OfferPart, rival: OfferPart) -> str:
-    own, other, there = best.score, rival.score, rival.region
+    own = best.score
+    other = rival.score
+    there = rival.region
     wait = f"it would wait {format_estimate(other.wait_ms)} in {there}"
     if other.wait_ms >= UNKNOWN_WAIT_MS:
         wait = f"{there} is full until a workspace or a service stops"

@@ -34,7 +34,7 @@ from regional.domain.scheduler.resources import (
     SharedDevice,
     share_on,
 )
-from regional.domain.scheduler.scoring import NodeCandidate, Rank, Scorer
+from regional.domain.scheduler.scoring import NodeCandidate, NodeScorer, Rank
 
 _MAX_CACHED_RANKS = 50_000
 _CACHED_RANKS_PER_NODE = 64
@@ -74,7 +74,7 @@ class Placer:
     def __init__(self, policy: PlacementPolicy | None = None, mix: TaskMix | None = None) -> None:
         self._policy = policy or PlacementPolicy()
         self._mix = mix or TaskMix()
-        self._scorer = Scorer(self._policy, self._mix)
+        self._scorer = NodeScorer(self._policy, self._mix)
         self._index = NodeIndex()
         self._undo: list[dict[str, NodeResources | None]] = []
         self._ranks: dict[_RankKey, tuple[Rank, float]] = {}
@@ -90,7 +90,7 @@ class Placer:
         """Use another policy for the following questions."""
         if policy != self._policy:
             self._policy = policy
-            self._scorer = Scorer(policy, self._mix)
+            self._scorer = NodeScorer(policy, self._mix)
             self._ranks = {}
 
     @property

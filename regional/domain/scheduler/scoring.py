@@ -75,7 +75,7 @@ Rank = tuple[float, int, int, int, int, str]
 """The total cost, followed by tie-breakers that prefer the fullest device and the fullest node."""
 
 
-class Scorer:
+class NodeScorer:
     """Applies the steps of a policy."""
 
     def __init__(self, policy: PlacementPolicy, mix: TaskMix) -> None:
