@@ -412,7 +412,7 @@ class OfferRounds:
             if asked == region and (answer is None or level_of(answer) < level_of(offer)):
                 later.revisions[region] = -1
                 misled.append(queue)
-        self._wakeups.on_hold_released(region, misled)
+        self._wakeups.on_hold_released(region, level_of(offer), misled)
 
     def _on_progress(self, queue: ClassQueue, round_: OfferRound, *, has_moved: bool) -> None:
         """Continue after a round that has assigned or moved tasks."""

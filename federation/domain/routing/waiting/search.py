@@ -55,7 +55,7 @@ def level_of(offer: Offer) -> OfferLevel:
     return OfferLevel.START_SOON if is_soon else OfferLevel.QUEUE_PLACE
 
 
-class Demand(NamedTuple):
+class ClassDemand(NamedTuple):
     """What a class asks of a region, in a form that can be compared.
 
     Attributes:
@@ -69,7 +69,7 @@ class Demand(NamedTuple):
     size: tuple[float, ...]
 
 
-def demand_of(queue: ClassQueue) -> Demand:
+def demand_of(queue: ClassQueue) -> ClassDemand:
     """Return the demand of a class whose `order` is set."""
     key = queue.scheduling_class
     requests = [key.requests[variant] for variant in key.variants]
@@ -80,7 +80,7 @@ def demand_of(queue: ClassQueue) -> Demand:
         scale += each.devices, each.nodes, math.ceil(math.log2(service_rate(each)))
         size += each.device_millis, each.device_memory, each.nodes, each.cpu, each.memory, each.disk
     kind = msgspec.json.encode([limits, *map(_without_amounts, requests)])
-    return Demand(kind, tuple(scale), tuple(size))
+    return ClassDemand(kind, tuple(scale), tuple(size))
 
 
 def _without_amounts(request: ResourceRequest) -> ResourceRequest:
@@ -100,7 +100,7 @@ class WaitingClass:
         infeasible: The regions that fail its filters, with their `terms_revision` at that time.
     """
 
-    demand: Demand
+    demand: ClassDemand
     takes_place: bool
     declined: Mapping[str, OfferLevel]
     infeasible: dict[str, int] = field(default_factory=dict)
@@ -111,7 +111,7 @@ class _Refusal:
     """An answer without a start. With `is_private`, it says nothing about other projects."""
 
     scheduling_class: SchedulingClass
-    demand: Demand
+    demand: ClassDemand
     order: tuple[QueueInfo, int]
     level: OfferLevel
     is_private: bool
@@ -129,6 +129,7 @@ class RegionSearch:
         restart_ns: When it starts again because of a change (boot_ns), if there was one.
         is_finished: Whether no class is left to ask.
         has_missed: Whether a class that it has woken since the restart has got nothing.
+        has_fitting: Whether a class of the last batch fits the free resources.
         promised_ns: Until when no run may leave another queue for this region (`Moves`).
         is_swept: Whether it was the sweep that found the region's last change.
     """
@@ -143,6 +144,7 @@ class RegionSearch:
     restart_ns: int | None = None
     is_finished: bool = True
     has_missed: bool = False
+    has_fitting: bool = False
     promised_ns: int = 0
     is_swept: bool = False
     _answered: set[ClassQueue] = field(default_factory=set)
@@ -160,7 +162,7 @@ class RegionSearch:
         self._answered.clear()
         self._refusals.clear()
 
-    def record(self, queue: ClassQueue, demand: Demand, offer: Offer | None) -> None:
+    def record(self, queue: ClassQueue, demand: ClassDemand, offer: Offer | None) -> None:
         """Record that a class has had its turn. `offer` is None if the region gave no answer."""
         is_woken = queue in self.asking
         if is_woken or len(self._answered) < _MAX_ANSWERED:

@@ -19,7 +19,7 @@ from itertools import count, islice
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet, FleetMember
 from federation.domain.routing.router import Router
-from federation.domain.routing.waiting.budget import ROUND_NS, OfferBudget
+from federation.domain.routing.waiting.budget import OfferBudget
 from federation.domain.routing.waiting.changes import has_other_load, has_other_terms
 from federation.domain.routing.waiting.order import OrderedClasses
 from federation.domain.routing.waiting.search import (
@@ -44,11 +44,15 @@ SEARCH_INTERVAL_NS = 100 * NS_PER_MS
 """However often a region reports changes, its search restarts only once in this time."""
 _SUMMARY_DELAY_NS = 300 * NS_PER_MS
 """A region sends a summary within this time after a run has ended. It shows what is free."""
-_MAX_LAG_NS = 400 * NS_PER_MS
+_URGENT_NS = 500 * NS_PER_MS
+"""For this long after a restart, a search neither waits for its turn nor restarts again."""
+_TURN_NS, _TURN_NS_PER_CLASS = 20 * NS_PER_MS, 100_000
+"""The time between two turns. It grows with the queue, because each step walks the queue."""
 _SWEEP_YIELD_NS = 1_000 * NS_PER_MS
 _CLASSES_AHEAD = 4
 """This many classes ask for what has just become free, before a newer class can take it."""
 _MAX_BATCH = 64
+_MAX_COUNTED_CLASSES = 5_000
 _MAX_FILTERED = 64
 """One step of a search finds at most this many classes that fail the region's filters."""
 
@@ -129,7 +133,7 @@ class Wakeups:
         if queue.blocked is None:  # The round may have sampled only some of the regions.
             free = self._router.free_regions(queue.scheduling_class, self._effects.now)
             for region in islice((each for each in free if each not in round_.revisions), 2):
-                self._resume(self._search(region))
+                self._resume(self._search(region), is_urgent=True)
         self._end_turn(queue)
 
     def wait_unasked(self, queue: ClassQueue, regions: Iterable[str], *, has_choice: bool) -> None:
@@ -202,7 +206,7 @@ class Wakeups:
             search.has_missed |= not has_progressed
             is_growing = has_progressed or is_slow
             search.batch = min(search.batch + 1, _MAX_BATCH) if is_growing else FIRST_BATCH
-            self._resume(search)
+            self._resume(search, is_urgent=search.has_fitting)
 
     def region_of(self, queue: ClassQueue) -> str:
         """Return the region whose change has woken a class, or ""."""
@@ -274,12 +278,15 @@ class Wakeups:
         """Note that runs were withdrawn for a region, so that no others may be for a while."""
         self._search(region).promised_ns = until_ns
 
-    def on_hold_released(self, region: str, misled: Iterable[ClassQueue]) -> None:
+    def on_hold_released(
+        self, region: str, level: OfferLevel, misled: Iterable[ClassQueue]
+    ) -> None:
         """Give another turn to the classes that asked while a region held resources in vain."""
         search = self._search(region)
+        is_free = level >= OfferLevel.START_SOON
         for queue in misled:
             search.discard_answer(queue)
-            self._resume(search)
+            self._resume(search, is_urgent=is_free)
 
     def on_limit_change(self, project: str) -> None:
         """React to quota or money that has become free for a project."""
@@ -345,10 +352,18 @@ class Wakeups:
             self._searches[region] = RegionSearch(region)
         return self._searches[region]
 
-    def _resume(self, search: RegionSearch) -> None:
+    def _resume(self, search: RegionSearch, *, is_urgent: bool = False) -> None:
+        """Continue a search. Unless free resources may be waiting, it takes turns with others."""
+        now_ns = self._effects.now.boot_ns
         search.is_finished = not self._for_capacity
-        if not search.asking and (self._for_capacity or search.restart_ns is not None):
-            self._schedule(search, self._effects.now.boot_ns)
+        if search.asking or (search.is_finished and search.restart_ns is None):
+            return
+        is_new = search.restart_ns is not None or now_ns <= search.started_ns + _URGENT_NS
+        if is_urgent or is_new:
+            self._schedule(search, now_ns)
+        elif search.region not in self._search_due_ns:
+            self._turn_ns = self._next_turn_ns()
+            self._schedule(search, self._turn_ns)
 
     def _schedule(self, search: RegionSearch, due_ns: int) -> None:
         self._search_due_ns[search.region] = min(
@@ -365,7 +380,7 @@ class Wakeups:
         now_ns = self._effects.now.boot_ns
         if search.asking:
             return  # The end of their rounds resumes it.
-        is_overdue = search.restart_ns is not None and now_ns > search.restart_ns + _MAX_LAG_NS
+        is_overdue = search.restart_ns is not None and now_ns > search.started_ns + _URGENT_NS
         if not search.is_finished and not is_overdue:
             self._wake_batch(search)
         if search.asking or search.restart_ns is None:
@@ -381,6 +396,7 @@ class Wakeups:
         now = self._effects.now
         member = self._fleet.members.get(search.region)
         search.is_finished = True
+        search.has_fitting = False
         if member is None or not member.session:
             return
         over_budget: set[str] = set()
@@ -400,6 +416,7 @@ class Wakeups:
                 self._queue.wake(queue)
                 self._woken_by[queue] = search
                 search.asking.add(queue)
+                search.has_fitting |= fits
             else:
                 self._waiting[queue].infeasible[search.region] = search.terms_revision
                 filtered += 1
@@ -429,5 +446,6 @@ class Wakeups:
         return min(self._next_turn_ns(), now_ns + SEARCH_INTERVAL_NS) if search.has_missed else None
 
     def _next_turn_ns(self) -> int:
-        """The searches that cannot go on take turns, because each attempt walks the queue."""
-        return max(self._turn_ns, self._effects.now.boot_ns) + ROUND_NS
+        walked = min(len(self._for_capacity), _MAX_COUNTED_CLASSES)
+        pause_ns = _TURN_NS + walked * _TURN_NS_PER_CLASS
+        return max(self._turn_ns, self._effects.now.boot_ns) + pause_ns
