@@ -294,6 +294,7 @@ class OfferRounds:
         if queue.blocked is not None:
             queue.blocked = None
             self._wakeups.on_limit_change(queue.scheduling_class.project)
+        queue.empty_rounds = max(queue.empty_rounds, 1)  # The summaries have answered for it.
         if not queue.lacks_capacity:
             self._set_wait(queue, WaitReason.NO_CAPACITY, _NOTHING_FREE)
         self._wakeups.wait_unasked(queue, sample.asked, has_choice=sample.feasible > 1)
@@ -392,7 +393,7 @@ class OfferRounds:
         if was_blocked and queue.blocked is None:
             self._wakeups.on_limit_change(queue.scheduling_class.project)
         if assigned.total() or moved:
-            self._on_progress(queue, round_, has_moved=bool(moved))
+            self._on_progress(queue, round_, ranked, has_moved=bool(moved))
         elif round_.found:
             self._wakeups.on_sweep_find(queue, round_.found, has_choice=round_.sample.feasible > 1)
         elif queue.tasks or queue.movable:
@@ -414,7 +415,9 @@ class OfferRounds:
                 misled.append(queue)
         self._wakeups.on_hold_released(region, level_of(offer), misled)
 
-    def _on_progress(self, queue: ClassQueue, round_: OfferRound, *, has_moved: bool) -> None:
+    def _on_progress(
+        self, queue: ClassQueue, round_: OfferRound, ranked: Sequence[OfferPart], *, has_moved: bool
+    ) -> None:
         """Continue after a round that has assigned or moved tasks."""
         project, now_ns = queue.scheduling_class.project, self._effects.now.boot_ns
         queue.empty_rounds = 0
@@ -430,6 +433,15 @@ class OfferRounds:
             for region in round_.regions:
                 self._wakeups.on_promise(region, self._moves.promised_ns(region))
             self._wakeups.wake_at(queue, now_ns + MOVE_PAUSE_MS * NS_PER_MS)
+        elif (
+            round_.sample.feasible > 1
+            and not _takes_place(queue)
+            and not any(map(starts_soon, ranked))
+        ):
+            # It has its one place in a long queue, so another round would give it nothing.
+            round_.is_outdated = False
+            with self._contain_errors(queue):
+                self._on_empty_round(queue, round_, ranked)
         else:
             self.on_wake(queue)
 
@@ -567,7 +579,7 @@ class OfferRounds:
         delays_ms: list[int] = []
         if queue.blocked is None:
             delays_ms += self._moves.review_delays_ms(queue, self._scorer(queue), ranked)
-            if queue.empty_rounds == 1 and queue.tasks and best:
+            if queue.empty_rounds == 1 and queue.tasks and best and _takes_place(queue):
                 delays_ms.append(_RETRY_MS)  # It enters a long queue only in its second round.
         if len(levels) < len(round_.revisions) and queue.empty_rounds <= _MAX_RETRIES:
             delays_ms.append(_RETRY_MS << (queue.empty_rounds - 1))
@@ -627,6 +639,11 @@ class OfferRounds:
 
 def _is_queue(part: OfferPart) -> bool:
     return part.wait_ms > 0 and not part.preempts
+
+
+def _takes_place(queue: ClassQueue) -> bool:
+    """Return False if a class has a run in a queue, and no home whose queue would take more."""
+    return not queue.movable or bool(queue.scheduling_class.home)
 
 
 def _places(queue: ClassQueue, round_: OfferRound, part: OfferPart, assigned: Counter[str]) -> int:
