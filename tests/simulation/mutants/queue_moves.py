@@ -9,8 +9,8 @@ MUTANTS = (
         ("L9",),
         (
             Cut(
-                "federation.domain.routing.moves:Moves._gains",
-                "2 ** len(withdrawn_runs(task))",
+                "federation.domain.routing.moves:_min_stay_ms",
+                "1 << len(withdrawn_runs(task))",
                 "1",
             ),
         ),
