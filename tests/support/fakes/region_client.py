@@ -421,7 +421,8 @@ class FakeRegion(Peer[FromFederation]):
     def _chunk(self, request: ReadBytes) -> ByteChunk:
         data = self.logs.get((request.task, request.result_blob or request.stream))
         stdout = self.logs.get((request.task, "stdout"))
-        if stdout is not None and request.stream and not request.result_blob:
+        is_log = request.stream in ("stdout", "stderr", "combined") and not request.result_blob
+        if stdout is not None and is_log:
             stderr = self.logs.get((request.task, "stderr"), b"")
             combined = stdout + stderr if stderr else stdout  # A huge log is not copied.
             data = {"stdout": stdout, "stderr": stderr, "combined": combined}[request.stream]
