@@ -204,7 +204,7 @@ class Wakeups:
             # Small batches waste fewer rounds, but large ones need fewer round trips.
             is_slow = self._effects.now.boot_ns > search.started_ns + SEARCH_INTERVAL_NS
             search.has_missed |= not has_progressed
-            is_growing = has_progressed or is_slow
+            is_growing = search.has_fitting and (has_progressed or is_slow)
             search.batch = min(search.batch + 1, _MAX_BATCH) if is_growing else FIRST_BATCH
             self._resume(search, is_urgent=search.has_fitting)
 
