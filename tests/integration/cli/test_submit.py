@@ -18,7 +18,7 @@ def test_plan_prints_result_first_and_checks_when_wide(harness: CliHarness) -> N
     output = harness.ok("plan", harness.task_file("planned")).splitlines()
     assert output[0] == "It would run in eu now. 1 of 1 regions can run it."
     assert "unreachable" in output[1]
-    assert output[3].split()[:3] == ["REGION", "VERDICT", "START"]
+    assert output[3].split()[:3] == ["REGION", "VERDICT", "WAIT"]
     assert output[4].startswith("*  eu")
     wide = harness.ok("plan", harness.task_file("planned"), "-o", "wide")
     assert "REQUIRED" in wide
