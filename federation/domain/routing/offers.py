@@ -307,12 +307,11 @@ class OfferRounds:
             regions=sample.asked,
             until_ns=now.boot_ns + self._timing.offer_wait_ms * NS_PER_MS,
             sample=sample,
-            count=min(len(queue.tasks) + len(queue.movable), MAX_UNITS),
         )
         request = OfferRequest(
             id=round_.id,
             resource_requests=scheduling_class.requests,
-            count=round_.count,
+            count=min(len(queue.tasks) + len(queue.movable), MAX_UNITS),
             hold_ms=self._timing.hold_ms,
             within=scheduling_class.within,
             not_within=scheduling_class.not_within,
@@ -504,7 +503,7 @@ class OfferRounds:
                 queued[part.region] += filled[part]
             elif part.preempts and filled[part]:
                 break  # An offer preempts for only a few units. The next round follows at once.
-            elif filled[part] >= round_.count:
+            elif filled[part] and filled[part] == round_.offers[part.region].units:
                 break  # It may have more than it was asked for, and has named no wait for the rest.
         # 2. Otherwise tasks enter the queue of a region, where they can get a reservation.
         part = first_choice(ranked)

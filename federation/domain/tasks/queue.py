@@ -38,8 +38,6 @@ class OfferRound:
     regions: tuple[str, ...]
     until_ns: int
     sample: RegionSample
-    count: int
-    """How many units it asks for."""
     is_overdue: bool = False
     is_outdated: bool = False
     """Whether its class was woken after the request, and so needs another round."""

@@ -39,8 +39,13 @@ def test_larger_of_two_offers_is_used_first(
     assert not harness.offer(request, "us", units=1, units_now=1)
     effects = harness.offer(request, "eu", units=2, units_now=2)
     regions = [s.task.region for s in all_of(effects, SendAssignment)]
-    assert regions == ["eu", "eu", "us"]
-    assert all(harness.state(task) is TaskState.ASSIGNED for task in tasks)
+    assert regions == ["eu", "eu"]
+
+    # The used-up offer has named no wait for the last task, so the regions are asked again.
+    request = messages(effects + harness.advance(0.001), OfferRequest)[0][1]
+    harness.offer(request, "eu", units=0, units_now=0)
+    harness.offer(request, "us")
+    assert [harness.task(task).region for task in tasks] == ["eu", "eu", "us"]
 
 
 def test_offers_limit_assignments_despite_stale_summaries(harness: CoreHarness) -> None:
@@ -48,9 +53,11 @@ def test_offers_limit_assignments_despite_stale_summaries(harness: CoreHarness) 
     harness.connect("eu")
     harness.connect("us")
     tasks = [harness.submit() for _ in range(15)]
-    requested = messages(harness.advance(0.001), OfferRequest)[0][1]
-    harness.offer(requested, "us", units=5, units_now=5)
-    harness.offer(requested, "eu", units=10, units_now=10)
+    for units in (10, 0):
+        harness.advance(0.001)
+        requested = messages(harness.effects, OfferRequest)[-1][1]
+        harness.offer(requested, "us", units=5, units_now=5)
+        harness.offer(requested, "eu", units=units, units_now=units)
     regions = [harness.task(task).region for task in tasks]
     assert (regions.count("eu"), regions.count("us")) == (10, 5)
 
