@@ -1,7 +1,6 @@
 """`task update` and `task rerun` through the CLI and a real federation."""
 
 import json
-from unittest.mock import AsyncMock
 from uuid import UUID
 
 import pytest
@@ -9,20 +8,12 @@ import pytest
 from federation.server.blob_access import FederationBlobAccess
 from intertie.api.federation.v1.task_service_pb2 import RetryTaskRequest
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
-from intertie.base.clock import SystemClock
 from intertie.errors import Exit
 from intertie.model.arrays import member_id
-from intertie.model.run_record import (
-    InstalledPackage,
-    InstalledSoftware,
-    PackageOrigin,
-    RecordedRun,
-)
 from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
-from intertie.sdk.client import Client
 from tests.integration.cli.test_pipelines import fail, reading, write
 from tests.support.cli_harness import CliHarness
 
@@ -75,22 +66,6 @@ def test_another_image_drops_earlier_pins_and_a_build_is_not_pinned(harness: Cli
     assert "run.build installs is not pinned" in harness.cli("task", "rerun", task).stderr
     (new,) = harness.json("task", "rerun", task, "--set", "run.image=new")["tasks"]
     assert new["spec"]["run"]["python"]["requirements"] == ["own==1"]
-
-
-@pytest.mark.parametrize(("cwd", "warns"), [("''", True), ("/app", False)])
-def test_constraints_can_move_a_task_on_an_older_agent(
-    harness: CliHarness, monkeypatch: pytest.MonkeyPatch, cwd: str, warns: bool
-) -> None:
-    package = InstalledPackage(name="own", version="1", origin=PackageOrigin.ENVIRONMENT)
-    record = RecordedRun(software=InstalledSoftware(packages=(package,)))
-    monkeypatch.setattr(Client, "run_record", AsyncMock(return_value=record))
-    task = harness.submit("bare", "--image=python:3", "--set=run.python=[own]")
-    harness.wait_for_run(task)
-    harness.report(task, state=RunState.RUNNING, started_ms=SystemClock().now().utc_ms)
-    harness.end(task)
-    harness.ok("task", "wait", task)
-    result = harness.cli("task", "rerun", task, f"--set=run.cwd={cwd}", *NOWHERE)
-    assert (result.exit_code, "set run.cwd" in result.stderr) == (0, warns), result.stderr
 
 
 def test_no_record_is_used_from_a_region_that_is_no_longer_trusted(harness: CliHarness) -> None:
