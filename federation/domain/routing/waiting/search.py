@@ -31,7 +31,7 @@ from intertie.model.queueing import QueueInfo
 from intertie.rules.scheduling.order import OrderKey, service_rate
 
 FIRST_BATCH = 2
-"""A search asks this many classes at once. The number doubles while all of them get resources."""
+"""A search asks this many classes at once, and one more after each that gets resources."""
 _MAX_REFUSALS = 32
 _MAX_ANSWERED = 4_096
 
