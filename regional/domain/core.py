@@ -797,6 +797,7 @@ class RegionCore:
             queued=len(self.queue),
             running=self.pool.placed_runs,
             health=self.health.store.region_score(),
+            accepting=not self.session.awaits_resync,
             lending=self.lender.terms(),
             cached=self.pool.locality.summary(),
             profile=msgspec.json.encode(self.profile(), order="deterministic").decode(),
