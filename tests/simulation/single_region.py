@@ -107,6 +107,10 @@ class SingleRegion:
                     runtime.push(Tick())
             self._end_checkpointed()
             self.settle()
+            # An offer round that follows another at once must not wait for the next step.
+            while self.federation.deadline is not None and self.federation.deadline <= self.now_ns:
+                self.federation.push(Tick())
+                self.settle()
 
     def _heartbeat(self) -> None:
         if self.is_connected:
