@@ -604,7 +604,7 @@ class OfferRounds:
             when = f"in {format_millis(round(wait_ms + 499, -3))}"
             if wait_ms >= UNKNOWN_WAIT_MS:
                 when = "when a workspace or service stops"
-            detail += f"; {region} expects to start it {when}"
+            detail += f"; when last asked, {region} expected to start it {when}"
         if any(part.units and not part.wait_ms for part in ranked) and ranked[0].wait_ms:
             sentence = conclusion(ranked, queue.scheduling_class.objective)
             detail = "it" + sentence.removeprefix("It").removesuffix(".")
