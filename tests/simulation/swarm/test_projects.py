@@ -8,7 +8,7 @@ from tests.simulator.swarm.generate import generate_base_plan, generate_plan
 from tests.simulator.swarm.plan import PROJECTS
 from tests.simulator.swarm.run import simulate
 
-FIRST_SEEDS = (225, 233, 554, 605, 57, 190)
+FIRST_SEEDS = (225, 233, 554, 605, 57, 252)
 """Short seeds that together show everything. If that changes, the test only gets slower."""
 
 
