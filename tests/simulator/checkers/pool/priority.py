@@ -41,8 +41,12 @@ class PriorityChecker(Checker):
         self._on_commit(entry.as_commit)
 
     def _avoids_node(self, queued: RegionRank, placed: RegionRank) -> bool:
-        """Return whether a run at home may leave a node that has failed it to another project."""
-        if not queued.request.at_home or queued.project == placed.project:
+        """Return whether a run may leave a node that has failed its project to another run."""
+        if queued.project == placed.project:
+            # A larger run may fit no other node, and then does not avoid this one.
+            if queued.resources == placed.resources:
+                return False
+        elif not queued.request.at_home:
             return False
         return len(self._failures[queued.project, placed.node]) > 1
 
