@@ -23,7 +23,20 @@ def test_same_seed_produces_the_same_history() -> None:
 
 @pytest.mark.parametrize(
     "seed",
-    [880014, 880022, 880046, 880060, 911510, 920620, 920630, 921026, 2000477, 2000798, 2000833],
+    [
+        880014,
+        880022,
+        880046,
+        880060,
+        911510,
+        920620,
+        920630,
+        921026,
+        2000477,
+        2000798,
+        2000833,
+        3000130,
+    ],
 )
 def test_seed_that_once_failed_keeps_the_guarantees(seed: int) -> None:
     assert not simulate(plan_of(seed)).violations
