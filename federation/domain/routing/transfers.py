@@ -35,8 +35,8 @@ def link_rate(
     # A project chooses the server behind its `at`. So the usual rate has a vote too, and wins a
     # tie, and no single project can change the estimates of another.
     votes = [usual, *facts.history.fetch_rates(source, region, facts.now.utc_ms)]
-    rate = min(max(usual, median_low(votes)), median_high(votes))
-    return rate, is_assumed and rate == bandwidth
+    agreed = min(max(usual, median_low(votes)), median_high(votes))
+    return agreed, is_assumed and agreed == bandwidth
 
 
 def transfer_time(
