@@ -27,8 +27,8 @@ UNKNOWN_RUN_MS = 12 * HOUR_MS
 """Chosen with `bench.sharing`. A shorter run would make a slow device look harmless."""
 MAX_LOST_RUNS = 4
 """Other parties feed the rates, so the lost work counts as at most this many run times."""
-_HEALTH_HOURS = 24
-"""A health of 0.9 counts as one failure in ten periods of this length."""
+_HEALTH_HOURS = 72
+"""A region's health is the probability that a run of this length meets no failure."""
 
 
 class TimeEstimate(Value, frozen=True, kw_only=True):
@@ -161,7 +161,7 @@ def estimate_time(
         restart_ms=restart_ms,
         ends_ms=ends_ms,
         reliability=facts.history.reliability(region, scheduling_class.kind, facts.now.utc_ms),
-        min_failure_rate=(1.0 - health) / _HEALTH_HOURS,
+        min_failure_rate=-math.log(max(health, 0.01)) / _HEALTH_HOURS,
         reclaim_rate=reclaim_rate,
         is_speed_guessed=is_speed_guessed,
         assumed=tuple(assumed),
