@@ -64,9 +64,10 @@ def _has_short_queue(message: object) -> object:
 
 
 def _preempts_without_loss(message: object) -> object:
-    if not isinstance(message, Offer):
+    offer = _has_short_queue(message)
+    if not isinstance(offer, Offer):
         return message
-    return changed(_has_short_queue(message), preempts=1, destroyed_ms=0)
+    return changed(offer, preempts=1, destroyed_ms=0)
 
 
 def _has_faster_devices(message: object) -> object:

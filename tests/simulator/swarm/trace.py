@@ -19,6 +19,7 @@ from tests.simulator.engine.history import (
     StoreRestored,
     TaskAcknowledged,
     TasksListed,
+    TaskStartable,
 )
 
 _ROUTINE = (AgentLease, Heartbeat, LeaseGrant, LeaseRenew, OfferRelease, Summary, RunInventory)
@@ -57,6 +58,8 @@ def _text(entry: Entry) -> str:  # noqa: C901 - one case per entry
             return f"** {entry.kind} {phase}: {entry.target} {other}".rstrip()
         case ClusterHealed():
             return f"** healed: {', '.join(sorted(entry.nodes))}"
+        case TaskStartable():
+            return f"** {short_name(entry.task)} can start: {entry.cause}"
         case TaskAcknowledged():
             return f"client: {short_name(entry.task)} is accepted"
         case BreakerEvent():
