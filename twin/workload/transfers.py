@@ -71,7 +71,7 @@ class SimulatedTransfers:
             self._cached[download.cache_key] = download.item.size
 
     def fetch_rates(self, downloads: Sequence[SimulatedDownload]) -> dict[str, int]:
-        """Return what a node measures of a run's downloads from servers, by field."""
+        """Return the download rates of a run in bytes per second, by the input's spec path."""
         return {
             each.path: round(self.rate(each.source))
             for each in downloads

@@ -70,7 +70,7 @@ _LASTING_FILTERS = BIT["placement"] | BIT["residency"] | BIT["capability"]
 MAX_ASKED = 8
 """With up to this many possible regions, a round asks them all."""
 _SAMPLE_SIZE, _MAX_DATA_REGIONS = 2, 2
-"""With more, it asks this many at random, besides those that are likely to be best."""
+"""Above `MAX_ASKED`: how many regions are sampled, and how many are asked for their data."""
 _MAX_SIZING_REGIONS = 64
 """Bounds the work for each submitted task."""
 

@@ -157,7 +157,7 @@ def find_live(live: Mapping[str, Task], id_: str) -> Task | None:
 
 
 def _was_repeated(upstream: Task, reader: Task) -> bool:
-    """In an old store, a task can have replaced its results after it had succeeded."""
+    """Return whether a succeeded task has replaced its results, which 0.6.0 allowed."""
     known = (each.results_revision for each in reader.producers if each.task == upstream.id)
     return any(revision != upstream.results_revision for revision in known)
 

@@ -53,7 +53,7 @@ class OfferRound:
     found: dict[str, None] | None = None
     """If set, the round starts no task, and only collects the regions that would start one."""
     cost_ns: int = 0
-    """What the offer budget has charged for it."""
+    """The part of its project's offer budget that this round has used."""
 
     @property
     def preferred(self) -> bool:

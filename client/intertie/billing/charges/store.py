@@ -386,7 +386,7 @@ class ChargeStore:
         """Commit an invoice, and replace all that is not closed with the rating of another store.
 
         `replayed` has rated the logs up to the invoice's close. Rating continues from there. The
-        publisher is not told, and finds the difference itself.
+        publisher is not notified, and finds the difference itself.
         """
         is_open = ("WHERE part > 0 AND (period, part) >= ($1, $2)", await self.first_open())
         tables: dict[str, tuple[str, Sequence[object]]] = {

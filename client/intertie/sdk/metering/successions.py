@@ -24,7 +24,7 @@ def read_statements(path: Path) -> list[str]:
 
 
 def saved_successions(directory: Path) -> Successions:
-    """Return what `update_successions` has verified and saved. Its root may be retired by now."""
+    """Return the saved key successions. They were verified when `update_successions` saved them."""
     path = directory / SUCCESSIONS
     return Successions.restore(read_statements(path) if path.exists() else ())
 
