@@ -17,7 +17,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.files import make_private_directory, write_private
 from intertie.identity.sealing import OVERHEAD_BYTES, unseal
 from intertie.model.gateway import Scope
-from intertie.model.names import PROJECT
+from intertie.model.names import QUALIFIED_PROJECT
 from intertie.model.secrets import MAX_VALUE_BYTES, OPAQUE_ID
 from intertie.transport.gateways import Gateways, Target
 from intertie.transport.rpc_errors import error_from_rpc
@@ -57,7 +57,7 @@ class CiphertextFiles:
         self._path(project, version).unlink(missing_ok=True)
 
     def _path(self, project: str, version: str) -> Path:
-        if not (PROJECT.fullmatch(project) and OPAQUE_ID.fullmatch(version)):
+        if not (QUALIFIED_PROJECT.fullmatch(project) and OPAQUE_ID.fullmatch(version)):
             raise invalid("version", "must be 32 hex digits, in a valid project")
         return self._directory / project / version
 

@@ -32,7 +32,7 @@ from intertie.base.background import in_order
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.manifest import MAX_BYTES, decode_manifest
-from intertie.model.names import PROJECT
+from intertie.model.names import QUALIFIED_PROJECT
 from serverlib.blobs.root import UPLOADS, BlobFile, BlobRoot, DirectoryRoot, is_digest
 from serverlib.blobs.uploads import UNLIMITED, UploadDirectory, offset_mismatch, usable_space
 from serverlib.store.ownership import check_mounted, remember_root
@@ -128,7 +128,7 @@ class BlobStore:
     def of(self, project: str) -> "BlobStore":
         """Return the blobs of one project. Raises INVALID_FIELD, as its ID becomes a path."""
         if project not in self._parts:
-            if not PROJECT.fullmatch(project):
+            if not QUALIFIED_PROJECT.fullmatch(project):
                 raise invalid("project", "is not a project ID")
             part = copy(self)
             part.project = project

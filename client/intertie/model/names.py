@@ -21,8 +21,11 @@ _UUID = r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}"
 _PROJECT = r"[a-z][a-z0-9-]{1,62}"
 _TASK_ID = rf"[0-9a-f]{{2}}-{_UUID}"
 _REGION = r"[a-z][a-z0-9-]{1,30}"
+_QUALIFIED_PROJECT = rf"{_PROJECT}(?:\.{_REGION})?"
 
 PROJECT = re.compile(_PROJECT)
+QUALIFIED_PROJECT = re.compile(_QUALIFIED_PROJECT)
+"""A project as a region and its nodes know it. See `intertie.model.partners`."""
 REGION = re.compile(_REGION)
 SERVICE = re.compile(r"[a-z][a-z0-9-]{0,39}")
 MODEL = re.compile(r"[A-Za-z0-9_.:/@+=~-]{1,128}")
@@ -45,8 +48,8 @@ LABEL_KEY = re.compile(rf"({_LABEL_PREFIX})?[A-Za-z0-9][A-Za-z0-9_.-]{{0,62}}")
 _MAX_DISPLAY_NAME = 63
 DISPLAY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9 _.-]{0,62}")
 
-_TASK = re.compile(rf"projects/({_PROJECT})/tasks/({_TASK_ID})")
-_RUN = re.compile(rf"projects/({_PROJECT})/tasks/({_TASK_ID})/runs/([1-9][0-9]{{0,5}})")
+_TASK = re.compile(rf"projects/({_QUALIFIED_PROJECT})/tasks/({_TASK_ID})")
+_RUN = re.compile(rf"projects/({_QUALIFIED_PROJECT})/tasks/({_TASK_ID})/runs/([1-9][0-9]{{0,5}})")
 
 
 def full_name(collection: str, text: str) -> str:

@@ -4,7 +4,7 @@ import re
 
 from intertie.errors import invalid
 from intertie.model.lending import FULL_SHARE, MINUTES_PER_DAY, Hours, Lending, ProjectCap, Quantity
-from intertie.model.names import PROJECT
+from intertie.model.names import PROJECT, QUALIFIED_PROJECT
 from intertie.model.spec import Kind
 
 MAX_DURATION_MS = 366 * 86_400_000
@@ -60,7 +60,7 @@ def _check_pseudonyms(users: tuple[str, ...]) -> None:
 def _check_caps(caps: tuple[ProjectCap, ...]) -> None:
     seen: set[str] = set()
     for i, cap in enumerate(caps):
-        if not PROJECT.fullmatch(cap.project):
+        if not QUALIFIED_PROJECT.fullmatch(cap.project):
             raise invalid(f"policy.caps[{i}].project", f"{cap.project[:80]!r} is not a project ID")
         if cap.project in seen:
             raise invalid(f"policy.caps[{i}].project", f"{cap.project} already has a cap")

@@ -1,0 +1,58 @@
+"""Partners: the other federations that a region lends to, and their names inside it (ADR 74).
+
+A region has one federation of its own, and may also lend to others. Two federations can have equal
+project names. So inside a region and on its nodes, the project `lab-team` of the partner `east` is
+`lab-team.east`. No federation has a project with a dot, so the name tells whose project it is.
+"""
+
+from intertie.base.values import Value
+from intertie.model.names import REGION, project_of
+
+OWN_FEDERATION = ""
+"""The name of a region's own federation, where a partner's name could stand."""
+
+PARTNER_NAME = REGION
+
+
+class Partner(Value, frozen=True, kw_only=True):
+    """A region's membership in a federation that is not its own.
+
+    Attributes:
+        name: What the region's operator calls that federation.
+        region: The ID that the region has in that federation.
+        trust_domain: That federation's trust domain. It may equal the region's own.
+        endpoints: The gRPC targets of its replicas.
+        is_leaving: Whether the region admits no more of its runs, and stops those that it has.
+    """
+
+    name: str
+    region: str
+    trust_domain: str = ""
+    endpoints: tuple[str, ...] = ()
+    is_leaving: bool = False
+
+
+def federation_of(project: str) -> str:
+    """Return the partner that a project belongs to, or `OWN_FEDERATION`."""
+    return project.partition(".")[2]
+
+
+def federation_of_task(task: str) -> str:
+    """Return the partner that a task belongs to, given its full name, or `OWN_FEDERATION`."""
+    return federation_of(project_of(task))
+
+
+def qualified_project(project: str, federation: str) -> str:
+    """Return the name that a project of a federation has inside a region."""
+    return f"{project}.{federation}" if federation else project
+
+
+def unqualified_project(project: str) -> str:
+    """Return the name that a project has in its own federation."""
+    return project.partition(".")[0]
+
+
+def unqualified_task(task: str) -> str:
+    """Return the full name that a task has in its own federation."""
+    project = project_of(task)
+    return task.replace(f"projects/{project}/", f"projects/{unqualified_project(project)}/", 1)
