@@ -45,10 +45,11 @@ def shorten(module: str, keep_s: float) -> None:
         app.make_sweepers = lambda *arguments: make_sweepers(*arguments[:-1], ahead)
         return
     plane: Any = importlib.import_module("regional.data_plane")
-    requests, prune_log = app.Retention, app.prune_log
+    logs: Any = importlib.import_module("regional.metering.membership_log")
+    requests, prune_log = app.Retention, logs.prune_log
     runs, data = plane.RunRetention, plane.TaskData
     app.Retention = lambda store, _, kind: requests(store, ahead, kind)
-    app.prune_log = lambda log, publisher, _, periods: prune_log(log, publisher, ahead, periods)
+    logs.prune_log = lambda log, publisher, _, periods: prune_log(log, publisher, ahead, periods)
     plane.RunRetention = lambda loop, _, *rest: runs(loop, ahead, *rest)
     plane.TaskData = lambda loop, references, *_: data(loop, references, keep_ms, keep_ms)
 

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, assert_never
 from intertie.base.codec import encode_body
 from intertie.base.interfaces import Clock, IdSource, Now, Store
 from intertie.base.logs import logger
-from intertie.billing.metering.sequence import LogState
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.bans import Bans
 from intertie.identity.check import PeerCheck
@@ -45,7 +44,6 @@ from regional.adapters.keys import Keys, load_keys
 from regional.adapters.metrics import RegionMetrics
 from regional.adapters.planned_stop import extend_home_leases
 from regional.adapters.providers.runner import ProviderRunner
-from regional.adapters.retention import prune_log
 from regional.adapters.rows import DECODERS, UNCACHED_KINDS
 from regional.adapters.serving.gateway import ServiceGateway
 from regional.adapters.stubs import FederationStubs
@@ -68,10 +66,7 @@ from regional.domain.effects import (
 )
 from regional.domain.events import GridChanged, NodeEnrolled, SchedulerChanged
 from regional.domain.rows import REQUESTS, SHARD
-from regional.metering.publisher import Publisher
-from regional.metering.replay import LogReplayer
-from regional.metering.sequencer import Sequencer
-from regional.metering.signing import DurableSigner
+from regional.metering.membership_log import LogDeps, MembershipLog
 from regional.metering.store import LogStore
 from regional.metering.witness import WitnessClient
 from regional.server.agent.barriers import GangBarriers
@@ -119,7 +114,7 @@ from serverlib.telemetry.alarms import (
     report_circuit_breaker,
 )
 from serverlib.telemetry.http import TelemetryServer
-from serverlib.telemetry.metrics import BLOB_BYTES, BUILD, DIRECT_BYTES, LOG_SIZE, CounterMetric
+from serverlib.telemetry.metrics import BLOB_BYTES, BUILD, DIRECT_BYTES, CounterMetric
 from serverlib.wire.tokens import Tokens
 
 if TYPE_CHECKING:
@@ -169,8 +164,7 @@ class Application(BaseApplication):
             config.region, config.beacon, self._clock, self._ids, self._rng
         )
         self._grid = GridFeed(config.grid, self._clock, self._on_grid_change)
-        self._sequencer: Sequencer | None = None
-        self.publisher: Publisher | None = None
+        self.log: MembershipLog | None = None
         self._clients: list[FederationClient] = []
         self._providers: dict[str, ProviderRunner] = {}
         self.nodes = AgentSessions(
@@ -220,8 +214,7 @@ class Application(BaseApplication):
             self._access,
             self._grid,
             self._network,
-            self.publisher,
-            self._sequencer,
+            self.log,
             self._renewal,
             self._backups,
             *self._sweepers,
@@ -236,7 +229,7 @@ class Application(BaseApplication):
                 await closing.close()
         self._providers = {}
         self._server = self._commit_loop = self._store = self._channels = None
-        self.publisher = self._sequencer = self._telemetry = self._console = None
+        self.log = self._telemetry = self._console = None
         self._sweepers = ()
 
     # --- startup ---------------------------------------------------------------------------------
@@ -288,10 +281,10 @@ class Application(BaseApplication):
         auditing = Auditing(
             store, self._clock, lambda: SHARDS, config.audit, head_exchanger(stubs, self._clock)
         )
-        replayer = self._make_log(commit_loop, log, keys, stubs)
+        membership_log = self.log = self._make_log(commit_loop, log, keys, stubs)
         await commit_loop.start()
         # This must follow the commit loop's start, which acquires the epoch of the log's shard.
-        await replayer.start(is_standalone=self.publisher is None)
+        await membership_log.load()
         data = self.data = await self._open_data(commit_loop, channels, stubs)
         self._imports = data.checkpoints
         self._trail = auditing.trail
@@ -322,30 +315,20 @@ class Application(BaseApplication):
         self._services.start(commit_loop, identity)
         await self._network.start(lambda: self._clients)
         self._make_clients(commit_loop, store, data, keys, channels, auditing.trail)
-        if not replayer.is_pending:  # A restored region connects after it has replayed its log.
+        # A restored region connects after it has replayed its log.
+        if not membership_log.is_replay_pending:
             self._connect()
-        if self.publisher is not None:
-            self.publisher.start()
-        self._start_sweepers(commit_loop, data, log, auditing)
+        membership_log.start(self._server.is_clock_trusted)
+        self._start_sweepers(commit_loop, data, auditing)
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(config.metrics_port, config.metrics_host)
         self.metrics.gauge(BUILD, software(), "regional").set(1)
         _log.info("serving", address=self.address, metrics_port=self.metrics_port)
 
-    def _start_sweepers(
-        self,
-        commit_loop: CommitLoop,
-        data: DataPlane,
-        log: LogStore,
-        auditing: Auditing,
-    ) -> None:
-        config = self.config
+    def _start_sweepers(self, commit_loop: CommitLoop, data: DataPlane, auditing: Auditing) -> None:
         assert self._server is not None, "server is not created"
         request_ids = Retention(commit_loop.store, self._clock, REQUESTS)
         self._sweepers = (Sweeper("request ids", request_ids.sweep), *data.sweepers, auditing)
-        if self.publisher is not None:
-            prune = partial(prune_log, log, self.publisher, self._clock, config.retention)
-            self._sweepers += (Sweeper("archived records", prune, config.blob.gc_interval / 1000),)
         for sweeper in self._sweepers:
             sweeper.start(self._server.is_clock_trusted)
         jobs = (
@@ -406,41 +389,20 @@ class Application(BaseApplication):
 
     def _make_log(
         self, commit_loop: CommitLoop, log: LogStore, keys: Keys, stubs: FederationStubs
-    ) -> LogReplayer:
+    ) -> MembershipLog:
         config = self.config
-        self._sequencer = sequencer = Sequencer(
-            log,
-            self._clock,
-            self._ids,
-            batch_delay_ms=config.log.batch_delay,
-            heartbeat_ms=config.log.heartbeat,
-            on_append=self._on_append,
-            log_keys=lambda: keys.log.history,
-            alarm=self._alarm,
-        )
-        replayer = LogReplayer(commit_loop, log, config.state_dir, (sequencer.start, self._connect))
-        if not config.federation.endpoints:
-            return replayer  # A standalone region has no witness, so it signs no checkpoints.
-        client = WitnessClient(
-            stubs.metering,
-            self._clock,
-            config.origin,
-            lambda: keys.log.history,
-            self._federation_keys.witness_keys,
-            self._federation_keys.exchange,
-        )
-        self.publisher = Publisher(
-            log,
-            client,
-            DurableSigner(log, lambda: keys.log.signer),
-            self._clock,
-            self._rng,
-            on_behind=replayer.on_behind,
-            on_ready=replayer.on_ready,
-            on_cosigned=self._on_cosigned,
-            on_fork=self._on_fork,
-        )
-        return replayer
+        witness = None
+        if config.federation.endpoints:
+            witness = WitnessClient(
+                stubs.metering,
+                self._clock,
+                config.origin,
+                lambda: keys.log.history,
+                self._federation_keys.witness_keys,
+                self._federation_keys.exchange,
+            )
+        deps = LogDeps(config, commit_loop, self._clock, self._ids, self._rng, self.metrics)
+        return MembershipLog(deps, log, keys.log, witness, self._connect)
 
     def _serve(
         self,
@@ -484,7 +446,7 @@ class Application(BaseApplication):
             self._ids,
             config.region,
             config.timing.kill,
-            partial(self._rotate_log_key, keys),
+            self._rotate_log_key,
             config.lending(),
             self._add_changes(self._server, commit_loop),
         )
@@ -674,8 +636,8 @@ class Application(BaseApplication):
                 case ReconnectNodes():
                     self.nodes.close_all(error(Reason.STORE_UNAVAILABLE, effect.reason))
                 case UsagePending():
-                    assert self._sequencer is not None, "sequencer is not created"
-                    self._sequencer.wake()
+                    assert self.log is not None, "log is not created"
+                    self.log.wake()
                 case WakeProvider(name=name):
                     if name in self._providers:
                         self._providers[name].wake()
@@ -704,20 +666,12 @@ class Application(BaseApplication):
         for client in self._clients:
             client.send(client.number, report)
 
-    def _on_append(self, state: LogState) -> None:
-        self.metrics.gauge(LOG_SIZE, "sequenced").set(state.size)
-        if self.publisher is not None:
-            self.publisher.on_append(state)
-
-    def _on_cosigned(self, size: int) -> None:
-        self.metrics.gauge(LOG_SIZE, "cosigned").set(size)
-
     async def _exchange_keys(self) -> int:
         if any(client.number for client in self._clients):
             await self._federation_keys.exchange()
         return 0
 
-    def _rotate_log_key(self, keys: Keys) -> str:
+    def _rotate_log_key(self) -> str:
         # The old key is destroyed, and `server rejoin` needs a key that the federation knows.
         if self._clients and not any(client.number for client in self._clients):
             raise error(
@@ -725,21 +679,14 @@ class Application(BaseApplication):
                 "The log key cannot be rotated while the federation is unreachable.",
                 remedy="Try again when `intertie status` shows the region's session.",
             )
-        assert self._sequencer is not None, "sequencer is not created"
-        key = keys.log.rotate(bytes.fromhex(self._ids.token_hex(32)))
+        assert self.log is not None, "log is not created"
+        vkey = self.log.rotate_key()
         for client in self._clients:  # The next hello announces the key.
             client.disconnect(error(Reason.UNREACHABLE, "The log key was rotated."))
-        self._sequencer.wake()
-        return key.vkey
-
-    def _on_fork(self) -> None:
-        self._alarm("log_fork")
-        if self._sequencer is not None:
-            self._sequencer.stop_after_fork()
-        self._connect()
+        return vkey
 
     def _federation_state(self) -> FederationState:
-        return FederationState(self._clients, self.publisher)
+        return FederationState(self._clients, self.log.publisher if self.log else None)
 
     def _is_healthy(self) -> bool:
         return self._commit_loop is not None and self._commit_loop.is_loaded

@@ -1,17 +1,14 @@
-"""Purge finished runs and archived records."""
+"""Purge finished runs."""
 
 import asyncio
 
 from intertie.base.codec import decoder
 from intertie.base.interfaces import Clock
 from intertie.model.names import order_at_ms
-from regional.config import RetentionSection
 from regional.domain.events import PurgeRuns
 from regional.domain.rows import DONE, LISTED, PREPARED
 from regional.domain.runs.run import RegionRank
 from regional.logs.store import RunLogs
-from regional.metering.publisher import Publisher
-from regional.metering.store import LogStore
 from regional.storage.task_data import (
     TaskData,
 )
@@ -80,19 +77,3 @@ class RunRetention:
         await self._commit_loop.call(
             lambda correlation_id: PurgeRuns(correlation_id=correlation_id, runs=expired)
         )
-
-
-async def prune_log(
-    log: LogStore, publisher: Publisher, clock: Clock, retention: RetentionSection
-) -> int:
-    """Delete the old records that the federation has archived, and return their number."""
-    now_ms, oldest_ms = clock.now().utc_ms, await log.oldest_ms()
-    before_ms = now_ms - retention.records
-    if oldest_ms is None or oldest_ms >= before_ms or not publisher.cosigned_size:
-        return 0
-    # A run's record IDs reject duplicates for as long as the region keeps the run.
-    return await log.prune(
-        await publisher.archived_size(),
-        before_ms=before_ms,
-        claims_before_ms=now_ms - retention.runs,
-    )

@@ -213,8 +213,9 @@ class RegionHarness:
 
 def publisher_of(application: Application) -> Publisher:
     """Return the log publisher of a running scheduler."""
-    assert application.publisher is not None
-    return application.publisher
+    assert application.log is not None
+    assert application.log.publisher is not None
+    return application.log.publisher
 
 
 def commit_loop_of(application: Application) -> CommitLoop:
