@@ -32,6 +32,7 @@ from intertie.model.dependencies import INPUT_ROOT, TASK
 from intertie.model.evidence import Evidence
 from intertie.model.manifest import tree_size
 from intertie.model.names import TaskName
+from intertie.model.partners import federation_of
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import INPUT_SPACE
 from intertie.model.run_conditions import ProgressStep, StagingProgress
@@ -252,7 +253,7 @@ class InputStep:
     async def _attach_volume(self, run: StagingContext, field: str, item: DataItem) -> list[Mount]:
         name, path = inputs.volume_of(item)
         volume, project = self._paths.volumes.get(name), TaskName.parse(run.command.task).project
-        if volume is None or not {"*", project} & set(volume.projects):
+        if volume is None or federation_of(project) or not {"*", project} & set(volume.projects):
             raise error(Reason.NOT_FOUND, f"{field}: the node has no volume {name} for {project}.")
         if item.mode == inputs.WRITE and not volume.writable:
             raise error(Reason.PERMISSION_DENIED, f"{field}.mode: the volume {name} is read-only.")

@@ -279,6 +279,7 @@ class AgentCore:
                 if sent_ns is not None:
                     self.lease.extend_long_lease(message.long_lease_ms)
                     self.lease.renew_home_lease(message)
+                    self.lease.renew_partner_leases(message)
                     self._processes.on_long_lease_extended()
                     if message.ends_extension:
                         self._processes.end_extension(self.outbox.session)

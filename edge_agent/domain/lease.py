@@ -9,12 +9,14 @@ the first acknowledgement.
 
 Each acknowledgement also has a long lease, for resumable runs. For runs at home it has a second
 pair of leases, which do not depend on the federation, and which a planned stop extends (ADR 53).
+The runs of each partner of the region have a pair of their own, and no other lease (ADR 74).
 """
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
 from intertie.errors import Reason, error
 from intertie.model.agent_session import AgentLease, StartRun
+from intertie.model.partners import federation_of_task
 
 MAX_UNANSWERED = 64
 RECENT_HEARTBEATS = 3
@@ -69,6 +71,7 @@ class Lease:
         self._long_stop_at_ns = 0
         self._home_stop_at_ns = 0
         self._long_home_stop_at_ns = 0
+        self._partner_stops_at_ns: dict[str, tuple[int, int]] = {}
         self.extended_stop_at_ns = 0
         """The end of an extension that the latest session has granted, or 0."""
         self.pilot_stop_at_ns = 0
@@ -127,23 +130,41 @@ class Lease:
         self._home_stop_at_ns = max(self._home_stop_at_ns, short_ns)
         self._long_home_stop_at_ns = max(self._long_home_stop_at_ns, long_ns)
 
+    def renew_partner_leases(self, lease: AgentLease) -> None:
+        """Like `extend_long_lease`, for the two leases of each partner's runs."""
+        renewed = {}
+        for each in lease.partners:
+            short_ns, long_ns = self._partner_stops_at_ns.get(each.partner, (0, 0))
+            renewed[each.partner] = (
+                max(short_ns, self._stop_after(each.lease_ms)),
+                max(long_ns, self._stop_after(each.long_lease_ms)),
+            )
+        self._partner_stops_at_ns = renewed
+
     def on_extension(self, lease_ms: int) -> None:
         """Apply the extension of a planned stop."""
         self.extended_stop_at_ns = self._stop_after(lease_ms)
 
     def deadline_ns(self, command: StartRun) -> int:
         """Return when a `move` run must stop, without any extension."""
+        short_ns, long_ns = self._stops_at_ns(command)
+        return max(short_ns, min(long_ns, self._stop_after(command.long_lease_ms)))
+
+    def _stops_at_ns(self, command: StartRun) -> tuple[int, int]:
+        """Return the ends of the short and the long lease that apply to a run."""
+        if partner := federation_of_task(command.task):
+            return self._partner_stops_at_ns.get(partner, (0, 0))
         short_ns, long_ns = self.stop_at_ns, self._long_stop_at_ns
         if command.has_home_lease:
             short_ns = max(short_ns, self._home_stop_at_ns)
             long_ns = max(long_ns, self._long_home_stop_at_ns)
-        return max(short_ns, min(long_ns, self._stop_after(command.long_lease_ms)))
+        return short_ns, long_ns
 
     def is_ending(self, command: StartRun, at_ns: int) -> bool:
         """Return whether a run's stop signal is due, or only a few heartbeats away."""
         save_ns = command.save_ms * NS_PER_MS
         deadline_ns = self.deadline_ns(command)
-        has_lease = self.stop_at_ns > 0
+        has_lease = self._stops_at_ns(command)[0] > 0
         if command.has_home_lease:
             deadline_ns = max(deadline_ns, self.extended_stop_at_ns)
             has_lease = deadline_ns > 0
@@ -164,11 +185,10 @@ class Lease:
         """Return whether a recent heartbeat of this session was acknowledged, with any lease."""
         return now_ns < self._recent_until_ns
 
-    def is_valid(self, now_ns: int, *, at_home: bool = False) -> bool:
-        """Return whether a `move` run may start."""
-        if at_home and now_ns < self._home_stop_at_ns:
-            return True
-        return now_ns < self.stop_at_ns
+    def is_valid(self, now_ns: int, command: StartRun | None = None) -> bool:
+        """Return whether a `move` run may start: this one, or any guest of the own federation."""
+        short_ns = self.stop_at_ns if command is None else self._stops_at_ns(command)[0]
+        return now_ns < short_ns
 
     def _stop_after(self, lease_ms: int) -> int:
         return self._acked_ns + (lease_ms - self._margin.ms) * NS_PER_MS

@@ -28,6 +28,7 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import INTERVAL_MS
 from intertie.model.evidence import Evidence
+from intertie.model.partners import federation_of_task
 
 _STARTED = (Phase.RUNNING, Phase.STOPPING)
 
@@ -139,7 +140,7 @@ class ProcessReconciler:
             return
         ready = run.phase is Phase.STARTING and run.key not in self._requested and self._is_up
         command = self._store.commands[run.key]
-        has_lease = self._lease.is_valid(now_ns, at_home=command.has_home_lease)
+        has_lease = self._lease.is_valid(now_ns, command)
         if not ready or (run.is_move and not has_lease):
             return
         deadline_ns = self._lease.deadline_ns(command) if run.is_move else None
@@ -154,21 +155,25 @@ class ProcessReconciler:
         self._step.emit(StartProcess(run.key, command, run.slot, deadline_ns, self._supervisor))
 
     def on_lease_extended(self) -> None:
-        """Extend the deadline of live `move` runs, and start those that waited for a lease."""
-        leased = [run for run in self._store.runs.values() if run.is_move and run.is_live]
-        if leased:
-            self._step.emit(ExtendDeadline(self._lease.stop_at_ns))
+        """Extend the deadline of the own federation's `move` runs, and start those that waited."""
+        live = (run for run in self._store.runs.values() if run.is_move and run.is_live)
+        leased = [run for run in live if not federation_of_task(run.key.task)]
+        if runs := tuple((run.key.task, run.n) for run in leased):
+            self._step.emit(ExtendDeadline(self._lease.stop_at_ns, runs))
         for run in leased:
             self.try_start(run)
 
     def on_long_lease_extended(self) -> None:
-        """Extend the deadline of the live runs that have a long lease or a home lease."""
+        """Extend the deadline of the live runs that have a long, a home or a partner's lease."""
         by_deadline: dict[int, list[tuple[str, int]]] = {}
         for run in self._store.runs.values():
             command = self._store.commands[run.key]
             deadline_ns = self._lease.deadline_ns(command)
             has_own_lease = command.long_lease_ms or command.has_home_lease
-            if has_own_lease and run.is_live and deadline_ns > self._lease.stop_at_ns:
+            is_extended = has_own_lease and deadline_ns > self._lease.stop_at_ns
+            if federation_of_task(run.key.task):
+                is_extended = run.is_move and deadline_ns > 0
+            if is_extended and run.is_live:
                 by_deadline.setdefault(deadline_ns, []).append((run.key.task, run.n))
         for deadline_ns, runs in by_deadline.items():
             self._step.emit(ExtendDeadline(deadline_ns, tuple(runs)))

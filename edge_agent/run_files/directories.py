@@ -40,6 +40,7 @@ from intertie.errors import Reason, error
 from intertie.model.agent_session import StartRun
 from intertie.model.inputs import volume_of
 from intertie.model.names import TaskName
+from intertie.model.partners import federation_of
 from serverlib.store.ownership import OWNER_FILE, claim_directory
 from serverlib.telemetry import connection_log
 
@@ -309,8 +310,13 @@ class Directories:
 
     def for_run(self, key: RunKey) -> RunDirectories:
         """Return the directories of a run. Raises INVALID_FIELD if the task name is invalid."""
-        name = f"{TaskName.parse(key.task, 'task').id}-{key.token}"
-        return RunDirectories(f"{self.runs}/{name}")
+        task = TaskName.parse(key.task, "task")
+        name = task.id
+        if federation_of(task.project):
+            # A partner chooses its task IDs, and may repeat another's. The digest also covers the
+            # project, and is no longer than an ID, because the paths of sockets have a limit.
+            name = hashlib.sha256(key.task.encode()).hexdigest()[: len(task.id)]
+        return RunDirectories(f"{self.runs}/{name}-{key.token}")
 
 
 def has_entries(directory: str) -> bool:

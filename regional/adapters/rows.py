@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping
 from intertie.base.codec import decoder
 from intertie.model.federation_session import HighWater
 from intertie.model.lending import Lending, Quantity, Reclaim
+from intertie.model.partners import Partner
 from intertie.model.pilots import PilotRecord
 from regional.domain.admission.residency import KnownPolicy
 from regional.domain.core import RegionCore
@@ -29,6 +30,7 @@ from regional.domain.rows import (
     LEASED,
     LENDING,
     METERED,
+    PARTNER,
     PENDING,
     PILOT,
     POLICY,
@@ -64,6 +66,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     HISTORY: decoder(SeriesHistory),
     POOL: decoder(Quantity),
     POLICY: decoder(KnownPolicy),
+    PARTNER: decoder(Partner),
     HIGH_WATER: decoder(HighWater),
     LEADER: decoder(Leader),
     RESTORED: decoder(RestoreMarker),
@@ -79,4 +82,4 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
 def high_water(commit_loop: CommitLoop) -> HighWater | None:
     """Return the latest high-water mark received from the federation, if the core is loaded."""
     core = commit_loop.runtime.core
-    return core.session.high_water if isinstance(core, RegionCore) else None
+    return core.sessions.own.high_water if isinstance(core, RegionCore) else None

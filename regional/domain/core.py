@@ -40,6 +40,7 @@ from intertie.model.federation_session import (
     HighWater,
     InventoryRequest,
     LeaseGrant,
+    Offer,
     OfferRelease,
     OfferRequest,
     PolicyUpdate,
@@ -53,6 +54,7 @@ from intertie.model.federation_session import (
 from intertie.model.grid import GridData
 from intertie.model.health import DeviceReport
 from intertie.model.lending import Lending, Quantity, Reclaim
+from intertie.model.partners import OWN_FEDERATION, Partner, federation_of, federation_of_task
 from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.service_routes import ServiceRoutes
@@ -62,11 +64,20 @@ from intertie.model.workspaces import SetIdleTimeout
 from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.admission.assignments import Assignments
 from regional.domain.admission.lending import Lender
+from regional.domain.admission.partner_rules import (
+    LEAVING,
+    partner_classes,
+    partner_offer_request,
+    projects_of,
+    terms_for,
+)
+from regional.domain.admission.partnerships import Partnerships
 from regional.domain.admission.residency import KnownPolicy, ResidencyPolicy, enforce_policy
 from regional.domain.admission.run_changes import RunChanges
 from regional.domain.effects import EffectBuffer, RegionEffect
 from regional.domain.events import (
     AcknowledgeCircuitBreaker,
+    AddPartner,
     AdjustUsage,
     Assigned,
     AssignRefused,
@@ -82,6 +93,7 @@ from regional.domain.events import (
     ImportEnded,
     ImportMeasured,
     ImportProgressed,
+    LeavePartner,
     LinkChanged,
     LinkTrafficCounted,
     LogReplayed,
@@ -98,6 +110,7 @@ from regional.domain.events import (
     RegionEvent,
     ReleaseNode,
     RemoveNode,
+    RemovePartner,
     RenewalSent,
     ReportFailed,
     RestoreDetected,
@@ -108,6 +121,7 @@ from regional.domain.events import (
     SiteCacheChanged,
     StorageChanged,
 )
+from regional.domain.federations import FederationSessions
 from regional.domain.forecasts import LoadForecasts, SeriesHistory
 from regional.domain.health.controller import HealthController
 from regional.domain.health.score import HealthRecord
@@ -135,7 +149,7 @@ from regional.domain.provisioning.record import ProviderRecord
 from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.restore.status import AwaitedNode, RestoreMarker, RestoreStatus
-from regional.domain.rows import PREPARATION, RUN, UNFENCED
+from regional.domain.rows import PREPARATION, RUN, UNFENCED, federation_of_key
 from regional.domain.runs.barrier import StartBarrier
 from regional.domain.runs.budgets import BudgetTimers
 from regional.domain.runs.completion import RunCompletion
@@ -194,7 +208,7 @@ class RegionCore:
         self._estimator = StartEstimator(site.queue)
         restore = self.restore = RestoreStatus()
         self.residency = ResidencyPolicy(site, effects)
-        self.session = FederationSession(
+        self.sessions = FederationSessions(
             site,
             timing,
             effects,
@@ -217,20 +231,20 @@ class RegionCore:
         effects = self._effects
         pool = self.pool
         runs = self.runs
-        session = self.session
+        sessions = self.sessions
         restore = self.restore
         residency = self.residency
         fencing = self._fencing = Fencing(effects, runs, pool)
         controller = self._controller = RunController(
-            timing, effects, runs, pool, session, fencing, site.region, residency.zone_paths
+            timing, effects, runs, pool, sessions, fencing, site.region, residency.zone_paths
         )
         self._rates = RateTracker(effects, runs)
         self._stops = DelayedStops(
-            timing.notice_ms, effects, runs, pool, self.queue, session, controller, self._rates
+            timing.notice_ms, effects, runs, pool, self.queue, sessions, controller, self._rates
         )
         self.lender = Lender(timing, effects, pool, self._stops, site.lending)
         self._preparations = PreparationPlanner(
-            effects, runs, pool, session, self.lender, residency
+            effects, runs, pool, sessions, self.lender, residency
         )
         self.health = HealthController(site, effects, pool, runs.ranks, controller.stop_rank)
         self._completion = RunCompletion(
@@ -238,7 +252,7 @@ class RegionCore:
             effects,
             runs,
             pool,
-            session,
+            sessions,
             restore,
             controller,
             fencing,
@@ -246,8 +260,8 @@ class RegionCore:
             record_run_time=self._estimator.record_run_time,
         )
         self.grid: GridData | None = None
-        self._progress = RunProgress(site.region, timing, effects, runs, pool, session, restore)
-        self._overhead = OverheadMeter(site.region, timing, effects, runs, pool, session, restore)
+        self._progress = RunProgress(site.region, timing, effects, runs, pool, sessions, restore)
+        self._overhead = OverheadMeter(site.region, timing, effects, runs, pool, sessions, restore)
         self._deadlines = DeadlineTimers(effects, runs, restore, controller.stop)
         self._imports = ImportingRuns(
             site.region,
@@ -259,7 +273,7 @@ class RegionCore:
             self._rates.current,
         )
         self._budgets = BudgetTimers(timing.notice_ms)
-        self._slow_saves = SlowSaveWarnings(timing, pool, session, controller)
+        self._slow_saves = SlowSaveWarnings(timing, pool, sessions, controller)
 
     def _init_nodes(self, site: Site, timing: Timing) -> None:
         """Create the components that track node sessions, leases and failures."""
@@ -282,7 +296,7 @@ class RegionCore:
             site.region, effects, pool, completion, on_removed=self._on_node_removed
         )
         first_cause = FirstCause(effects, runs, pool, controller)
-        barrier = StartBarrier(runs, pool, self.session, restore)
+        barrier = StartBarrier(runs, pool, self.sessions, restore)
         self._reconciler = RunReconciler(
             effects, runs, pool, restore, controller, completion, fencing, first_cause, barrier
         )
@@ -300,17 +314,17 @@ class RegionCore:
         effects = self._effects
         pool = self.pool
         runs = self.runs
-        session = self.session
+        sessions = self.sessions
         restore = self.restore
         removal = self.removal
         self._in_doubt = InDoubtRuns(
-            effects, runs, pool, session, restore, self._leases, removal.is_removed
+            effects, runs, pool, sessions, restore, self._leases, removal.is_removed
         )
         self._restorer = RestoreReconciler(
             effects,
             runs,
             pool,
-            session,
+            sessions,
             restore,
             self._in_doubt,
             on_node_in_use=removal.clear_after_restore,
@@ -323,7 +337,7 @@ class RegionCore:
         pool = self.pool
         runs = self.runs
         queue = self.queue
-        session = self.session
+        sessions = self.sessions
         restore = self.restore
         residency = self.residency
         controller, lender = self._controller, self.lender
@@ -332,7 +346,7 @@ class RegionCore:
             effects,
             runs,
             queue,
-            session,
+            sessions,
             controller,
             residency,
             lender,
@@ -340,9 +354,10 @@ class RegionCore:
             self._stops,
             self._preparations,
         )
+        self._partnerships = Partnerships(effects, runs, sessions, residency, lender)
         self._operator = RunRequests(site.region, effects, runs, controller.stop, pool)
         running = RunningJobs(site.queue)
-        applier = PlanApplier(site, effects, runs, pool, residency, controller, lender, session)
+        applier = PlanApplier(site, effects, runs, pool, residency, controller, lender, sessions)
         loop = self._scheduling = SchedulingLoop(
             BackfillScheduler(site.queue),
             timing,
@@ -351,19 +366,19 @@ class RegionCore:
             pool,
             queue,
             running,
-            session,
+            sessions,
             restore,
             quota=lender.quota,
             apply=applier.apply,
         )
         self._last_uploads = LastUploads(
-            site.region, timing, effects, runs, session, self._preparations, loop, applier.place
+            site.region, timing, effects, runs, sessions, self._preparations, loop, applier.place
         )
         self._tracker = JobTracker(
             site.region, effects, runs, queue, running, pool.mix, loop, timing.notice_ms
         )
         self._changes = RunChanges(
-            timing.notice_ms, effects, runs, pool, session, lender, loop, self._deadlines
+            timing.notice_ms, effects, runs, pool, sessions, lender, loop, self._deadlines
         )
         self.forecasts = LoadForecasts(timing.forecast_step_ms, effects, pool, queue)
         self.pilot_controller = PilotController(
@@ -404,7 +419,7 @@ class RegionCore:
             self._preparations.prepare_queue,
         )
         self._unschedulable = UnschedulableRuns(
-            timing, effects, runs, pool, self.queue, controller.stop, outlook
+            timing, effects, runs, pool, self.queue, self.sessions, controller.stop, outlook
         )
 
     @property
@@ -416,7 +431,7 @@ class RegionCore:
     def deadline(self) -> int | None:
         """When the next `Tick` is due (boot_ns), or None if no timer is set."""
         return earliest(
-            self.session.deadline,
+            self.sessions.deadline,
             self.monitor.deadline,
             self.lender.deadline,
             self._stops.deadline,
@@ -456,28 +471,21 @@ class RegionCore:
         match event:
             case NodeMessage():
                 self._on_node_message(event)
-            case Assigned():
-                if event.session_id == self.session.id:
-                    self._offers.consume(event.assignment.offer)
-                    self._assignments.on_assigned(event)
-            case AssignRefused():
-                if event.session_id == self.session.id:
-                    self._assignments.on_invalid(event)
-            case FederationMessage():
-                if event.session_id == self.session.id:
-                    self._on_federation_message(event.message)
+            case Assigned() | AssignRefused() | FederationMessage() | FederationDisconnected():
+                if (session := self.sessions.by_id(event.session_id)) is not None:
+                    self._on_session_event(session, event)
             case Tick():
                 self._on_tick()
             case RenewalSent():
-                self.session.on_renewal_sent(event)
+                self.sessions.get(event.federation).on_renewal_sent(event)
             case FederationConnected():
-                self.pool.set_simulation_policy(refused=event.refuses_simulated_devices)
-                self.session.on_connect(event)
-            case FederationDisconnected():
-                self.session.on_disconnect(event)
+                if not event.federation:
+                    self.pool.set_simulation_policy(refused=event.refuses_simulated_devices)
+                self.sessions.on_connect(event)
             case PolicyReceived():
-                if self.residency.update(event):
-                    enforce_policy(self.residency, self.runs, self.pool, self._controller.stop)
+                if self.sessions.is_member(event.federation) and self.residency.update(event):
+                    stop = self._controller.stop
+                    enforce_policy(self.residency, event.federation, self.runs, self.pool, stop)
             case NodeEnrolled():
                 self.pool.register(event.node)
             case NodeConnected():
@@ -508,7 +516,7 @@ class RegionCore:
                 self._on_storage_event(event)
             case GridChanged():
                 self.grid = event.data
-                self.session.send_summary_soon()
+                self.sessions.send_summary_soon()
             case ImportProgressed():
                 self._imports.on_progress(event)
             case ImportMeasured():
@@ -532,7 +540,7 @@ class RegionCore:
             case SiteCacheChanged():
                 self.pool.locality.update_site(event.cached)
 
-    def _on_operator_request(self, request: OperatorRequest) -> None:
+    def _on_operator_request(self, request: OperatorRequest) -> None:  # noqa: C901 - one case per type
         match request:
             case CreateNative():
                 self._operator.create_native(request)
@@ -554,19 +562,54 @@ class RegionCore:
                 self.lender.create_reclaim(request)
             case ReturnReclaim():
                 self.lender.return_reclaim(request)
+            case AddPartner():
+                self._partnerships.add(request)
+            case LeavePartner():
+                self._partnerships.leave(request)
+            case RemovePartner():
+                self._partnerships.remove(request)
             case _:
                 assert_never(request)
 
-    def _on_federation_message(self, message: FromFederation) -> None:  # noqa: C901 - one case per type
+    def _on_session_event(
+        self,
+        session: FederationSession,
+        event: Assigned | AssignRefused | FederationMessage | FederationDisconnected,
+    ) -> None:
+        match event:
+            case Assigned():
+                assert federation_of_task(event.assignment.task) == session.federation, (
+                    "the adapter qualifies a partner's names"
+                )
+                self._offers.consume(session.federation, event.assignment.offer)
+                self._assignments.on_assigned(event)
+            case AssignRefused():
+                if federation_of_task(event.assignment.task) == session.federation:
+                    self._assignments.on_invalid(event)
+            case FederationMessage():
+                self._on_federation_message(session, event.message)
+            case FederationDisconnected():
+                session.on_disconnect()
+
+    def _make_offer(self, session: FederationSession, request: OfferRequest) -> Offer:
+        if federation_of(request.queue.project) != session.federation:
+            return self._offers.decline(request, "the request names no project")
+        if self.sessions.is_leaving(session.federation):
+            return self._offers.decline(request, LEAVING)
+        if session.federation:
+            request = partner_offer_request(request)
+        return self._offers.make_offer(request, is_resyncing=session.awaits_resync)
+
+    def _on_federation_message(self, session: FederationSession, message: FromFederation) -> None:  # noqa: C901 - one case per type
         match message:
             case LeaseGrant():
-                self.session.on_lease_grant(message)
-                self._scheduling.set_weights(message.weights)
+                session.on_lease_grant(message)
+                if not session.federation:
+                    self._scheduling.set_weights(message.weights)
             case OfferRequest():
-                is_resyncing = self.session.awaits_resync
-                self.session.send(self._offers.make_offer(message, is_resyncing=is_resyncing))
+                session.send(self._make_offer(session, message))
             case OfferRelease():
-                self._offers.release(message.id)
+                self._offers.release(session.federation, message.id)
             case CancelRun():
                 self._assignments.on_cancel(message)
             case ChangeRun():
@@ -584,7 +627,7 @@ class RegionCore:
             case RunClosed():
                 self._assignments.on_run_closed(message)
             case InventoryRequest():
-                self.session.send_inventory(message.id)
+                session.send_inventory(message.id)
             case ResyncDone():
                 self._restorer.on_resync_done()
             case (
@@ -664,7 +707,7 @@ class RegionCore:
 
     def _enforce_limit(self, run: RegionRank, action: GrantRequest | StopIntent) -> None:
         if isinstance(action, GrantRequest):
-            self.session.send(action)
+            self.sessions.send(action)
         elif run.stop is None:
             self._controller.stop(run, action)
         else:
@@ -688,7 +731,7 @@ class RegionCore:
 
     def _on_tick(self) -> None:
         self.breaker.tick()
-        self.session.tick()
+        self.sessions.tick()
         self._in_doubt.tick()
         self.monitor.tick()
         if not self.restore.in_progress:
@@ -701,11 +744,7 @@ class RegionCore:
         self._imports.tick()
         for run, action in self._budgets.due(self.runs.by_key, self.now):
             self._enforce_limit(run, action)
-        self._unschedulable.tick(
-            is_restoring=self.restore.in_progress,
-            is_connected=bool(self.session.id),
-            min_generation=self.session.min_generation,
-        )
+        self._unschedulable.tick(is_restoring=self.restore.in_progress)
         self._scheduling.tick()
         self.pilot_controller.tick()
         self.queue_reporter.tick()
@@ -736,7 +775,9 @@ class RegionCore:
             case Quarantined() | HealthRecord():
                 self.health.store.load(value)
             case HighWater() | Leader():
-                self.session.load(value)
+                self.sessions.get(federation_of_key(row.key)).load(value)
+            case Partner():
+                self._partnerships.load(value)
             case RestoreMarker() | AwaitedNode():
                 self.restore.load(value)
             case Lending() | Reclaim() | Quantity():
@@ -746,7 +787,7 @@ class RegionCore:
             case SeriesHistory():
                 self.forecasts.load(value)
             case KnownPolicy():
-                self.residency.load(value)
+                self.residency.load(federation_of_key(row.key), value)
 
     # --- callbacks -------------------------------------------------------------------------------
 
@@ -769,7 +810,7 @@ class RegionCore:
     def _on_capacity_change(self) -> None:
         self._scheduling.request_pass()
         self.pilot_controller.on_demand_change()
-        self.session.send_summary_soon()
+        self.sessions.send_summary_soon()
 
     def _on_lease_change(self) -> None:
         self._on_capacity_change()
@@ -787,24 +828,28 @@ class RegionCore:
         self.pilot_controller.startable.update_pool_size()
         self._on_node_removed(node_id)
 
-    def _build_summary(self, revision: int) -> Summary:
+    def _build_summary(self, session: FederationSession, revision: int) -> Summary:
+        """Return the summary for one federation. It names nothing of the others."""
+        federation = session.federation
+        classes = partner_classes(self.classes()) if federation else self.classes()
+        terms = self.lender.terms()
         return Summary(
-            region=self.site.region,
+            region=self.sessions.region_id(federation),
             incarnation=self.site.incarnation,
             revision=revision,
             jurisdiction=self.site.jurisdiction,
-            classes=classes_for_summary(self.classes()),
+            classes=classes_for_summary(classes),
             queued=len(self.queue),
             running=self.pool.placed_runs,
             health=self.health.store.region_score(),
-            accepting=not self.session.awaits_resync,
-            lending=self.lender.terms(),
-            cached=self.pool.locality.summary(),
-            profile=msgspec.json.encode(self.profile(), order="deterministic").decode(),
+            accepting=not (session.awaits_resync or self.sessions.is_leaving(federation)),
+            lending=terms and terms_for(terms, federation),
+            cached=self.pool.locality.summary(federation),
+            profile=msgspec.json.encode(self.profile(federation), order="deterministic").decode(),
             cpu_pressure=self.forecasts.pressure["cores"],
             device_pressure=self.forecasts.pressure["devices"],
             grid=self.grid and self.grid.since(self.now.utc_ms - _GRID_SKEW_MS),
-            checkpoint_rates=self._rates.current(),
+            checkpoint_rates=self._rates.current(federation),
         )
 
     def classes(self) -> tuple[NodeClass, ...]:
@@ -813,9 +858,13 @@ class RegionCore:
         classes = (*self.pool.classes(declared), *startable.classes(declared))
         return self.lender.as_lent(classes)
 
-    def profile(self) -> RegionProfile:
+    def profile(self, federation: str = OWN_FEDERATION) -> RegionProfile:
         """Return what a twin needs beyond the summary. Per-project limits stay private."""
         settings, delay_ms = self.scheduler_settings, round(self._completion.start_delay_ms)
         guests = reduce(Quantity.plus, self.pool.guest_usage.values(), Quantity())
         lending = changed(self.lender.with_reclaims(self.lender.policy), caps=())
+        if federation:  # The profile's JSON is not translated, so it has no projects.
+            lending = changed(lending, projects=(), home_projects=())
+        else:
+            lending = changed(lending, projects=projects_of(lending.projects, federation))
         return RegionProfile(settings, delay_ms, lending, guests)

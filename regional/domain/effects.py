@@ -14,6 +14,7 @@ from intertie.model.agent_session import FromRegionToAgent
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.federation_session import FromRegion
 from intertie.model.health import HealthState
+from intertie.model.partners import OWN_FEDERATION
 from regional.domain.events import OperatorRequest
 from regional.domain.rows import PENDING, REQUESTS, SHARD
 from regional.domain.runs.run import RegionRank
@@ -142,9 +143,11 @@ class EffectBuffer:
         """Add an effect."""
         self._effects.append(effect)
 
-    def add_usage(self, body: Body) -> None:
-        """Store a usage record for the sequencer."""
-        assert body["region"] == self._site.region, "a region meters only its own usage"
+    def add_usage(self, body: Body, federation: str = OWN_FEDERATION) -> None:
+        """Store a usage record for the sequencer of a federation's log."""
+        assert federation or body["region"] == self._site.region, (
+            "a region meters only its own usage"
+        )
         self.emit(Write(SHARD, PENDING, body["rid"], records.pending_bytes(body)))
         self._usage_count += 1
 

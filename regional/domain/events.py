@@ -18,6 +18,7 @@ from intertie.model.agent_session import (
 from intertie.model.federation_session import Assignment, FromFederation
 from intertie.model.grid import GridData
 from intertie.model.lending import Lending, Quantity
+from intertie.model.partners import OWN_FEDERATION, Partner
 from intertie.model.spec import TaskSpec
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.rules.residency import Policy
@@ -36,6 +37,7 @@ class FederationConnected(Value, frozen=True, kw_only=True):
     generation: int = 1
     shard_epoch: int = 0
     refuses_simulated_devices: bool = False
+    federation: str = OWN_FEDERATION
 
 
 class FederationDisconnected(Value, frozen=True, kw_only=True):
@@ -56,6 +58,7 @@ class PolicyReceived(Value, frozen=True, kw_only=True):
 
     revision: int
     policy: Policy
+    federation: str = OWN_FEDERATION
 
 
 class Assigned(Value, frozen=True, kw_only=True):
@@ -90,6 +93,7 @@ class RenewalSent(Value, frozen=True, kw_only=True):
 
     seq: int
     sent_ns: int
+    federation: str = OWN_FEDERATION
 
 
 class SchedulerStopping(Value, frozen=True, kw_only=True):
@@ -297,6 +301,24 @@ class ReturnReclaim(_Request, frozen=True, kw_only=True):
     name: str
 
 
+class AddPartner(_Request, frozen=True, kw_only=True):
+    """Lend to another federation, in which the region has enrolled. The reply is the partner."""
+
+    partner: Partner
+
+
+class LeavePartner(_Request, frozen=True, kw_only=True):
+    """Admit no more runs of a partner, and stop its runs with notice. The reply is the partner."""
+
+    name: str
+
+
+class RemovePartner(_Request, frozen=True, kw_only=True):
+    """End the session with a partner whose runs have ended. The reply is the partner."""
+
+    name: str
+
+
 class RemoveNode(_Request, frozen=True, kw_only=True):
     """Declare a node dead. The operator attests that no task process is alive on it."""
 
@@ -368,6 +390,9 @@ OperatorRequest = (
     | SetLending
     | CreateReclaim
     | ReturnReclaim
+    | AddPartner
+    | LeavePartner
+    | RemovePartner
 )
 RegionEvent = (
     FederationConnected

@@ -102,5 +102,5 @@ class RunRequests:
             self.runs.save(run, after)
         elif after is not run:
             self.runs.save_closed(after)
-        self.effects.add_usage(body)
+        self.effects.add_usage(body, run.federation)
         self.effects.reply(request, body["rid"], result=body["rid"])

@@ -50,6 +50,8 @@ POOL = "pool"
 POLICY = "policy"
 """The newest residency policy."""
 
+PARTNER = "partner"
+"""Another federation that the region lends to (`Partner`), by its name."""
 HIGH_WATER = "high_water"
 """The newest high-water mark of the federation's store."""
 LEADER = "leader"
@@ -65,3 +67,13 @@ RECLAIMS = "reclaims"
 """The list scope of all reclaims."""
 REQUESTS = "request"
 """The namespace of request IDs."""
+
+
+def federation_key(federation: str) -> str:
+    """Return the row key for kinds that have one row for each federation."""
+    return f"{SINGLETON_KEY}.{federation}" if federation else SINGLETON_KEY
+
+
+def federation_of_key(key: str) -> str:
+    """Return the federation in a key that `federation_key` has made."""
+    return key.partition(".")[2]

@@ -1,4 +1,4 @@
-"""The region's side of the federation session: leader check, lease, summaries and run updates.
+"""The region's side of one federation session: leader check, lease, summaries and run updates.
 
 A `RunUpdate` is sent only after the change that it reports is committed. The end of a run is
 reported again on every new session until the federation answers with `RunClosed`.
@@ -22,16 +22,16 @@ from intertie.model.report_limits import within_limits
 from intertie.model.states import Outcome
 from intertie.model.token import Epoch
 from regional.domain.effects import Alarm, CloseFederationSession, EffectBuffer, ToFederation
-from regional.domain.events import FederationConnected, FederationDisconnected, RenewalSent
+from regional.domain.events import FederationConnected, RenewalSent
 from regional.domain.restore.status import RestoreStatus
-from regional.domain.rows import HIGH_WATER, LEADER, SHARD, SINGLETON_KEY
+from regional.domain.rows import HIGH_WATER, LEADER, SHARD, federation_key
 from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.gangs import inventory_entry
 from regional.domain.runs.redaction import redacted_update
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
 from regional.domain.settings import Site, Timing
-from serverlib.runtime.effects import Write
+from serverlib.runtime.effects import Erase, Write
 
 _INVENTORY_PAGE_SIZE = 500
 _SUMMARY_SOON_MS = 200
@@ -55,14 +55,16 @@ class Leader(Value, frozen=True, kw_only=True):
 
 @dataclass(eq=False)
 class FederationSession:
-    """Tracks the current session and the region's lease, and sends messages to the federation."""
+    """Tracks the session with one federation and its lease, and sends messages to it."""
 
+    federation: str
+    """The name of a partner, or `OWN_FEDERATION`."""
     site: Site
     timing: Timing
     effects: EffectBuffer
     runs: RunStore
     restore: RestoreStatus
-    build_summary: Callable[[int], Summary]
+    build_summary: Callable[["FederationSession", int], Summary]
     on_lease_change: Callable[[], None]
 
     def __post_init__(self) -> None:
@@ -87,6 +89,19 @@ class FederationSession:
         else:
             self.high_water = row
 
+    def erase(self) -> None:
+        """Close the session for good, and delete its rows."""
+        if self.id:
+            reason = "The region has left this federation."
+            self.effects.emit(CloseFederationSession(session_id=self.id, reason=reason))
+        for kind in (LEADER, HIGH_WATER):
+            self.effects.emit(Erase(SHARD, kind, federation_key(self.federation)))
+
+    @property
+    def generation(self) -> int:
+        """The generation of the newest leader that the region has seen, or 0."""
+        return self._leader.generation if self._leader is not None else 0
+
     @property
     def awaits_resync(self) -> bool:
         """Whether the federation may still resend runs that were lost in a restore."""
@@ -104,10 +119,9 @@ class FederationSession:
             self.report(run)
         self._send_summary()
 
-    def on_disconnect(self, event: FederationDisconnected) -> None:
-        """Drop the session, unless a newer one has replaced it."""
-        if event.session_id == self.id:
-            self.id = 0
+    def on_disconnect(self) -> None:
+        """Drop the session. The lease stays valid."""
+        self.id = 0
 
     def _accept_leader(self, event: FederationConnected) -> bool:
         """Store a newer leader. Close the session of a stale one and return False.
@@ -128,7 +142,7 @@ class FederationSession:
             return False
         if newest is None or leader.is_after(newest):
             self._leader = leader
-            self.effects.emit(Write(SHARD, LEADER, SINGLETON_KEY, leader))
+            self.effects.emit(Write(SHARD, LEADER, federation_key(self.federation), leader))
         return True
 
     def send(self, message: FromRegion) -> None:
@@ -165,6 +179,17 @@ class FederationSession:
         """Return the remaining time of the federation's lease, minus the safety margin."""
         left_ns = self._lease_expiry_ns - self.effects.now.boot_ns
         return max(0, left_ns // NS_PER_MS - self.timing.delta_ms)
+
+    def node_lease_ms(self) -> int:
+        """Return the lease that a node gets for the runs of this federation.
+
+        It never outlasts the region's own. See docs/internals/guarantees.md.
+        """
+        return min(self.timing.agent_lease_ms, self.lease_left_ms())
+
+    def long_lease_ms(self) -> int:
+        """Like `node_lease_ms`, for the node's resumable runs."""
+        return min(self.timing.long_lease_ms, self.lease_left_ms())
 
     def save_ms(self, run: RegionRank) -> int:
         """Return how long before the deadline of its lease a run is asked to save and exit."""
@@ -226,7 +251,7 @@ class FederationSession:
         """Store the mark for the next hello, where it lets the federation detect a restore."""
         if mark is not None and (self.high_water is None or mark.is_newer_than(self.high_water)):
             self.high_water = mark
-            self.effects.emit(Write(SHARD, HIGH_WATER, SINGLETON_KEY, mark))
+            self.effects.emit(Write(SHARD, HIGH_WATER, federation_key(self.federation), mark))
 
     # --- summaries -------------------------------------------------------------------------------
 
@@ -248,7 +273,7 @@ class FederationSession:
     def _send_summary(self) -> None:
         self._summary_revision += 1
         self._summary_due_ns = self.effects.now.boot_ns + self._summary_delay_ms() * NS_PER_MS
-        self.send(self.build_summary(self._summary_revision))
+        self.send(self.build_summary(self, self._summary_revision))
 
     def _summary_delay_ms(self) -> int:
         """Return 75% to 100% of the period, with deterministic jitter.
@@ -300,5 +325,6 @@ class FederationSession:
             self.send(RunInventory(id=request_id, entries=page, last=last, restored=restored))
 
     def _guest_runs(self) -> list[RegionRank]:
-        """Return rank 0 of every guest run."""
-        return [run for run in self.runs.values() if not run.native and not run.rank]
+        """Return rank 0 of every run that this federation has assigned."""
+        heads = (run for run in self.runs.values() if not run.native and not run.rank)
+        return [run for run in heads if run.federation == self.federation]

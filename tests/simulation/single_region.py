@@ -299,7 +299,7 @@ class SingleRegion:
         """ID of the region core's current federation session."""
         core = self.region.core
         assert isinstance(core, RegionCore)
-        return core.session.id
+        return core.sessions.own.id
 
     def _assign(self, effect: SendAssignment) -> None:
         run, spec = effect.task.run, effect.task.spec

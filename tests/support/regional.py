@@ -145,7 +145,7 @@ class Region:
         seq = next(self._numbers)
         self.handle(RenewalSent(seq=seq, sent_ns=self.now_ns))
         out = self.from_federation(LeaseGrant(seq=seq, lease_ms=lease_ms))
-        if self.core.session.awaits_resync:
+        if self.core.sessions.own.awaits_resync:
             out += self.from_federation(ResyncDone(inventory_id=0))
         return out
 

@@ -25,6 +25,7 @@ from intertie.errors import invalid
 from intertie.model import federation_session as protocol
 from intertie.model.codes import EventReason
 from intertie.model.features import declared_features
+from intertie.model.partners import OWN_FEDERATION
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import Outcome, RegionState, TaskState
@@ -372,7 +373,7 @@ class FederationSimulation:
                 if isinstance(message, protocol.OfferRequest):
                     self._receive(region.name, region.make_offer(message, now))
                 elif isinstance(message, protocol.OfferRelease):
-                    region.offers.release(message.id)
+                    region.offers.release(OWN_FEDERATION, message.id)
                 elif isinstance(message, protocol.CancelRun):
                     region.cancel(message)
             elif isinstance(effect, Fail):

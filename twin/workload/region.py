@@ -26,6 +26,7 @@ from intertie.model.federation_session import (
 )
 from intertie.model.grid import GridData, GridPoint
 from intertie.model.lending import Lending
+from intertie.model.partners import OWN_FEDERATION
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest, Summary
 from intertie.model.preparations import MAX_PREPARATION_MS
 from intertie.model.queueing import QueueInfo
@@ -183,7 +184,7 @@ class SimulatedRegion:
 
     def assign(self, task: SimulatedTask, assignment: SendAssignment) -> None:
         """Queue or reject a guest's run."""
-        self.offers.consume(assignment.offer)
+        self.offers.consume(OWN_FEDERATION, assignment.offer)
         name, run = str(assignment.task.name), assignment.task.run
         assert run is not None, "an assigned task has a run"
         spec = with_variant(task.spec, run.variant)
@@ -316,8 +317,9 @@ class SimulatedRegion:
     def enforce(self, policy: Policy) -> None:
         """Put a new residency policy in force, as `admission.residency.enforce_policy` does."""
         self.residency.policy, site = policy, self.snapshot.jurisdiction
+        places = {**self._context.places, self.name: site}
         for run in [run for run in self.runs.values() if not run.job.is_native]:
-            if self.residency.check(run.task.spec, site, self._context.places).allowed:
+            if self.residency.check(run.task.spec, site, places).allowed:
                 continue
             if not run.placed_ms:
                 self._stop(run, Outcome.REJECTED)

@@ -240,6 +240,14 @@ class AgentWelcome(Value, frozen=True, kw_only=True):
     network: SiteNetwork | None = None
 
 
+class PartnerLease(Value, frozen=True, kw_only=True):
+    """The two leases of an `AgentLease`, for the runs of one partner of the region."""
+
+    partner: str
+    lease_ms: int = 0
+    long_lease_ms: int = 0
+
+
 class AgentLease(Value, frozen=True, kw_only=True):
     """Response to Heartbeat: `move` runs may continue for `lease_ms` after heartbeat `seq` was
     sent.
@@ -258,6 +266,8 @@ class AgentLease(Value, frozen=True, kw_only=True):
     long_home_lease_ms: int = 0
     """The same two leases for runs at home. They do not depend on the federation."""
     ends_extension: bool = False
+    partners: tuple[PartnerLease, ...] = ()
+    """The only leases of the partners' runs."""
 
 
 class ExtendHomeLease(Value, frozen=True, kw_only=True):

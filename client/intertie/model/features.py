@@ -19,7 +19,10 @@ from intertie.model.spec import TaskSpec
 
 UsesFeature = Callable[[TaskSpec], bool]
 
-NAMED_FEATURES: Mapping[str, UsesFeature] = {}
+PARTNER_RUNS = "partner_runs"
+"""An agent has a lease for each federation. No spec uses it: the region requires it (ADR 74)."""
+
+NAMED_FEATURES: Mapping[str, UsesFeature] = {PARTNER_RUNS: lambda _: False}
 """Changes that the type does not show, such as a new meaning of an old field.
 
 Each has a name, and a function that returns whether a spec depends on it.

@@ -108,6 +108,9 @@ class Lending(Value, frozen=True, kw_only=True):
     The region lends `share` of the pool but reserves `floor` for native tasks. `caps` are
     per-project limits, and `models` are the device models to lend. If `network` is `none`,
     guests that are admitted from then on run without a network.
+
+    `projects` restricts each federation separately. So a partner is unrestricted until the list
+    names one of its projects, as `PROJECT.PARTNER`.
     """
 
     lends: bool = True

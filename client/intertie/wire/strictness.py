@@ -46,7 +46,8 @@ TOLERANT = _names(
     "(Attach|Debug|DialBack|AppendLog|AwaitRanks|ClaimInput|ReleaseInput|ReserveSpace)Request",
     "Exchange(Heads|Keys)Request",
     # Session messages.
-    "*Hello AgentWelcome Heartbeat Lease(Renew|Grant) AgentLease ExtendHomeLease HomeLeaseStatus",
+    "*Hello AgentWelcome Heartbeat Lease(Renew|Grant) (Agent|Partner)Lease",
+    "ExtendHomeLease HomeLeaseStatus",
     "Summary Offer OfferRequest OfferRelease Assign AssignAck GrantRequest Ack(Run|Usage)",
     "(Cancel|Change|Launch|Prepare|Stop)Run StartMove ScheduleStop Set(IdleTimeout|TimeLimit)",
     "TimeLimitSet RunUpdate AgentRunUpdate RunClosed RunInventory InventoryRequest",

@@ -4,6 +4,7 @@ A repeated assignment gets the same answer, and an older epoch is rejected as st
 (docs/internals/guarantees.md, I4 and I5). An `AssignAck` is sent only after the run is committed.
 """
 
+from collections import defaultdict
 from dataclasses import dataclass
 
 from intertie.base.values import changed
@@ -18,6 +19,7 @@ from intertie.model.federation_session import (
 )
 from intertie.model.images import inherited_digest
 from intertie.model.names import TaskName
+from intertie.model.partners import federation_of, federation_of_task
 from intertie.model.requires import NETWORK_NAMESPACES, SANDBOX
 from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Epoch, Token
@@ -26,9 +28,16 @@ from intertie.model.workspaces import SetIdleTimeout
 from intertie.rules.scheduling.order import FIRST_GUEST
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.lending_rules import USER_BANNED, admission_refusal
+from regional.domain.admission.partner_rules import (
+    LEAVING,
+    partner_assignment,
+    partner_refusal,
+    partner_resources,
+)
 from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import Assigned, AssignRefused
+from regional.domain.federations import FederationSessions
 from regional.domain.moves.delayed_stops import DelayedStops
 from regional.domain.moves.planner import PreparationPlanner
 from regional.domain.restore.reconciler import RestoreReconciler
@@ -47,7 +56,6 @@ from regional.domain.runs.run import (
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.lent_shares import with_lent_share
 from regional.domain.scheduler.queue import RunQueue
-from regional.domain.session import FederationSession
 from regional.domain.settings import Site
 
 MAX_TOMBSTONES = 10_000
@@ -62,7 +70,7 @@ class Assignments:
     effects: EffectBuffer
     runs: RunStore
     queue: RunQueue
-    session: FederationSession
+    sessions: FederationSessions
     controller: RunController
     residency: ResidencyPolicy
     lender: Lender
@@ -71,15 +79,21 @@ class Assignments:
     preparations: PreparationPlanner
 
     def __post_init__(self) -> None:
-        self._tombstones: dict[str, None] = {}
+        self._tombstones: dict[str, dict[str, None]] = defaultdict(dict)
+        """By federation, so that a partner cannot push out those of another."""
 
     def on_assigned(self, event: Assigned) -> None:
         """Queue or reject a verified assignment."""
+        if federation_of_task(event.assignment.task):
+            if reason := partner_refusal(event.assignment, event.spec):
+                self._refuse(event.assignment, "NOT_LENT", reason)
+                return
+            event = changed(event, assignment=partner_assignment(event.assignment))
         assignment = event.assignment
         if assignment.preparation:
             self._prepare(event)
             return
-        if key_of(assignment.task, assignment.epoch) in self._tombstones:
+        if self._has_tombstone(key_of(assignment.task, assignment.epoch)):
             self._ack(assignment, "CANCELLED", "the run was already cancelled or closed")
             return
         if self._answer_duplicate(assignment):
@@ -111,10 +125,10 @@ class Assignments:
     def _prepare(self, event: Assigned) -> None:
         run = self._new_run(event)
         key = self._preparation_key(run.task, run.token.epoch, run.preparation)
-        if key in self._tombstones:
+        if self._has_tombstone(key):
             return
         self._add_tombstone(key)
-        if self.session.awaits_resync or self._check(event, run) is not None:
+        if self.sessions.of(run).awaits_resync or self._check(event, run) is not None:
             self.preparations.active.refuse(run)
         else:
             self.preparations.start(run)
@@ -126,29 +140,34 @@ class Assignments:
 
     def _preparation_key(self, task: str, epoch: Epoch, number: int) -> str:
         """A restored federation may use a number again, but only in a new session."""
-        return f"{key_of(task, epoch)}/{number}/{self.session.id}"
+        session = self.sessions.get(federation_of_task(task))
+        return f"{key_of(task, epoch)}/{number}/{session.id}"
 
     def on_invalid(self, event: AssignRefused) -> None:
         """Reject an assignment that failed verification, unless it was answered before."""
-        if number := event.assignment.preparation:
-            task, epoch = event.assignment.task, event.assignment.epoch
-            self.session.send(
+        self._refuse(event.assignment, event.reason, event.message)
+
+    def _refuse(self, assignment: Assignment, reason: str, message: str) -> None:
+        if number := assignment.preparation:
+            task, epoch = assignment.task, assignment.epoch
+            self.sessions.send(
                 PreparationEnded(task=task, epoch=epoch, number=number, is_ready=False)
             )
-        elif not self._answer_duplicate(event.assignment):
-            self._ack(event.assignment, event.reason, event.message)
+        elif not self._answer_duplicate(assignment):
+            self._ack(assignment, reason, message)
 
     def on_cancel(self, cancel: CancelRun) -> None:
         """Stop a run, or answer that it was never accepted."""
         key = key_of(cancel.task, cancel.epoch)
         run = self.runs.get(key)
         if run is None:
-            if not self.session.awaits_resync:  # The federation cancels again after the resync.
+            session = self.sessions.get(federation_of_task(cancel.task))
+            if not session.awaits_resync:  # The federation cancels again after the resync.
                 self._add_tombstone(key)
                 self._ack(cancel, "CANCELLED", "the region had not accepted it")
             return
         if not self.runs.has_live_rank(run):
-            self.session.report(run)
+            self.sessions.report(run)
             return
         if cancel.is_withdrawn:
             self.stops.withdraw_eviction(run)
@@ -190,7 +209,7 @@ class Assignments:
         """Close a run, because the federation has committed its end."""
         run = self.runs.get(key_of(closed.task, closed.token.epoch))
         if run is not None and not self.runs.has_live_rank(run):
-            self.session.report_withheld_end(run)
+            self.sessions.of(run).report_withheld_end(run)
             self.runs.close(run)
             self._add_tombstone(run.key)
 
@@ -201,7 +220,7 @@ class Assignments:
             return False
         if existing.token.epoch == assignment.epoch:
             self._ack(assignment)
-            self.session.report(existing)
+            self.sessions.report(existing)
         else:
             self._ack(assignment, "STALE_TOKEN", f"epoch {existing.token.epoch} already exists")
         return True
@@ -213,6 +232,9 @@ class Assignments:
         assert -1 <= assignment.variant < len(variants), "the adapter validates the variant"
         assert assignment.deadline_ms >= 0, "the adapter validates the deadline"
         resources = variants[max(assignment.variant, 0)]
+        partner = federation_of(project)
+        if partner:
+            resources = partner_resources(resources)
         offline = self.lender.policy.network == "none" and not assignment.at_home
         if offline:
             resources = changed(
@@ -259,6 +281,7 @@ class Assignments:
                 at_home=assignment.at_home,
                 default_on_disconnect=assignment.default_on_disconnect,
                 reclaimable=bool(assignment.reclaimable) and not assignment.at_home,
+                partner_region=self.sessions.region_id(partner) if partner else "",
             ),
             checkpoint=assignment.checkpoint,
             image_digest=mask_image_digest(
@@ -282,7 +305,9 @@ class Assignments:
         last_seen = event.assignment.last_seen
         if last_seen is not None and last_seen.accepted:
             return "WRONG_STATE", "the run was accepted before and cannot start a second time"
-        decision = self.residency.check(event.spec, self.site.jurisdiction, event.assignment.places)
+        if self.sessions.is_leaving(run.federation):
+            return "NOT_LENT", LEAVING
+        decision = self.residency.check_run(run, self.site.jurisdiction)
         if not decision.allowed:
             return "RESIDENCY_VIOLATION", f"{decision.rule}: {decision.reason}"
         if run.request.principal in self.lender.policy.banned_users:
@@ -320,9 +345,13 @@ class Assignments:
         ack = AssignAck(
             task=run.task, epoch=run.epoch, accepted=not reason, reason=reason, message=message
         )
-        self.session.send(ack)
+        self.sessions.send(ack)
+
+    def _has_tombstone(self, key: str) -> bool:
+        return key in self._tombstones[federation_of_task(key)]
 
     def _add_tombstone(self, key: str) -> None:
-        self._tombstones[key] = None
-        if len(self._tombstones) > MAX_TOMBSTONES:
-            del self._tombstones[next(iter(self._tombstones))]
+        tombstones = self._tombstones[federation_of_task(key)]
+        tombstones[key] = None
+        if len(tombstones) > MAX_TOMBSTONES:
+            del tombstones[next(iter(tombstones))]

@@ -166,7 +166,8 @@ class Lender:
         self.policy = changed(request.policy, revision=self.policy.revision + 1)
         self.effects.emit(Write(SHARD, LENDING, SINGLETON_KEY, self.policy))
         self.effects.reply(request, self.policy, result=SINGLETON_KEY)
-        self._stop_banned_guests()
+        banned = set(self.policy.banned_users)
+        self.stop_runs(lambda run: run.request.principal in banned, USER_BANNED)
         self._reconcile()
 
     def create_reclaim(self, request: CreateReclaim) -> None:
@@ -291,14 +292,14 @@ class Lender:
         self._update_timer()
         self.pool.on_capacity_change()
 
-    def _stop_banned_guests(self) -> None:
-        banned = set(self.policy.banned_users)
+    def stop_runs(self, is_selected: Callable[[RegionRank], bool], reason: str) -> None:
+        """Stop some of the runs that are not native, with the policy's notice."""
         one_rank_each = {
             (run.task, run.token.epoch): run
             for run in self.stops.runs.values()
-            if run.is_live and not run.native and run.request.principal in banned
+            if run.is_live and not run.native and is_selected(run)
         }
-        request = _reclaim_intent(USER_BANNED, self.policy.notice)
+        request = _reclaim_intent(reason, self.policy.notice)
         for run in one_rank_each.values():
             self.stops.controller.stop(run, request)  # A delayed stop could be withdrawn.
 

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from intertie.base.values import Value, changed
 from intertie.model.inputs import items_of
 from intertie.model.lending import Hours, Lending, Quantity
+from intertie.model.partners import federation_of, unqualified_project
 from intertie.model.pool import WHOLE, LendingLimit, LendingTerms, NodeClass, ResourceRequest
 from intertie.model.spec import TaskSpec
 from intertie.model.units import (
@@ -13,6 +14,7 @@ from intertie.model.units import (
     format_millis,
 )
 from intertie.rules.capability.matching import common_models
+from regional.domain.admission.partner_rules import projects_of
 
 USER_BANNED = "the region has banned the user who submitted the task"
 _EPOCH_WEEKDAY = 3
@@ -128,8 +130,9 @@ def rejection_reason(policy: Lending, spec: TaskSpec, project: str) -> str:
     """Return why the policy does not admit a guest, or an empty string if it does."""
     if not policy.lends:
         return "the region does not lend now"
-    if policy.projects and project not in policy.projects:
-        return f"the region does not lend to {project}"
+    listed = projects_of(policy.projects, federation_of(project))
+    if listed and project not in listed:
+        return f"the region does not lend to {unqualified_project(project)}"
     if policy.kinds and spec.kind not in policy.kinds:
         return f"the region lends to {', '.join(policy.kinds)}, not to {spec.kind}"
     if spec.workspace is not None and not policy.allow_exec:

@@ -16,7 +16,9 @@ from intertie.model.units import format_millis
 from intertie.model.validate.limits import MAX_DURATION_MS
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.lending_rules import open_ms, rejection_reason
+from regional.domain.admission.partner_rules import partner_queue_info
 from regional.domain.effects import EffectBuffer
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.budgets import used_time_ms
 from regional.domain.runs.commands import time_limit
@@ -25,7 +27,6 @@ from regional.domain.runs.run import RegionRank, key_of
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.jobs import RunningJob, job_of
 from regional.domain.scheduler.loop import SchedulingLoop
-from regional.domain.session import FederationSession
 
 
 @dataclass(eq=False)
@@ -36,7 +37,7 @@ class RunChanges:
     effects: EffectBuffer
     runs: RunStore
     pool: NodePool
-    session: FederationSession
+    sessions: FederationSessions
     lender: Lender
     loop: SchedulingLoop
     deadlines: DeadlineTimers
@@ -47,8 +48,10 @@ class RunChanges:
         if run is None or run.native:
             return
         if request.number <= run.update.number:
-            self.session.report(run)
+            self.sessions.report(run)
             return
+        if run.federation:
+            request = changed(request, queue=partner_queue_info(request.queue))
         if run.node:  # The last pass has dropped a reservation if it let another job go first.
             self.loop.request_pass()
             self.loop.schedule()
@@ -68,7 +71,7 @@ class RunChanges:
             self.deadlines.watch(after)
             self._send_limit(after)
         self.loop.replace_job(job_of(self.runs.ranks(run), self.notice_ms))
-        self.session.report(run)
+        self.sessions.report(run)
 
     def on_heartbeat(self, node_id: str) -> None:
         """Repeat the time limits that a node has not confirmed."""
@@ -80,7 +83,7 @@ class RunChanges:
         rank = self.runs.find_on_node(node_id, message.task, message.token)
         if rank is not None and rank.awaits_time_limit and rank.update.number == message.number:
             self.runs.save(rank, rank.revised(update=changed(rank.update, unconfirmed=None)))
-            self.session.report(rank)
+            self.sessions.report(rank)
 
     def _send_limit(self, rank: RegionRank) -> None:
         if rank.awaits_time_limit and rank.is_live:

@@ -18,6 +18,7 @@ from intertie.model.spec import CheckpointSpec
 from intertie.model.states import Outcome, RunState
 from intertie.rules.scheduling.order import FIRST_GUEST
 from regional.domain.effects import EffectBuffer
+from regional.domain.federations import FederationSessions
 from regional.domain.moves.rates import RateTracker
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.commands import grace_ms, save_grace_ms
@@ -27,7 +28,6 @@ from regional.domain.runs.run import DelayedStop, RegionRank, StopIntent, key_of
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.queue import RunQueue
 from regional.domain.serving import split_grace, takes_requests
-from regional.domain.session import FederationSession
 
 _REVIEW_MS = 1_000
 _NODE_LAG_MS = 500
@@ -67,7 +67,7 @@ class DelayedStops:
     runs: RunStore
     pool: NodePool
     queue: RunQueue
-    session: FederationSession
+    sessions: FederationSessions
     controller: RunController
     rates: RateTracker
 
@@ -207,7 +207,7 @@ class DelayedStops:
                 request = PreparationRequest(
                     task=run.task, epoch=run.token.epoch, for_move=True, may_stay=stop.node_ends
                 )
-                self.session.send(request)
+                self.sessions.send(request)
         self.deadline = now.boot_ns + next_ms * NS_PER_MS if self._stops else None
 
     def _may_wait(self, ranks: Sequence[RegionRank]) -> bool:
@@ -215,7 +215,7 @@ class DelayedStops:
             group.is_native or (group.priority < FIRST_GUEST and ranks[0].request.reclaimable)
             for group in self.queue.classes
         )
-        if ranks[0].native or is_owner_waiting or not self.session.id:
+        if ranks[0].native or is_owner_waiting or not self.sessions.of(ranks[0]).id:
             return False
         return all(r.state is RunState.RUNNING and self.pool.connected(r.node) for r in ranks)
 

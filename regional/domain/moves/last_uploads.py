@@ -15,6 +15,7 @@ from intertie.model.federation_session import PreparationRequest
 from intertie.model.states import Outcome, Party
 from intertie.model.task import CheckpointRef
 from regional.domain.effects import EffectBuffer
+from regional.domain.federations import FederationSessions
 from regional.domain.moves.planner import PreparationPlanner
 from regional.domain.runs import local_resumes, usage
 from regional.domain.runs.checkpoints import choose_snapshot
@@ -24,7 +25,6 @@ from regional.domain.scheduler.interface import PlaceRun
 from regional.domain.scheduler.jobs import job_of
 from regional.domain.scheduler.loop import SchedulingLoop
 from regional.domain.scheduler.placement import RankPlacement
-from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
 
 _REVIEW_MS = 1_000
@@ -39,7 +39,7 @@ class LastUploads:
     timing: Timing
     effects: EffectBuffer
     runs: RunStore
-    session: FederationSession
+    sessions: FederationSessions
     planner: PreparationPlanner
     loop: SchedulingLoop
     place: Callable[[RegionRank, PlaceRun, PinnedSnapshot], None]
@@ -102,7 +102,7 @@ class LastUploads:
                 may_stay=may_stay and self.planner.has_other_nodes(run),
                 snapshot=changed(snapshot, previous=None),
             )
-            self.session.send(request)
+            self.sessions.send(request)
 
     def _own_nodes(self, run: RegionRank) -> tuple[RankPlacement, ...]:
         """Return the run's place on its own nodes, if that is free and no queued run can use it."""

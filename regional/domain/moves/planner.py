@@ -19,6 +19,7 @@ from regional.domain.admission.lending import Lender
 from regional.domain.admission.lending_rules import rejection_reason, restrict_to_lent_models
 from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
+from regional.domain.federations import FederationSessions
 from regional.domain.moves.preparations import NodePreparations
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.checkpoints import is_local_checkpoint
@@ -26,7 +27,6 @@ from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.placement import Placer, RankPlacement
 from regional.domain.scheduler.start_estimates import StartEstimate
-from regional.domain.session import FederationSession
 
 MAX_PER_PROJECT = 4
 MAX_PER_NODE = 2
@@ -55,7 +55,7 @@ class PreparationPlanner:
     effects: EffectBuffer
     runs: RunStore
     pool: NodePool
-    session: FederationSession
+    sessions: FederationSessions
     lender: Lender
     residency: ResidencyPolicy
 
@@ -64,7 +64,7 @@ class PreparationPlanner:
             self.residency.site.region,
             self.effects,
             self.pool,
-            self.session,
+            self.sessions,
             self.residency.zone_paths,
             self._is_allowed,
             self._on_failed,
@@ -92,7 +92,7 @@ class PreparationPlanner:
                 del self._choices[run.task]
             if run.task in self._choices or run.task in self.active:
                 continue
-            if not (run.native or self.session.id):
+            if not (run.native or self.sessions.of(run).id):
                 continue
             if not has_slow_staging(run.variant_spec, run.checkpoint):
                 continue
@@ -102,7 +102,7 @@ class PreparationPlanner:
             if run.native:
                 self.active.start(self._with_checkpoint_of(run, changed(run, preparation=1)), nodes)
             else:
-                self.session.send(PreparationRequest(task=run.task, epoch=run.token.epoch))
+                self.sessions.send(PreparationRequest(task=run.task, epoch=run.token.epoch))
 
     def start(self, head: RegionRank) -> None:
         """Start or refuse a preparation that the federation has sent."""
@@ -228,7 +228,7 @@ class PreparationPlanner:
         if pilot is not None and not pilot.is_sandboxed and pilot.project != run.project:
             return False
         site = self.pool.nodes[node].hello.site or self.residency.site.jurisdiction
-        if not self.residency.check(run.spec, site, run.request.places).allowed:
+        if not self.residency.check_run(run, site).allowed:
             return False
         if run.native:
             return True

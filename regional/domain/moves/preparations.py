@@ -25,12 +25,12 @@ from intertie.model.token import Token
 from intertie.model.units import HOUR_MS
 from regional.domain.effects import EffectBuffer, ImportCheckpoint
 from regional.domain.events import ImportEnded
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import LISTED, PREPARATION, PREPARED, SHARD
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.commands import ZonePaths, start_command
 from regional.domain.runs.run import RegionRank, RunPlacement
-from regional.domain.session import FederationSession
 from serverlib.runtime.effects import Erase, Write
 
 _REVIEW_MS = 1_000
@@ -71,7 +71,7 @@ class NodePreparations:
     region: str
     effects: EffectBuffer
     pool: NodePool
-    session: FederationSession
+    sessions: FederationSessions
     zone_paths: ZonePaths
     is_allowed: Callable[[RegionRank, str], bool]
     on_failed: Callable[[str], None]
@@ -102,7 +102,7 @@ class NodePreparations:
         has_build = bool(head.variant_spec.run.python or head.variant_spec.run.build)
         preparation = self._by_task[head.task] = _Preparation(
             head=head,
-            session_id=self.session.id,
+            session_id=self.sessions.of(head).id,
             started_ns=now.boot_ns,
             is_build_limited=has_build and self._count_build(head, 0),
             is_importing=needs_import([head], self.region),
@@ -206,7 +206,8 @@ class NodePreparations:
                 return False
             if not self.is_allowed(rank.run, node_id):
                 return False
-        return preparation.head.native or preparation.session_id == self.session.id
+        head = preparation.head
+        return head.native or preparation.session_id == self.sessions.of(head).id
 
     def _end_import(self, preparation: _Preparation) -> None:
         preparation.is_importing = False
@@ -261,7 +262,7 @@ class NodePreparations:
             is_ready=is_ready,
             is_build_limited=is_build_limited,
         )
-        self.session.send(ended)
+        self.sessions.send(ended)
 
     def _close(self, run: RegionRank) -> None:
         """Keep a row of what was fetched, so that a deletion of the task can remove it."""

@@ -11,6 +11,7 @@ from typing import TypeVar
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.agent_session import AgentRunUpdate, CheckpointOffer
 from intertie.model.checkpoint_rates import MAX_RATE_SOURCES, CheckpointRates, bounded_rate
+from intertie.model.partners import OWN_FEDERATION, federation_of
 from intertie.model.units import HOUR_MS
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import ImportMeasured
@@ -71,7 +72,8 @@ class RateTracker:
         self._runs = runs
         self._upload = _RateSamples()
         self._restore = _RateSamples()
-        self._fetch: dict[str, _RateSamples] = {}
+        self._fetch: dict[str, dict[str, _RateSamples]] = defaultdict(dict)
+        """By federation and source region."""
 
     def on_report(self, node_id: str, report: CheckpointOffer | AgentRunUpdate) -> None:
         """Record the rate in a node's report, before that is applied to its run."""
@@ -86,16 +88,18 @@ class RateTracker:
 
     def on_import(self, event: ImportMeasured) -> None:
         """Record a transfer. A slow source changes only the estimates for data from there."""
-        samples = self._fetch.get(event.source, _RateSamples(_MAX_LINK_AGE_NS))
+        sources = self._fetch[federation_of(event.project)]
+        samples = sources.get(event.source, _RateSamples(_MAX_LINK_AGE_NS))
         now_ns = self._effects.now.boot_ns
         samples.add(event.project, str(now_ns), event.bytes_per_s, now_ns, _LINK_SAMPLES)
-        _put_newest(self._fetch, event.source, samples, MAX_RATE_SOURCES)
+        _put_newest(sources, event.source, samples, MAX_RATE_SOURCES)
 
-    def current(self) -> CheckpointRates:
-        """Return the recent rates."""
+    def current(self, federation: str = OWN_FEDERATION) -> CheckpointRates:
+        """Return the recent rates, with those from the other regions of one federation."""
+        sources = self._fetch[federation]
         now_ns = self._effects.now.boot_ns
         return CheckpointRates(
             upload=self._upload.median(now_ns),
             restore=self._restore.median(now_ns),
-            fetch={source: samples.median(now_ns) for source, samples in self._fetch.items()},
+            fetch={source: samples.median(now_ns) for source, samples in sources.items()},
         )

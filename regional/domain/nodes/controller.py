@@ -3,7 +3,8 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from intertie.model.agent_session import AgentLease, AgentWelcome, Heartbeat
+from intertie.model.agent_session import AgentLease, AgentWelcome, Heartbeat, PartnerLease
+from intertie.model.features import PARTNER_RUNS
 from intertie.model.states import RunState
 from intertie.model.token import Token
 from regional.domain.effects import EffectBuffer, RejectNode
@@ -115,15 +116,29 @@ class NodeController:
             stop_orphan(node.id, run.task, run.token, run.state)
         if not abandoned:
             node.lease_granted_ns = self.effects.now.boot_ns
-            lease_ms = self.run_controller.node_lease_ms()
+            own = self.run_controller.sessions.own
             pilot_ms = self.timing.agent_lease_ms if node.hello.pilot else 0
             lease = AgentLease(
                 seq=heartbeat.seq,
-                lease_ms=lease_ms,
+                lease_ms=own.node_lease_ms(),
                 pilot_lease_ms=pilot_ms,
-                long_lease_ms=self.run_controller.long_lease_ms(),
+                long_lease_ms=own.long_lease_ms(),
                 home_lease_ms=self.timing.agent_lease_ms,
                 long_home_lease_ms=self.timing.long_lease_ms,
                 ends_extension=self.leases.extensions.on_renewal(node.id),
+                partners=self._partner_leases(node),
             )
             self.pool.send(node.id, lease)
+
+    def _partner_leases(self, node: PoolNode) -> tuple[PartnerLease, ...]:
+        if PARTNER_RUNS not in node.hello.capability.features:
+            return ()
+        return tuple(
+            PartnerLease(
+                partner=session.federation,
+                lease_ms=session.node_lease_ms(),
+                long_lease_ms=session.long_lease_ms(),
+            )
+            for session in self.run_controller.sessions
+            if session.federation
+        )

@@ -3,7 +3,8 @@
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 
-from intertie.rules.residency.cache_keys import CacheDirectory, cache_keys, largest
+from intertie.model.partners import OWN_FEDERATION
+from intertie.rules.residency.cache_keys import CacheDirectory, cache_keys, keys_of, largest
 from regional.domain.runs.run import RegionRank
 
 FULL_PREFERENCE_BYTES = 1 << 30
@@ -17,26 +18,26 @@ class Locality:
     def __init__(self) -> None:
         self._cached = CacheDirectory()
         self._site: Mapping[str, int] = {}
-        self._summary: Mapping[str, int] | None = None
+        self._summaries: dict[str, Mapping[str, int]] = {}
         self._avoided: OrderedDict[str, tuple[str, ...]] = OrderedDict()
         self._prepared: OrderedDict[str, tuple[str, ...]] = OrderedDict()
 
     def update(self, node_id: str, cached: Mapping[str, int]) -> None:
         """Replace the summary of a node."""
         if self._cached.update(node_id, cached):
-            self._summary = None
+            self._summaries.clear()
 
     def update_site(self, cached: Mapping[str, int]) -> None:
         """Replace the summary of the site cache, which helps all nodes alike."""
         self._site = cached
-        self._summary = None
+        self._summaries.clear()
 
-    def summary(self) -> Mapping[str, int]:
-        """Return the bytes of the largest keys that any node or the site cache has."""
-        if self._summary is None:
+    def summary(self, federation: str = OWN_FEDERATION) -> Mapping[str, int]:
+        """Return the bytes of a federation's largest keys that any node or the site cache has."""
+        if federation not in self._summaries:
             sizes = {key: max(nodes.values()) for key, nodes in self._cached.by_key.items()}
-            self._summary = largest({**self._site, **sizes})
-        return self._summary
+            self._summaries[federation] = largest(keys_of({**self._site, **sizes}, federation))
+        return self._summaries[federation]
 
     def preferences(self, run: RegionRank | None) -> tuple[Mapping[str, float], Sequence[str]]:
         """Return the part of a run's cacheable bytes on each node (0 to 1), and nodes to avoid."""

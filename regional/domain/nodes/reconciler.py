@@ -93,7 +93,7 @@ class RunReconciler:
     def _adopt(self, run: RegionRank, agent_run: AgentRun, hello: AgentHello) -> None:
         is_same_supervisor = run.placement.incarnation == incarnation_of(hello)
         if is_same_supervisor and agent_run.state is RunState.RUNNING:
-            self.controller.session.on_run_alive(run)
+            self.controller.sessions.of(run).on_run_alive(run)
         self.fencing.on_run_listed(run, hello, agent_run.state)
         if agent_run.needs_start_command:
             self.controller.send_start(run)  # The agent attaches it to the existing process.

@@ -16,6 +16,7 @@ from intertie.base.values import changed
 from intertie.model.agent_session import AgentRun, AgentRunUpdate
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer, ReconnectNodes
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.fencing import kill_failed
 from regional.domain.nodes.leases import NodeLeases
 from regional.domain.nodes.pool import NodePool, PoolNode
@@ -24,7 +25,6 @@ from regional.domain.rows import AWAITED, SHARD
 from regional.domain.runs.local_resumes import resumes_left
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
-from regional.domain.session import FederationSession
 from serverlib.runtime.effects import Erase, Write
 
 
@@ -35,7 +35,7 @@ class InDoubtRuns:
     effects: EffectBuffer
     runs: RunStore
     pool: NodePool
-    session: FederationSession
+    sessions: FederationSessions
     status: RestoreStatus
     leases: NodeLeases
     is_removed: Callable[[str], bool]
@@ -129,7 +129,7 @@ class InDoubtRuns:
             assert run.is_move or not self.status.awaited_nodes, "a `stay` run waits for all nodes"
             self._set_flags(run, in_doubt=False)
         for run in runs:
-            self.session.report(run)
+            self.sessions.report(run)
         if any(run.is_live and run.node for run in runs):  # Reconciliation skipped these so far.
             self.effects.emit(ReconnectNodes(reason="The region has located its restored runs."))
         self.pool.on_capacity_change()

@@ -18,6 +18,7 @@ from intertie.model.federation_session import LastSeenRun
 from intertie.model.token import Token
 from regional.domain.effects import CloseFederationSession, EffectBuffer, ReconnectNodes
 from regional.domain.events import LogReplayed, RestoreDetected
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.replay import LoggedRun, apply_log
@@ -25,7 +26,6 @@ from regional.domain.restore.status import RestoreMarker, RestoreStatus
 from regional.domain.rows import RESTORED, SHARD, SINGLETON_KEY
 from regional.domain.runs.run import RegionRank, key_of, ranks_of
 from regional.domain.runs.store import RunStore
-from regional.domain.session import FederationSession
 from serverlib.runtime.effects import Erase, Reply, Write
 
 
@@ -36,7 +36,7 @@ class RestoreReconciler:
     effects: EffectBuffer
     runs: RunStore
     pool: NodePool
-    session: FederationSession
+    sessions: FederationSessions
     status: RestoreStatus
     in_doubt: InDoubtRuns
     on_node_in_use: Callable[[str], None]
@@ -64,13 +64,15 @@ class RestoreReconciler:
                 continue
             after = apply_log(run, logged, self.effects.now.utc_ms)
             self._save_run(run, after)
-            self.session.report(after)
+            self.sessions.report(after)
             self.runs.close_if_native(after)
         self._save_marker(changed(marker, is_replayed=True, unknown_runs=event.unknown_runs))
-        if self.session.id:
+        if self.sessions.own.id:
             # A new session starts with an inventory request, which starts the resync.
             reason = "The region's store was restored from a backup."
-            self.effects.emit(CloseFederationSession(session_id=self.session.id, reason=reason))
+            self.effects.emit(
+                CloseFederationSession(session_id=self.sessions.own.id, reason=reason)
+            )
         self.effects.emit(Reply(event.correlation_id, None))
 
     def on_no_federation(self) -> None:
@@ -113,7 +115,7 @@ class RestoreReconciler:
         for rank in ranks_of(changed(run, request=request)):
             logged = marker.unknown_runs.get(rank.key)
             self._save_run(None, self._last_known_state(rank, logged, last_seen))
-        self.session.report(run)
+        self.sessions.report(run)
         return True
 
     def _last_known_state(
@@ -148,7 +150,7 @@ class RestoreReconciler:
                 self.runs.save(run, closed)
                 after = self._with_unlogged_placement(closed, reported.token, node.id)
                 self._save_run(closed, after.with_restore(may_skip_samples=True))
-                self.session.report(run)
+                self.sessions.report(run)
 
     def _save_run(self, before: RegionRank | None, after: RegionRank) -> None:
         if after.node:

@@ -9,11 +9,11 @@ from dataclasses import dataclass
 
 from intertie.model.agent_session import LaunchRun
 from intertie.model.states import RunState
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.pool import NodePool
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
-from regional.domain.session import FederationSession
 
 
 @dataclass(eq=False)
@@ -22,14 +22,14 @@ class StartBarrier:
 
     runs: RunStore
     pool: NodePool
-    session: FederationSession
+    sessions: FederationSessions
     restore: RestoreStatus
 
     def on_report(self, run: RegionRank) -> None:
         """Launch the waiting ranks of a run if all of its ranks are ready."""
         ranks = [rank for rank in self.runs.ranks(run) if rank.is_live]
         waiting = [rank for rank in ranks if rank.placement.awaits_launch]
-        if waiting and self.session.may_start(run) and all(map(self._is_ready, ranks)):
+        if waiting and self.sessions.of(run).may_start(run) and all(map(self._is_ready, ranks)):
             for rank in waiting:
                 self.pool.send(rank.node, LaunchRun(task=rank.task, token=rank.token))
 

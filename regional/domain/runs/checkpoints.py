@@ -165,7 +165,7 @@ def is_local_checkpoint(run: RegionRank, region: str) -> bool:
     assert run.checkpoint is not None, "the run has no checkpoint"
     origin = run.request.checkpoint_origin
     is_own = run.checkpoint.token.epoch == run.token.epoch
-    return is_own or (origin is not None and origin.region == region)
+    return is_own or (origin is not None and origin.region == run.region_id(region))
 
 
 def needs_import(ranks: Sequence[RegionRank], region: str) -> bool:

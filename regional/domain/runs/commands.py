@@ -10,6 +10,7 @@ from intertie.model.images import pinned_image
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
 from intertie.model.names import TaskName
 from intertie.model.outputs import ignore_pattern
+from intertie.model.partners import unqualified_task
 from intertie.model.run_identity import USER_VARIABLE
 from intertie.model.run_record import GIT_COMMIT_VARIABLE, git_commit
 from intertie.model.runtimes import ANY_RUNTIME
@@ -25,8 +26,8 @@ from intertie.model.variants import VARIANT_VARIABLE, variant_name
 from intertie.rules.residency.cache_keys import cache_keys
 from regional.domain.runs.run import RegionRank
 
-ZonePaths = Callable[[tuple[str, ...]], tuple[str, ...]]
-"""Expands residency zones to paths that the agent can compare with its site."""
+ZonePaths = Callable[[tuple[str, ...], str], tuple[str, ...]]
+"""Expands the residency zones of a federation to paths that the agent can compare with its site."""
 
 
 def start_command(
@@ -70,8 +71,8 @@ def start_command(
         checkpoint=(pinned.checkpoint if pinned else None) or run.checkpoint,
         pinned_token=pinned.token if pinned else None,
         announces_snapshot=not run.native and spec.workspace is None,
-        within=paths(spec.residency.within),
-        not_within=paths(spec.residency.not_within),
+        within=paths(spec.residency.within, run.federation),
+        not_within=paths(spec.residency.not_within, run.federation),
         master=run.placement.rendezvous,
         endpoints=tuple(r.placement.endpoint for r in ranks) if run.placement.endpoint else (),
         addresses=addresses if all(addresses) else (),
@@ -203,7 +204,7 @@ def environment(run: RegionRank) -> dict[str, str]:
         **run.variant_spec.run.env,
         **({VARIANT_VARIABLE: variant} if variant else {}),
         **{variable_of(item): path_of(item) for _, item in items_of(run.spec)},
-        "INTERTIE_TASK": run.task,
+        "INTERTIE_TASK": unqualified_task(run.task),
         "INTERTIE_TASK_ID": run.task.rpartition("/")[2],
         **({USER_VARIABLE: run.request.submit_user} if run.request.submit_user else {}),
         "INTERTIE_RUN": str(run.token.epoch.n),

@@ -25,6 +25,7 @@ from intertie.rules.capability.matching import nominal_memory
 from intertie.rules.failure.recovery import ELSEWHERE, Action, action_for
 from intertie.rules.failure.signature import signature
 from regional.domain.effects import EffectBuffer
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.fencing import Fencing, kill_failed
 from regional.domain.nodes.pool import NodePool
 from regional.domain.restore.status import RestoreStatus
@@ -51,7 +52,6 @@ from regional.domain.runs.gangs import blame_unreachable_rank, excluded_nodes, r
 from regional.domain.runs.restarts import WENT_BACK, should_go_back
 from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
-from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
 from serverlib.scheduling.blame import repeated_signature
 
@@ -84,7 +84,7 @@ class RunCompletion:
     effects: EffectBuffer
     runs: RunStore
     pool: NodePool
-    session: FederationSession
+    sessions: FederationSessions
     restore: RestoreStatus
     controller: RunController
     fencing: Fencing
@@ -158,7 +158,7 @@ class RunCompletion:
         """Return whether an outage of the federation can have ended a rank's lease at a time."""
         if run.has_home_lease:
             return False
-        return self.session.had_outage_at(at_ms)
+        return self.sessions.of(run).had_outage_at(at_ms)
 
     def mark_lost(self, run: RegionRank, message: str) -> RegionRank:
         """Requeue a rank whose placement is lost, or end it as LOST if it cannot be retried.
@@ -329,7 +329,9 @@ class RunCompletion:
             return False  # The same failure on different nodes points to the task.
         if run.attempts.awaited_node:
             return True  # The federation moves it out of the queue if another region can start it.
-        may_wait = run.is_autonomous and not self.session.id  # Nobody else could place it now.
+        may_wait = (
+            run.is_autonomous and not self.sessions.of(run).id
+        )  # Nobody else could place it now.
         return run.native or (not failure.is_only_node and (may_wait or self._fits(run)))
 
     def _stop_other_ranks(self, run: RegionRank, cause: Cause, *, requeue: bool) -> None:

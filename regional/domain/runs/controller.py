@@ -8,6 +8,7 @@ from intertie.model.states import Outcome, RunState
 from intertie.model.token import Token
 from intertie.model.workspaces import SetIdleTimeout
 from regional.domain.effects import EffectBuffer
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.fencing import Fencing
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs import lifecycle, usage
@@ -21,7 +22,6 @@ from regional.domain.runs.commands import (
 from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
-from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
 
 
@@ -33,7 +33,7 @@ class RunController:
     effects: EffectBuffer
     runs: RunStore
     pool: NodePool
-    session: FederationSession
+    sessions: FederationSessions
     fencing: Fencing
     region: str
     zone_paths: ZonePaths
@@ -44,7 +44,7 @@ class RunController:
     def update(self, before: RegionRank, after: RegionRank) -> None:
         """Store a change of a rank and report it to the federation."""
         self.runs.save(before, after)
-        self.session.report(after)
+        self.sessions.report(after)
 
     def update_conditions(self, before: RegionRank, after: RegionRank) -> None:
         """Store and report the result of `RegionRank.with_condition`, if it is a change."""
@@ -55,25 +55,14 @@ class RunController:
         """Store an ended rank together with its end record, and report it."""
         assert not after.is_live, "the run has not ended"
         self.runs.save(before, after, [usage.run_end_body(after, self.region)])
-        self.session.report(after)
+        self.sessions.report(after)
         self.runs.close_if_native(after)
-
-    def node_lease_ms(self) -> int:
-        """Return the lease to grant a node. It never outlasts the region's own.
-
-        See docs/internals/guarantees.md.
-        """
-        return min(self.timing.agent_lease_ms, self.session.lease_left_ms())
-
-    def long_lease_ms(self) -> int:
-        """Like `node_lease_ms`, for the node's resumable runs."""
-        return min(self.timing.long_lease_ms, self.session.lease_left_ms())
 
     # --- start -----------------------------------------------------------------------------------
 
     def start(self, run: RegionRank) -> None:
         """Report a run that was just placed, and send a start command for each rank."""
-        self.session.report(run)
+        self.sessions.report(run)
         for rank in self.runs.ranks(run):
             self.send_start(rank)
 
@@ -81,10 +70,14 @@ class RunController:
         """Send the start command of a placed rank, unless `pin_image` will send it."""
         if awaits_image_digest(run):
             return
-        lease_ms = self.node_lease_ms() if run.is_move else 0
+        # The node applies this lease to all runs of the own federation.
+        has_own_lease = run.is_move and not run.federation
+        lease_ms = self.sessions.own.node_lease_ms() if has_own_lease else 0
         command = start_command(run, lease_ms, self.zone_paths, self.runs.ranks(run))
         if long_ms := run.long_lease_ms(self.timing.long_lease_ms):
-            command = changed(command, long_lease_ms=long_ms, save_ms=self.session.save_ms(run))
+            command = changed(
+                command, long_lease_ms=long_ms, save_ms=self.sessions.of(run).save_ms(run)
+            )
         self.pool.send(run.node, command)
 
     def send_idle_timeout(self, run: RegionRank) -> None:
@@ -103,7 +96,7 @@ class RunController:
 
     def resend_start(self, run: RegionRank) -> None:
         """Resend a start command that was lost, or defer it until the region has a lease."""
-        if not self.session.may_start(run):
+        if not self.sessions.of(run).may_start(run):
             self._deferred_starts[run.key] = run.token
         elif (node := self.pool.connected(run.node)) is not None:
             self.send_start(self.fencing.bind_to_supervisor(run, node.hello))

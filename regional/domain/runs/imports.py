@@ -164,7 +164,7 @@ class ImportingRuns:
             fields |= {"message": "", "redacted_message": ""}
         for rank in self.runs.ranks(run):
             self.runs.save(rank, rank.revised(**fields))
-        self.controller.session.report(self.runs.by_key[run.key])
+        self.controller.sessions.report(self.runs.by_key[run.key])
 
     def _may_be_running(self, run: RegionRank) -> bool:
         """A run that is queued in a restored backup may have been placed afterwards."""
@@ -173,7 +173,10 @@ class ImportingRuns:
     def _give_up(self, run: RegionRank, problem: str) -> None:
         request = StopIntent(
             outcome=Outcome.EVICTED,
-            reason=f"{self.region} could not fetch the checkpoint from {_source(run)}: {problem}",
+            reason=(
+                f"{run.region_id(self.region)} could not fetch the checkpoint from "
+                f"{_source(run)}: {problem}"
+            ),
             cause=Party.REGION,
             failure_class=FailureClass.CHECKPOINT,
         )

@@ -18,6 +18,7 @@ from intertie.model.states import RunState
 from intertie.model.token import Token
 from intertie.model.units import GIB
 from regional.domain.effects import EffectBuffer
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs import usage
@@ -29,7 +30,6 @@ from regional.domain.runs.credits import (
 )
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
-from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
 
 _START_MS = 1_000
@@ -59,7 +59,7 @@ class OverheadMeter:
     effects: EffectBuffer
     runs: RunStore
     pool: NodePool
-    session: FederationSession
+    sessions: FederationSessions
     restore: RestoreStatus
     _timers: dict[str, _Timer] = field(default_factory=dict)
 
@@ -156,7 +156,7 @@ class OverheadMeter:
         if ProgressStep.WAITING_FOR_INPUT in steps:
             return True
         is_peer_down = any(rank.node in self.pool.unreachable for rank in self.runs.ranks(run))
-        return is_peer_down or not self.session.has_lease_for(run)
+        return is_peer_down or not self.sessions.of(run).has_lease_for(run)
 
     def _record(self, run: RegionRank, timer: _Timer, node: PoolNode) -> None:
         """Write usage records under the token `EPOCH.0`, whose intervals no node numbers."""

@@ -21,6 +21,7 @@ from intertie.model.grid import GridData
 from intertie.model.task import KeepSnapshots, manifests_of
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import DropPreviousSnapshot, LinkTrafficCounted, ReportFailed
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.rows import SHARD
@@ -37,7 +38,6 @@ from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.record import record_with_sample
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
-from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
 from serverlib.runtime.effects import Record, Reply
 
@@ -51,7 +51,7 @@ class RunProgress:
     effects: EffectBuffer
     runs: RunStore
     pool: NodePool
-    session: FederationSession
+    sessions: FederationSessions
     restore: RestoreStatus
 
     def on_sample(self, node: PoolNode, sample: UsageSample, grid: GridData | None) -> None:
@@ -158,7 +158,7 @@ class RunProgress:
         if resumed := self.runs.resumed_from(node.id, offer.task, offer.token):
             if after := local_resumes.with_commit(resumed, offer, self.effects.now.utc_ms):
                 self.runs.save(resumed, after)
-                self.session.report(after)
+                self.sessions.report(after)
             return
         run = self.runs.find_on_node(node.id, offer.task, offer.token)
         if run is None and self.restore.in_progress:
@@ -175,11 +175,11 @@ class RunProgress:
             after = run.with_placement(offer=offer, offer_pending=True).revised()
             self.runs.save(run, after)
             self._commit_checkpoint(after, final=offer.final)
-            self.session.report(after)
+            self.sessions.report(after)
         elif not run.placement.offer_pending:
             self._ack_offer(run, offer)
         elif self._commit_checkpoint(run, final=latest.final):  # The missing rank has succeeded.
-            self.session.report(run)
+            self.sessions.report(run)
 
     def _commit_checkpoint(self, run: RegionRank, *, final: bool) -> bool:
         """Commit the pending offers of all ranks. Return False if one is still missing."""
@@ -219,7 +219,7 @@ class RunProgress:
             for rank in ranks:
                 after = rank.revised(checkpoint=changed(event.checkpoint, previous=None))
                 self.runs.save(rank, after)
-            self.session.report(after)
+            self.sessions.report(after)
         self.effects.emit(Reply(event.correlation_id, is_dropped))
 
     def on_keep_snapshots(self, message: KeepSnapshots) -> None:

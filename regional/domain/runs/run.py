@@ -21,6 +21,7 @@ from intertie.model.disconnect import (
 )
 from intertie.model.failure import Attestation, Diagnosis, Failure
 from intertie.model.names import order_of_id
+from intertie.model.partners import federation_of
 from intertie.model.pilots import is_pilot
 from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.queueing import QueueInfo
@@ -138,6 +139,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     """The project's default at that time, if the run is at home."""
     reclaimable: bool = False
     """Whether it is a guest that has accepted to be stopped for the work of a home project."""
+    partner_region: str = ""
+    """For the run of a partner, the ID that this region has there."""
 
     @property
     def cache_owner(self) -> str:
@@ -423,6 +426,18 @@ class RegionRank(Value, frozen=True, kw_only=True):
         return self.request.resources
 
     @property
+    def federation(self) -> str:
+        """The partner that has assigned the run, or `OWN_FEDERATION`."""
+        return federation_of(self.project)
+
+    def region_id(self, own_id: str) -> str:
+        """Return this region's ID in the run's federation, given its ID in its own one.
+
+        All region IDs in a run are those of its federation, so compare them only with this.
+        """
+        return self.request.partner_region or own_id
+
+    @property
     def node(self) -> str:
         """The node of the current placement, or empty."""
         return self.placement.node
@@ -443,7 +458,8 @@ class RegionRank(Value, frozen=True, kw_only=True):
         """The sort key in run lists: task creation time, then epoch, then rank."""
         epoch, rank = self.token.epoch, f".{self.rank:04d}" if self.rank else ""
         created = order_of_id(self.task.rpartition("/")[2])
-        return f"{created}.{epoch.generation:06d}-{epoch.n:06d}{rank}"
+        project = f"@{self.project}" if self.federation else ""  # It may repeat another's ID.
+        return f"{created}.{epoch.generation:06d}-{epoch.n:06d}{rank}{project}"
 
     @property
     def is_guest(self) -> bool:

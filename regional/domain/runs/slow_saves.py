@@ -8,11 +8,11 @@ from dataclasses import dataclass
 
 from intertie.model.states import RunState
 from intertie.model.units import format_millis
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.runs.commands import save_grace_ms
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.run import RegionRank
-from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
 
 _MIN_SAVE_MS = 2_000
@@ -25,7 +25,7 @@ class SlowSaveWarnings:
 
     timing: Timing
     pool: NodePool
-    session: FederationSession
+    sessions: FederationSessions
     controller: RunController
 
     def review(self, node: PoolNode, owner_notice_ms: int) -> None:
@@ -55,7 +55,7 @@ class SlowSaveWarnings:
         if node.hello.pilot is not None and node.hello.pilot.notice_ms < save_ms:
             left = _seconds(node.hello.pilot.notice_ms)
             yield f"a preempted pilot leaves {left} (ask the operator for a longer grace)"
-        lease_ms = self.session.save_ms(run)
+        lease_ms = self.sessions.of(run).save_ms(run)
         if 0 < lease_ms < save_ms:
             declared_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
             is_limited_by_lease = lease_ms < max(declared_ms, self.timing.notice_ms)

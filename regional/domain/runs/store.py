@@ -128,7 +128,7 @@ class RunStore:
             for watcher in self.state_watchers:
                 watcher(after)
         for body in usage:
-            self.effects.add_usage(body)
+            self.effects.add_usage(body, after.federation)
 
     def save_grant(self, run: RegionRank, signed: SignedGrant | None) -> None:
         """Store the grant of a new run. It is purged together with the run."""

@@ -26,6 +26,7 @@ from intertie.model.meters import (
     STORAGE_METER,
 )
 from intertie.model.names import TaskName
+from intertie.model.partners import unqualified_project
 from intertie.model.pool import WHOLE, NodeCapability
 from intertie.model.units import HOUR_MS, MIB, MINUTE_MS
 from intertie.rules.capability.simulated import is_simulated_model
@@ -49,8 +50,8 @@ NEVER_PLACED = "none"
 def _record_key(run: RegionRank, region: str) -> MeteredRunKey:
     """Return the fields that all records of the current placement share."""
     return MeteredRunKey(
-        region=region,
-        project=run.project,
+        region=run.region_id(region),
+        project=unqualified_project(run.project),
         payer=run.request.payer,
         principal=run.request.principal,
         task=TaskName.parse(run.task).id,

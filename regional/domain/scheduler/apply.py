@@ -10,6 +10,7 @@ from intertie.rules.scheduling.settings import PreemptionRule
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.residency import ResidencyPolicy, rejection
 from regional.domain.effects import EffectBuffer
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.fencing import incarnation_of
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.runs import lifecycle, local_resumes, usage
@@ -21,7 +22,6 @@ from regional.domain.runs.run import PinnedSnapshot, RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.interface import PlaceRun, PreemptRun, SchedulingPlan
 from regional.domain.scheduler.jobs import occupied_rate
-from regional.domain.session import FederationSession
 from regional.domain.settings import Site
 
 
@@ -36,7 +36,7 @@ class PlanApplier:
     residency: ResidencyPolicy
     controller: RunController
     lender: Lender
-    session: FederationSession
+    sessions: FederationSessions
 
     def apply(self, plan: SchedulingPlan) -> None:
         """Apply a plan that was made from the current state."""
@@ -60,12 +60,12 @@ class PlanApplier:
         assert all(node.is_schedulable for node in nodes), "the plan uses an unschedulable node"
         # A node's site can be more specific than the region's jurisdiction, so check it again.
         sites = [node.hello.site or self.site.jurisdiction for node in nodes]
-        verdicts = [self.residency.check(run.spec, site, run.request.places) for site in sites]
+        verdicts = [self.residency.check_run(run, site) for site in sites]
         for verdict in verdicts:
             if not verdict.allowed:
                 self.controller.stop(run, rejection(verdict))
                 return
-        reason = reason_to_return(run, has_federation=bool(self.session.id))
+        reason = reason_to_return(run, has_federation=bool(self.sessions.of(run).id))
         if reason and pinned is None:
             stop = StopIntent(outcome=Outcome.EVICTED, reason=reason, cause=Party.TASK)
             self.controller.stop(run, stop)
@@ -74,7 +74,7 @@ class PlanApplier:
         endpoints = self._endpoints(run, nodes)
         if not has_overlay(endpoints) and endpoints[0].has_range:
             rendezvous = f"{endpoints[0].address}:{endpoints[0].first_port}"
-        policy_sha256 = self.residency.policy.sha256
+        policy_sha256 = self.residency.policy_of(run.federation).sha256
         capabilities = [node.hello.capability for node in nodes]
         rate = occupied_rate(run.resources, capabilities, targets[0].share)
         for i, rank in enumerate(ranks):

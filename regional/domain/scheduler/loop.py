@@ -9,6 +9,7 @@ from intertie.base.values import changed
 from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.admission.lending_rules import Quota
 from regional.domain.effects import EffectBuffer
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.pool import NodePool
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.store import RunStore
@@ -17,7 +18,6 @@ from regional.domain.scheduler.interface import ClusterState, Reservation, Sched
 from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.queue import RunQueue
 from regional.domain.scheduler.running import RunningJobs
-from regional.domain.session import FederationSession
 from regional.domain.settings import Timing
 from serverlib.runtime.timers import earliest
 
@@ -40,7 +40,7 @@ class SchedulingLoop:
     pool: NodePool
     queue: RunQueue
     running: RunningJobs
-    session: FederationSession
+    sessions: FederationSessions
     restore: RestoreStatus
     quota: Callable[[], Quota | None]
     apply: Callable[[SchedulingPlan], None]
@@ -147,9 +147,10 @@ class SchedulingLoop:
         )
 
     def _may_start(self, job: Job) -> bool:
-        run, session = self.runs.get(job.key), self.session
+        run = self.runs.get(job.key)
         if run is None:  # It exists only in a what-if.
             return True
+        session = self.sessions.of(run)
         needs_lease = run.is_move and not run.is_autonomous
         if needs_lease and session.lease_left_ms() <= self.timing.kill_ms + session.save_ms(run):
             return False

@@ -14,6 +14,7 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.lending import Lending
+from intertie.model.partners import federation_of
 from intertie.model.pool import ResourceRequest
 from intertie.rules.scheduling.order import priority_number, service_rate
 from regional.domain.admission.lending_rules import Quota, restrict_to_lent_models
@@ -108,13 +109,14 @@ class Offers:
     """Returns each run that is still fetching its checkpoint, and whether it is at home."""
 
     def __post_init__(self) -> None:
-        self._holds: dict[str, _Hold] = {}
+        self._holds: dict[tuple[str, str], _Hold] = {}
+        """By federation and offer ID."""
 
     def make_offer(self, request: OfferRequest, *, is_resyncing: bool) -> Offer:
         """Offer units of the first variant that starts soonest, and hold them if requested."""
         now_ns = self.effects.now.boot_ns
-        self._holds = {id_: hold for id_, hold in self._holds.items() if hold.expiry_ns > now_ns}
-        decision = self.residency.check_offer(request)
+        self._holds = {key: hold for key, hold in self._holds.items() if hold.expiry_ns > now_ns}
+        decision = self.residency.check_offer(request, federation_of(request.queue.project))
         if not decision.allowed:
             return self._answer(request, -1, refusal=f"residency: {decision.reason}")
         if refusal := self.storage_refusal(request.queue.project):
@@ -147,6 +149,10 @@ class Offers:
             return self._hold(request, resources, offer)
         return self._refuse(request)
 
+    def decline(self, request: OfferRequest, reason: str) -> Offer:
+        """Offer nothing, for a reason that will last."""
+        return self._answer(request, -1, refusal=reason)
+
     def _refuse(self, request: OfferRequest) -> Offer:
         """Answer a request that fits no node."""
         for variant, requested in enumerate(request.resource_requests):
@@ -156,23 +162,25 @@ class Offers:
                 return self._answer(request, variant, refusal=problem)
         return self._answer(request, -1, refusal="no node could ever run it")
 
-    def consume(self, offer_id: str) -> None:
+    def consume(self, federation: str, offer_id: str) -> None:
         """Release one unit of a hold, because it was assigned."""
-        hold = self._holds.get(offer_id)
+        hold = self._holds.get((federation, offer_id))
         if hold is not None:
             hold.units -= 1
             if hold.units <= 0:
-                del self._holds[offer_id]
+                del self._holds[federation, offer_id]
 
-    def release(self, offer_id: str) -> None:
+    def release(self, federation: str, offer_id: str) -> None:
         """Release the rest of a hold."""
-        self._holds.pop(offer_id, None)
+        self._holds.pop((federation, offer_id), None)
 
     def _hold(self, request: OfferRequest, resources: ResourceRequest, offer: Offer) -> Offer:
-        if not (request.hold_ms and offer.units and len(self._holds) < MAX_HOLDS):
+        federation = federation_of(request.queue.project)
+        count = sum(holder == federation for holder, _ in self._holds)
+        if not (request.hold_ms and offer.units and count < MAX_HOLDS):
             return offer
         expiry_ns = self.effects.now.boot_ns + request.hold_ms * NS_PER_MS
-        self._holds[request.id] = _Hold(
+        self._holds[federation, request.id] = _Hold(
             resources, max(offer.units_now, 1), expiry_ns, request.at_home
         )
         return changed(offer, hold_ms=request.hold_ms)

@@ -150,7 +150,8 @@ class QueueReporter:
         reservation = estimate.reservation
         position = estimate.position
         about = "about " * (position > _EXACT_POSITIONS)
-        parts = [f"{about}position {position} in the queue of {self.region}"]
+        region = self.runs.by_key[job.key].region_id(self.region)
+        parts = [f"{about}position {position} in the queue of {region}"]
         if job.resources.nodes > 1:
             parts.append(f"it needs {job.resources.nodes} nodes at once")
         if reservation is not None and reservation.is_preempting:

@@ -19,10 +19,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
+from intertie.model.partners import federation_of
 from intertie.model.pool import ResourceRequest
 from intertie.model.states import Outcome, Party
 from intertie.model.units import HOUR_MS
 from regional.domain.effects import EffectBuffer
+from regional.domain.federations import FederationSessions
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.run import RegionRank, RunStopper, StopIntent
 from regional.domain.runs.store import RunStore
@@ -45,6 +47,7 @@ class UnschedulableRuns:
     runs: RunStore
     pool: NodePool
     queue: RunQueue
+    sessions: FederationSessions
     stop_run: RunStopper
     outlook: Callable[[ResourceRequest, str, Job], Outlook]
 
@@ -57,7 +60,7 @@ class UnschedulableRuns:
         """When the next class times out (boot_ns)."""
         return min(self._since_ns.values()) + self._timeout_ns if self._since_ns else None
 
-    def tick(self, *, is_restoring: bool, is_connected: bool, min_generation: int) -> None:
+    def tick(self, *, is_restoring: bool) -> None:
         """Check every class of guest runs. Runs older than `min_generation` may not start."""
         if is_restoring:
             self._since_ns.clear()
@@ -65,10 +68,11 @@ class UnschedulableRuns:
         classes = self.queue.classes
         self._since_ns = {group: at for group, at in self._since_ns.items() if group in classes}
         for group in [group for group in classes if not group.is_native]:
-            if group.is_autonomous and not is_connected:
+            session = self.sessions.get(federation_of(group.project))
+            if group.is_autonomous and not session.id:
                 self._since_ns.pop(group, None)
                 continue
-            request = self._evaluate(group, is_old=group.generation < min_generation)
+            request = self._evaluate(group, is_old=group.generation < session.min_generation)
             if request is not None:
                 del self._since_ns[group]
                 for _, key in list(classes[group]):

@@ -277,7 +277,7 @@ class RegionService:
             software="1",
             protocol_min=1,
             protocol_max=1,
-            high_water=core.session.high_water,
+            high_water=core.sessions.own.high_water,
             copy_bytes=1 << 30 if self.has_copies else None,
             gateway=GATEWAY if self.has_copies else None,
             features=declared_features(),

@@ -5,20 +5,26 @@ hint: it gives no access to a cache entry.
 
 The key of a restricted task is derived from its routing metadata (project, task name, input name)
 and not from its payload, because the hash of a URI would let the federation confirm a guess.
+
+Inside a region, the key of a partner's project ends with `.PARTNER`. Each federation gets only its
+own keys, because it could confirm guesses about the others.
 """
 
 import hashlib
+import re
 from collections.abc import Mapping
 from functools import lru_cache
 
 from intertie.model.builds import builds_of
 from intertie.model.inputs import MOUNT, VOLUME, items_of
+from intertie.model.partners import PARTNER_NAME, unqualified_project
 from intertie.model.spec import TaskSpec
 from intertie.rules.residency.constraints import constraints_of
 
 MAX_REPORTED_KEYS = 128
 """How many keys a node or a region reports: those with the most bytes."""
 KEY_LENGTH = 16
+_KEY = re.compile(rf".{{{KEY_LENGTH}}}(\.{PARTNER_NAME.pattern})?")
 
 
 def cache_keys(
@@ -33,7 +39,15 @@ def cache_keys(
     for number, path in enumerate(spec.run.caches if principal else ()):
         own[f"run.caches[{number}]"] = f"{principal} {number if _is_restricted(spec) else path}"
     given = digests if digests and not _is_restricted(spec) else {}
-    return {field: _hash(f"{project}\0{given.get(field, own[field])}") for field in own}
+    name = unqualified_project(project)
+    suffix = project.removeprefix(name)
+    return {field: _hash(f"{name}\0{given.get(field, own[field])}") + suffix for field in own}
+
+
+def keys_of(cached: Mapping[str, int], federation: str) -> dict[str, int]:
+    """Return the entries of one federation in a region's cache summary, as it computes them."""
+    suffix = f".{federation}" if federation else ""
+    return {key[:KEY_LENGTH]: size for key, size in cached.items() if key[KEY_LENGTH:] == suffix}
 
 
 def source_digests(spec: TaskSpec) -> Mapping[str, str]:
@@ -72,7 +86,7 @@ def largest(cached: Mapping[str, int]) -> dict[str, int]:
 def is_valid_summary(cached: Mapping[str, int]) -> bool:
     """Return whether a peer's cache summary is within the limits."""
     return len(cached) <= MAX_REPORTED_KEYS and all(
-        len(key) == KEY_LENGTH and 0 <= size < 1 << 50 for key, size in cached.items()
+        _KEY.fullmatch(key) and 0 <= size < 1 << 50 for key, size in cached.items()
     )
 
 

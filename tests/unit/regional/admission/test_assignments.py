@@ -241,5 +241,5 @@ def test_new_session_replaces_the_old_one(connected: Region) -> None:
     first = connected.session_id
     connected.connect_federation()
     connected.handle(FederationDisconnected(session_id=first))
-    assert connected.core.session.id == connected.session_id
+    assert connected.core.sessions.own.id == connected.session_id
     assert connected.handle(FederationConnected(session_id=99, replica="fed-2"))

@@ -64,7 +64,7 @@ def test_core_sets_a_timer_for_the_lease_expiry(connected: Region) -> None:
     _running(connected, move_spec())
     granted_ns = connected.now_ns
     connected.detach("n1")
-    connected.core.session.id = 0
+    connected.core.sessions.own.id = 0
     assert connected.core.deadline == granted_ns + 3_000 * 1_000_000
     connected.advance_ms(3_000)
     connected.handle(Tick())
@@ -331,13 +331,13 @@ def test_a_lease_counts_from_when_its_renewal_was_sent(region: Region) -> None:
     region.advance_ms(1_000)
     region.from_federation(LeaseGrant(seq=1, lease_ms=10_000))
     region.handle(Tick())
-    assert region.core.session.lease_left_ms() == 10_000 - 4_000 - 1_000
+    assert region.core.sessions.own.lease_left_ms() == 10_000 - 4_000 - 1_000
 
 
 def test_grant_for_an_unknown_renewal_is_ignored(region: Region) -> None:
     region.connect_federation(lease_ms=0)
     region.from_federation(LeaseGrant(seq=42, lease_ms=10_000))
-    assert region.core.session.lease_left_ms() == 0
+    assert region.core.sessions.own.lease_left_ms() == 0
 
 
 def test_messages_from_a_replaced_agent_session_are_ignored(

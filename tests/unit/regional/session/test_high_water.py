@@ -17,10 +17,10 @@ def _grant(region: Region, generation: int, mark_ms: int) -> None:
 def test_newest_mark_is_stored_and_generation_takes_precedence(connected: Region) -> None:
     _grant(connected, 1, 500)
     _grant(connected, 1, 400)
-    assert present(connected.core.session.high_water).mark_ms == 500
+    assert present(connected.core.sessions.own.high_water).mark_ms == 500
     _grant(connected, 2, 100)
-    assert connected.rows[HIGH_WATER, "only"] == connected.core.session.high_water
+    assert connected.rows[HIGH_WATER, "only"] == connected.core.sessions.own.high_water
     connected.restart()
-    stored = present(connected.core.session.high_water)
+    stored = present(connected.core.sessions.own.high_water)
     assert (stored.generation, stored.mark_ms, stored.proof) == (2, 100, "p")
     assert decoder(HighWater)(encode(stored)) == stored

@@ -48,7 +48,7 @@ def test_messages_of_a_stale_leader_are_ignored(region: Region) -> None:
     stop = CancelRun(task=task, epoch=Epoch(1, 1), reason="a newer run exists", superseded=True)
     region.from_federation(stop)
     assert region.rows == rows
-    assert region.core.session.lease_left_ms() == 0
+    assert region.core.sessions.own.lease_left_ms() == 0
 
 
 def test_newest_leader_survives_a_restart(region: Region) -> None:
@@ -62,11 +62,11 @@ def test_newest_leader_survives_a_restart(region: Region) -> None:
 def test_new_generation_outranks_all_earlier_epochs(region: Region) -> None:
     _connect(region, 901, shard_epoch=7)
     _connect(region, 902, shard_epoch=1, generation=2)
-    assert region.core.session.id == 902
+    assert region.core.sessions.own.id == 902
     assert any(isinstance(e, CloseFederationSession) for e in _connect(region, 903, shard_epoch=8))
 
 
 def test_hello_without_an_epoch_is_accepted(region: Region) -> None:
     _connect(region, 901, shard_epoch=7)
     _connect(region, 902, shard_epoch=0)
-    assert region.core.session.id == 902
+    assert region.core.sessions.own.id == 902

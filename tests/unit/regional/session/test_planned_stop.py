@@ -13,9 +13,11 @@ def test_second_grant_for_the_newest_renewal_extends_the_lease(region: Region) -
     region.advance_ms(1_000)
     region.from_federation(LeaseGrant(seq=4, lease_ms=10_000))
     region.from_federation(LeaseGrant(seq=4, lease_ms=20_000))
-    assert region.core.session.lease_left_ms() == 20_000 - 1_000 - 1_000
+    assert region.core.sessions.own.lease_left_ms() == 20_000 - 1_000 - 1_000
     region.from_federation(LeaseGrant(seq=4, lease_ms=10_000))
-    assert region.core.session.lease_left_ms() == 18_000, "a late grant does not shorten the lease"
+    assert region.core.sessions.own.lease_left_ms() == 18_000, (
+        "a late grant does not shorten the lease"
+    )
 
 
 def test_grant_for_an_older_renewal_is_ignored(region: Region) -> None:
@@ -24,4 +26,4 @@ def test_grant_for_an_older_renewal_is_ignored(region: Region) -> None:
         region.handle(RenewalSent(seq=seq, sent_ns=region.now_ns))
     region.from_federation(LeaseGrant(seq=5, lease_ms=10_000))
     region.from_federation(LeaseGrant(seq=4, lease_ms=90_000))
-    assert region.core.session.lease_left_ms() == 9_000
+    assert region.core.sessions.own.lease_left_ms() == 9_000

@@ -424,7 +424,7 @@ class ProjectEgress(_message.Message):
     def __init__(self, project: _Optional[str] = ..., allow: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AgentLease(_message.Message):
-    __slots__ = ("seq", "lease_ms", "pilot_lease_ms", "long_lease_ms", "home_lease_ms", "long_home_lease_ms", "ends_extension")
+    __slots__ = ("seq", "lease_ms", "pilot_lease_ms", "long_lease_ms", "home_lease_ms", "long_home_lease_ms", "ends_extension", "partners")
     SEQ_FIELD_NUMBER: _ClassVar[int]
     LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     PILOT_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
@@ -432,6 +432,7 @@ class AgentLease(_message.Message):
     HOME_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     LONG_HOME_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     ENDS_EXTENSION_FIELD_NUMBER: _ClassVar[int]
+    PARTNERS_FIELD_NUMBER: _ClassVar[int]
     seq: int
     lease_ms: int
     pilot_lease_ms: int
@@ -439,7 +440,18 @@ class AgentLease(_message.Message):
     home_lease_ms: int
     long_home_lease_ms: int
     ends_extension: bool
-    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., pilot_lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., home_lease_ms: _Optional[int] = ..., long_home_lease_ms: _Optional[int] = ..., ends_extension: bool = ...) -> None: ...
+    partners: _containers.RepeatedCompositeFieldContainer[PartnerLease]
+    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., pilot_lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., home_lease_ms: _Optional[int] = ..., long_home_lease_ms: _Optional[int] = ..., ends_extension: bool = ..., partners: _Optional[_Iterable[_Union[PartnerLease, _Mapping]]] = ...) -> None: ...
+
+class PartnerLease(_message.Message):
+    __slots__ = ("partner", "lease_ms", "long_lease_ms")
+    PARTNER_FIELD_NUMBER: _ClassVar[int]
+    LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    LONG_LEASE_MS_FIELD_NUMBER: _ClassVar[int]
+    partner: str
+    lease_ms: int
+    long_lease_ms: int
+    def __init__(self, partner: _Optional[str] = ..., lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ...) -> None: ...
 
 class ExtendHomeLease(_message.Message):
     __slots__ = ("lease_ms",)

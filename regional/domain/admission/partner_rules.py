@@ -1,0 +1,91 @@
+"""What a partner may ask of a region, and what it is shown (ADR 74).
+
+A partner's runs are always guests of weight 1 and of at most normal priority. The region does not
+rely on the partner for that, because the partner's operator is not its own.
+"""
+
+from intertie.base.values import changed
+from intertie.model.features import PARTNER_RUNS
+from intertie.model.federation_session import Assignment, OfferRequest
+from intertie.model.inputs import VOLUME, items_of
+from intertie.model.partners import federation_of
+from intertie.model.pool import LendingTerms, NodeClass, ResourceRequest
+from intertie.model.queueing import QueueInfo
+from intertie.model.spec import Priority, TaskSpec
+
+LEAVING = "the region no longer lends to this federation"
+_MAX_HOLD_MS = 10_000
+
+
+def partner_refusal(assignment: Assignment, spec: TaskSpec) -> str:
+    """Return why a partner's task cannot run here under any lending policy, or ""."""
+    if assignment.at_home or assignment.default_on_disconnect is not None:
+        return "the region belongs to another federation, so it cannot be the task's home"
+    uses = {
+        "services": spec.service is not None,
+        "workspaces": spec.workspace is not None,
+        "links": bool(spec.connect),
+        "volumes": any(item.uri.startswith(VOLUME) for _, item in items_of(spec)),
+    }
+    for name, is_used in uses.items():
+        if is_used:
+            return f"the region belongs to another federation, and offers only that one {name}"
+    return ""
+
+
+def partner_queue_info(info: QueueInfo) -> QueueInfo:
+    """Limit the place in the queue that a partner claims for a task."""
+    priority = Priority.NORMAL if info.priority is Priority.GUARANTEED else info.priority
+    return changed(info, weight=1, priority=priority, interactive=False)
+
+
+def partner_resources(request: ResourceRequest) -> ResourceRequest:
+    """Restrict a request to agents that keep a separate lease for each federation."""
+    return changed(request, features=(*request.features, PARTNER_RUNS), native=False)
+
+
+def partner_assignment(assignment: Assignment) -> Assignment:
+    """Return an assignment as a guest's. Silence about reclaims counts as a refusal of them."""
+    queue = partner_queue_info(assignment.queue)
+    return changed(assignment, queue=queue, reclaimable=bool(assignment.reclaimable))
+
+
+def partner_offer_request(request: OfferRequest) -> OfferRequest:
+    """Return an offer request as a guest's."""
+    return changed(
+        request,
+        at_home=False,
+        hold_ms=min(request.hold_ms, _MAX_HOLD_MS),
+        queue=partner_queue_info(request.queue),
+        resource_requests=tuple(map(partner_resources, request.resource_requests)),
+    )
+
+
+def partner_classes(classes: tuple[NodeClass, ...]) -> tuple[NodeClass, ...]:
+    """Return the node classes that can run a partner's tasks, without the names of volumes."""
+    shown = []
+    for each in classes:
+        if PARTNER_RUNS in each.features:
+            software = {k: v for k, v in each.software.items() if not k.startswith(VOLUME)}
+            shown.append(changed(each, software=software))
+    return tuple(shown)
+
+
+def projects_of(projects: tuple[str, ...], federation: str) -> tuple[str, ...]:
+    """Return those of some projects that belong to a federation."""
+    return tuple(project for project in projects if federation_of(project) == federation)
+
+
+def terms_for(terms: LendingTerms, federation: str) -> LendingTerms:
+    """Return lending terms that name only the projects of one federation."""
+    limits = (
+        limit
+        for limit in terms.limits
+        if not limit.project or federation_of(limit.project) == federation
+    )
+    return changed(
+        terms,
+        projects=projects_of(terms.projects, federation),
+        home_projects=projects_of(terms.home_projects, federation),
+        limits=tuple(limits),
+    )

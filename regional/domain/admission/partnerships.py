@@ -1,0 +1,88 @@
+"""Add, leave and remove the partners of a region (ADR 74).
+
+Leaving stops the partner's runs with notice, and keeps the session, so that the partner learns of
+their ends and can fetch their data. Removing then ends the session.
+"""
+
+from dataclasses import dataclass
+
+from intertie.base.values import changed
+from intertie.errors import Reason, error
+from intertie.model.partners import Partner
+from regional.domain.admission.lending import Lender
+from regional.domain.admission.partner_rules import LEAVING
+from regional.domain.admission.residency import ResidencyPolicy
+from regional.domain.effects import EffectBuffer
+from regional.domain.events import AddPartner, LeavePartner, RemovePartner
+from regional.domain.federations import FederationSessions
+from regional.domain.rows import PARTNER, SHARD
+from regional.domain.runs.store import RunStore
+from serverlib.runtime.effects import Erase, Write
+
+
+@dataclass(eq=False)
+class Partnerships:
+    """Stores the partners, and handles the operator's requests about them."""
+
+    effects: EffectBuffer
+    runs: RunStore
+    sessions: FederationSessions
+    residency: ResidencyPolicy
+    lender: Lender
+
+    def load(self, partner: Partner) -> None:
+        """Load a stored partner."""
+        self.sessions.partners[partner.name] = partner
+
+    def add(self, request: AddPartner) -> None:
+        """Begin to lend to a federation."""
+        partner = request.partner
+        if partner.name in self.sessions.partners:
+            message = f"The region already has a partner {partner.name}."
+            remedy = "Choose another name. To list the partners, run: intertie pool partner list"
+            self.effects.fail(request, error(Reason.ALREADY_EXISTS, message, remedy=remedy))
+            return
+        self._save(partner)
+        self.effects.reply(request, partner, result=partner.name)
+
+    def leave(self, request: LeavePartner) -> None:
+        """Admit no more runs of a partner, and stop those that the region has."""
+        if (partner := self._find(request)) is None:
+            return
+        partner = changed(partner, is_leaving=True)
+        self._save(partner)
+        self.lender.stop_runs(lambda run: run.federation == partner.name, LEAVING)
+        self.sessions.send_summary_soon()
+        self.effects.reply(request, partner, result=partner.name)
+
+    def remove(self, request: RemovePartner) -> None:
+        """End a membership whose runs have ended, even if the partner has not acknowledged that."""
+        if (partner := self._find(request)) is None:
+            return
+        runs = [run for run in self.runs.values() if run.federation == partner.name]
+        if live := [run for run in runs if run.is_live]:
+            message = f"{live[0].task} of the partner {partner.name} has not ended."
+            remedy = "Wait for it. If its node is gone for good, see: intertie pool node remove -h"
+            self.effects.fail(request, error(Reason.WRONG_STATE, message, remedy=remedy))
+            return
+        for run in runs:
+            if not run.rank:
+                self.runs.close(run)
+        self.sessions.remove(partner.name)
+        self.residency.remove(partner.name)
+        del self.sessions.partners[partner.name]
+        self.effects.emit(Erase(SHARD, PARTNER, partner.name))
+        self.effects.reply(request, partner, result=partner.name)
+
+    def _find(self, request: LeavePartner | RemovePartner) -> Partner | None:
+        """Return the partner that a request names, or fail the request."""
+        partner = self.sessions.partners.get(request.name)
+        if partner is None:
+            message = f"The region has no partner {request.name[:80]}."
+            remedy = "To list the partners, run: intertie pool partner list"
+            self.effects.fail(request, error(Reason.NOT_FOUND, message, remedy=remedy))
+        return partner
+
+    def _save(self, partner: Partner) -> None:
+        self.sessions.partners[partner.name] = partner
+        self.effects.emit(Write(SHARD, PARTNER, partner.name, partner))
