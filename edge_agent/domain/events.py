@@ -474,10 +474,10 @@ class SetProcessTimeout(Value, frozen=True):
 
 
 class ExtendDeadline(Value, frozen=True):
-    """Set the deadline of all live runs that have one, or only of `runs` (task and number)."""
+    """Extend the deadline of some live runs, by task and number."""
 
     deadline_ns: int
-    runs: tuple[tuple[str, int], ...] | None = None
+    runs: tuple[tuple[str, int], ...]
 
 
 class ShortenDeadlines(Value, frozen=True):

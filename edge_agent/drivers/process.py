@@ -214,7 +214,7 @@ class ProcessDriver(TaskDriver):
     async def _extend_deadline(self, request: ExtendDeadline, client: SupervisorClient) -> None:
         hello = self._supervisor.hello
         assert hello is not None, "connected without a hello"
-        runs = request.runs and [translate.run_name(*run) for run in request.runs]
+        runs = [translate.run_name(*run) for run in request.runs]
         await client.request(
             "extend", deadline_boot_ns=request.deadline_ns, boot_id=hello.boot_id, runs=runs
         )

@@ -106,8 +106,8 @@ MUTANTS = (
         ("I2a", "I2b"),
         (
             Cut(
-                "regional.domain.runs.controller:RunController.node_lease_ms",
-                "min(self.timing.agent_lease_ms, self.session.lease_left_ms())",
+                "regional.domain.session:FederationSession.node_lease_ms",
+                "min(self.timing.agent_lease_ms, self.lease_left_ms())",
                 "self.timing.agent_lease_ms",
             ),
         ),

@@ -177,8 +177,7 @@ class Supervisor:
                 key = _table_key(request.key, request.n)
                 self._handle(TimeoutChanged(key, request.timeout_ms, tag=0), request)
             case ExtendDeadline():
-                names = (translate.run_name(*run) for run in request.runs or ())
-                runs = frozenset(names) or None
+                runs = frozenset(translate.run_name(*run) for run in request.runs)
                 self._handle(Extend(request.deadline_ns, self._table.boot_id, runs, tag=0))
             case ShortenDeadlines():
                 by_name = {translate.run_name(*run): ns for run, ns in request.deadlines_ns.items()}

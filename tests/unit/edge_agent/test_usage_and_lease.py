@@ -238,7 +238,8 @@ def test_move_run_waits_for_lease_and_follows_extensions(agent: CoreHarness) -> 
     agent.report_running(command)
     agent.clock.advance(1)
     agent.handle(HeartbeatSent(seq=2, sent_ns=agent.clock.now().boot_ns))
-    assert agent.lease(2, 6_000) == [ExtendDeadline(agent.clock.now().boot_ns + 3_000 * MS)]
+    deadline_ns = agent.clock.now().boot_ns + 3_000 * MS
+    assert agent.lease(2, 6_000) == [ExtendDeadline(deadline_ns, ((command.task, command.run),))]
 
 
 def test_stay_run_needs_no_lease(agent: CoreHarness) -> None:
