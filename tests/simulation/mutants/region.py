@@ -259,12 +259,12 @@ MUTANTS = (
             ),
             Cut(
                 "regional.domain.admission.residency:ResidencyPolicy.check",
-                "decide(self.policy, constraints,",
+                "decide(self.policy_of(federation), constraints_of(spec, places),",
                 "decide(EMPTY_POLICY, build_constraints(Residency()),",
             ),
             Cut(
                 "regional.domain.admission.residency:ResidencyPolicy.check_offer",
-                "self.policy, build_constraints(bounds),",
+                "policy, build_constraints(bounds),",
                 "EMPTY_POLICY, build_constraints(Residency()),",
             ),
             Cut(
