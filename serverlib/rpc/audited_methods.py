@@ -125,6 +125,8 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
         "task", details=("payer", "region", "amount", "start_ms", "end_ms", "borne_by")
     ),
     _REGIONAL + "PoolService/CreateAdjustment": AuditRule("rid", details=("seq", "quantity")),
+    _REGIONAL + "PoolService/AddPartner": _DEFAULT,
+    _REGIONAL + "PoolService/RemovePartner": AuditRule(details=("discard",)),
     _REGIONAL + "PoolService/RotateLogKey": AuditRule("vkey"),
     "/intertie.api.metering.v1.MeteringService/ArchiveLogs": _DEFAULT,
     _REGIONAL + "PoolService/SetLendingPolicy": AuditRule(details=("gate", "policy")),

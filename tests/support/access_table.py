@@ -213,6 +213,7 @@ REGION_RPCS = [
     *_rows("PoolService", "ListNodes GetNode RemoveNode QuarantineNode ReleaseNode", NOBODY),
     *_rows("PoolService", "FenceRun GetCircuitBreaker AcknowledgeCircuitBreaker ListRuns", NOBODY),
     *_rows("PoolService", "CreateNativeTask EvictRun CreateAdjustment RotateLogKey", NOBODY),
+    *_rows("PoolService", "AddPartner ListPartners RemovePartner", NOBODY),
     *_rows("PoolService", "GetQueue ListForecasts ListProviders", NOBODY),
     *_rows("PoolService", "GetLendingPolicy SetLendingPolicy", NOBODY),
     *_rows("PoolService", "CreateReclaim GetReclaim ListReclaims CancelReclaim", NOBODY),

@@ -5,6 +5,8 @@ project names. So inside a region and on its nodes, the project `lab-team` of th
 `lab-team.east`. No federation has a project with a dot, so the name tells whose project it is.
 """
 
+from enum import StrEnum
+
 from intertie.base.values import Value
 from intertie.model.names import REGION, project_of
 
@@ -30,6 +32,33 @@ class Partner(Value, frozen=True, kw_only=True):
     trust_domain: str = ""
     endpoints: tuple[str, ...] = ()
     is_leaving: bool = False
+
+
+class PartnerState(StrEnum):
+    """The state of a membership in a partner. `partners.proto` describes the values."""
+
+    JOINING = "JOINING"
+    ACTIVE = "ACTIVE"
+    LEAVING = "LEAVING"
+    BROKEN = "BROKEN"
+    REMOVED = "REMOVED"
+
+
+class PartnerStatus(Value, frozen=True, kw_only=True):
+    """A partner as the region's operator sees it. `partners.proto` describes the fields."""
+
+    name: str
+    state: PartnerState
+    region: str = ""
+    trust_domain: str = ""
+    endpoints: tuple[str, ...] = ()
+    connected: bool = False
+    runs: int = 0
+    stored_bytes: int = 0
+    handover_tasks: int = 0
+    handover_bytes: int = 0
+    unwitnessed_records: int = 0
+    problem: str = ""
 
 
 def federation_of(project: str) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 
 from intertie.api.federation.v1.console_service_pb2 import CreateConsoleLinkRequest
 from intertie.api.federation.v1.console_service_pb2_grpc import ConsoleServiceStub
+from intertie.api.regional.v1 import partners_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
 from intertie.errors import Reason, error
@@ -16,6 +17,7 @@ from intertie.model.condition import ServiceStatus
 from intertie.model.forecast import Forecast
 from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.names import full_name
+from intertie.model.partners import PartnerState, PartnerStatus
 from intertie.model.pool_overview import (
     PoolOverview,
 )
@@ -32,11 +34,13 @@ from intertie.sdk.connection import Endpoint
 from intertie.sdk.contexts import Context
 from intertie.sdk.resources import LENDING, NODE, POOL_RUN, QUANTITY, RECLAIM, Node, PoolRun
 from intertie.wire.failures import circuit_breaker_from_pb
-from intertie.wire.pool import FORECAST, PROVIDER_STATUS, QUEUE_STATUS
+from intertie.wire.pool import FORECAST, PARTNER_STATUS, PROVIDER_STATUS, QUEUE_STATUS
 from intertie.wire.tasks import spec_to_pb
 
 PAGE = 200
 POLL_INTERVAL_S = 0.5
+ADD_PARTNER_TIMEOUT_S = 90.0
+"""Longer than the region waits for the other federation, so that the region reports the cause."""
 
 
 class PoolClient(ServiceClient):
@@ -309,6 +313,51 @@ class PoolClient(ServiceClient):
     async def rotate_log_key(self) -> str:
         """Replace the key that signs the region's metering log, and return the new vkey."""
         return str((await self._unary("RotateLogKey", pb.RotateLogKeyRequest())).vkey)
+
+    async def add_partner(self, name: str, token: str) -> PartnerStatus:
+        """Make the region join another federation, and lend to it.
+
+        The region redeems the token itself. Repeating the call with the same token is safe. The
+        state is JOINING if the partner's administrator must approve first: then call it again.
+
+        Args:
+            name: What to call the partner. Its project `p` becomes `p.NAME` in this region.
+            token: A region join token of the other federation.
+
+        Raises:
+            IntertieError: JOIN_TOKEN_INVALID; JOIN_REJECTED; ALREADY_EXISTS if the name is taken,
+                or if the region is already a member of that federation; WRONG_STATE if the region
+                cannot reach it.
+        """
+        request = partners_pb2.AddPartnerRequest(name=name, token=token)
+        response = await self.connection.unary(
+            PoolServiceStub, "AddPartner", request, ADD_PARTNER_TIMEOUT_S
+        )
+        return PARTNER_STATUS.from_pb(response)
+
+    async def list_partners(self) -> list[PartnerStatus]:
+        """Return the other federations that the region lends to, ordered by name."""
+        response = await self._unary("ListPartners", partners_pb2.ListPartnersRequest())
+        return [PARTNER_STATUS.from_pb(each) for each in response.partners]
+
+    async def remove_partner(self, name: str, *, discard: bool = False) -> PartnerStatus:
+        """Start to leave a partner. The region continues by itself; see `watch_partner_removal`.
+
+        The partner's runs get their notice, and their data moves to its other regions. With
+        `discard`, the region does not wait for the partner, and deletes that data.
+
+        Raises:
+            IntertieError: NOT_FOUND; WRONG_STATE if only `discard` can remove the partner.
+        """
+        request = partners_pb2.RemovePartnerRequest(name=name, discard=discard)
+        return PARTNER_STATUS.from_pb(await self._unary("RemovePartner", request))
+
+    async def watch_partner_removal(self, name: str) -> AsyncIterator[PartnerStatus]:
+        """Yield the status of a partner that is being removed, until it is REMOVED."""
+        while found := [each for each in await self.list_partners() if each.name == name]:
+            yield found[0]
+            await asyncio.sleep(POLL_INTERVAL_S)
+        yield PartnerStatus(name=name, state=PartnerState.REMOVED)
 
     async def _unary(self, method: str, request: object) -> Any:  # noqa: ANN401 - response message
         return await self.connection.unary(PoolServiceStub, method, request)

@@ -59,7 +59,7 @@ TOLERANT = _names(
     "Token CheckpointRef AcceptedUrls WindowSize",
 )
 
-STATE_ENUMS = _names("(Task|Run|Join|Drain|Reclaim|Revision|Dispute)State Outcome Party")
+STATE_ENUMS = _names("(Task|Run|Join|Drain|Reclaim|Revision|Dispute|Partner)State Outcome Party")
 """Callers wait for these values, or bill by them. Clients refuse an unknown one too."""
 CHOICE_ENUMS = _names(
     "Kind Objective Priority Isolation GangDirectories IfUnavailable RestoreScope OnDisconnect",

@@ -10,6 +10,7 @@ from intertie.cli.options import Attestation, AuditReason, Format, Output, confi
 from intertie.cli.pools import bans, circuit_breaker, devices, lending, native, pilots, queue
 from intertie.cli.pools.forecast import forecast
 from intertie.cli.pools.health import health_details
+from intertie.cli.pools.partners import partners
 from intertie.cli.pools.views import NODES, RUNS
 from intertie.cli.printing import RelatedList, print_fields, print_result
 from intertie.cli.settings import scheduler
@@ -24,6 +25,7 @@ runs = typer.Typer(no_args_is_help=True, help="List and evict runs in your regio
 pool = typer.Typer()
 pool.add_typer(nodes, name="node")
 pool.add_typer(runs, name="run")
+pool.add_typer(partners, name="partner")
 nodes.add_typer(circuit_breaker.nodes, name="circuit-breaker")
 nodes.command()(bans.revoke)
 native.register_commands(pool)
