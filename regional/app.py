@@ -18,14 +18,12 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.identity.bans import Bans
 from intertie.identity.check import PeerCheck
 from intertie.identity.load import IdentityDirectory
-from intertie.identity.spiffe import federation_dns_name
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.federation_session import RegionHello
 from intertie.model.grid import GridData
 from intertie.model.service_routes import ServiceLoadReport
 from intertie.model.shards import METERING_LOG_SHARD, REGION_ENROLLMENT_SHARD
 from intertie.rules.scheduling.rehearsal import Change
-from intertie.transport.channels import Channels
 from intertie.transport.renewal import Renewal, self_renewal
 from intertie.transport.versions import software
 from regional.adapters.assignments import AssignmentVerifier
@@ -36,17 +34,15 @@ from regional.adapters.checkpoint_import import CheckpointImport
 from regional.adapters.coalesce import coalesce_run_updates
 from regional.adapters.enrollment import open_authority, was_removed_after
 from regional.adapters.federation_client import ClientDeps, FederationClient
-from regional.adapters.federation_keys import EXCHANGE_INTERVAL_S, FederationKeys
 from regional.adapters.grid import GridFeed
 from regional.adapters.health import health_audit_entry
 from regional.adapters.hello import region_hello
-from regional.adapters.keys import Keys, load_keys
+from regional.adapters.keys import Keys
 from regional.adapters.metrics import RegionMetrics
 from regional.adapters.planned_stop import extend_home_leases
 from regional.adapters.providers.runner import ProviderRunner
 from regional.adapters.rows import DECODERS, UNCACHED_KINDS
 from regional.adapters.serving.gateway import ServiceGateway
-from regional.adapters.stubs import FederationStubs
 from regional.config import Config
 from regional.data_plane import DataPlane
 from regional.domain.bulkhead import origin_of, replacement_for
@@ -66,9 +62,8 @@ from regional.domain.effects import (
 )
 from regional.domain.events import GridChanged, NodeEnrolled, SchedulerChanged
 from regional.domain.rows import REQUESTS, SHARD
-from regional.metering.membership_log import LogDeps, MembershipLog
-from regional.metering.store import LogStore
-from regional.metering.witness import WitnessClient
+from regional.membership import Membership, Memberships, MembershipSettings
+from regional.metering.membership_log import LogDeps
 from regional.server.agent.barriers import GangBarriers
 from regional.server.agent.session_service import AgentSessionServicer
 from regional.server.agent.sessions import AgentSessions
@@ -95,7 +90,6 @@ from serverlib.gate.service import ChangeServicer
 from serverlib.gate.settings import RuntimeSettings
 from serverlib.gate.store import GateStore
 from serverlib.rpc.audit_trail import AuditTrail
-from serverlib.rpc.channels import monitored_channels
 from serverlib.rpc.server import Server
 from serverlib.rpc.snapshots import SnapshotServicer
 from serverlib.runtime.application import BaseApplication
@@ -151,7 +145,6 @@ class Application(BaseApplication):
         self._gateway: GatewayListener | None = None
         self._access: TaskAccess | None = None
         self._telemetry: TelemetryServer | None = None
-        self._channels: Channels | None = None
         self.data: DataPlane | None = None
         self._data_server: DataServer | None = None
         self._imports: CheckpointImport | None = None
@@ -164,8 +157,7 @@ class Application(BaseApplication):
             config.region, config.beacon, self._clock, self._ids, self._rng
         )
         self._grid = GridFeed(config.grid, self._clock, self._on_grid_change)
-        self.log: MembershipLog | None = None
-        self._clients: list[FederationClient] = []
+        self._memberships: Memberships | None = None
         self._providers: dict[str, ProviderRunner] = {}
         self.nodes = AgentSessions(
             self._clock,
@@ -173,7 +165,7 @@ class Application(BaseApplication):
             max_nodes=config.max_nodes,
             alarm=self._alarm,
         )
-        self._exporter = RegionMetrics(self.metrics, self._clock, self.nodes, lambda: self._clients)
+        self._exporter = RegionMetrics(self.metrics, self._clock, self.nodes, self._own_clients)
         self._services = ServiceGateway(
             config,
             self.bans,
@@ -189,6 +181,12 @@ class Application(BaseApplication):
         host = self.config.enrollment.listen.rpartition(":")[0]
         return f"{host}:{self.join_port}" if self.join_port else ""
 
+    @property
+    def memberships(self) -> Memberships:
+        """The region's memberships in its own federation and in its partners."""
+        assert self._memberships is not None, "not started"
+        return self._memberships
+
     async def ended(self) -> None:
         """Wait until the commit loop stops, and raise the cause."""
         assert self._commit_loop is not None, "not started"
@@ -201,11 +199,9 @@ class Application(BaseApplication):
         self.nodes.close_all(error(Reason.SHUTTING_DOWN, "The scheduler is stopping."))
         if self._server is not None:
             await self._server.stop(STOP_GRACE_S)
-        # The replay of the log can still end below, and would then start the clients again.
-        clients, self._clients = self._clients, []
-        for client in clients:
-            await client.stop()
+        memberships = tuple(self._memberships or ())
         for part in (
+            *memberships,
             *self._providers.values(),
             self._console,
             self._services,
@@ -214,7 +210,6 @@ class Application(BaseApplication):
             self._access,
             self._grid,
             self._network,
-            self.log,
             self._renewal,
             self._backups,
             *self._sweepers,
@@ -224,31 +219,28 @@ class Application(BaseApplication):
                 await part.stop()
         if self._commit_loop is not None:
             await self._commit_loop.stop()
-        for closing in (self._imports, self._channels, self._store):
+        for closing in (self._imports, *memberships, self._store):
             if closing is not None:
                 await closing.close()
         self._providers = {}
-        self._server = self._commit_loop = self._store = self._channels = None
-        self.log = self._telemetry = self._console = None
+        self._server = self._commit_loop = self._store = self._memberships = None
+        self._telemetry = self._console = None
         self._sweepers = ()
 
     # --- startup ---------------------------------------------------------------------------------
 
-    async def _open_data(
-        self, commit_loop: CommitLoop, channels: Channels, stubs: FederationStubs
-    ) -> DataPlane:
+    async def _open_data(self, commit_loop: CommitLoop) -> DataPlane:
         config = self.config
         count_streamed = partial(self._count_bytes, BLOB_BYTES)
         blobs = BlobStore(config.blobs_url, staging=config.uploads_path, on_bytes=count_streamed)
         await blobs.claim(f"region {config.region} of {config.trust_domain}", config.state_dir)
-        server = self._data_server = DataServer(blobs, channels.identity)
+        server = self._data_server = DataServer(blobs, self.memberships.own.identity)
         server.listen(*config.data_address())
         data = DataPlane(
             config,
             commit_loop,
             blobs,
-            channels,
-            stubs,
+            self.memberships,
             self.nodes,
             self._clock,
             self._network.on_transfer,
@@ -263,41 +255,30 @@ class Application(BaseApplication):
         claim_directory("state_dir", config.state_dir, "region", ("payloads", "proxy", "uploads"))
         self._federation_bans.load()
         await asyncio.to_thread(self._services.open)
-        identity = IdentityDirectory(config.identity_path, config.trust_domain)
-        channels = self._channels = monitored_channels(identity, self._clock, self.metrics)
-        channels.start()
         commit_loop = self._commit_loop = await self._make_commit_loop(store)
-        log = LogStore(store, lambda: commit_loop.heads, config.origin, config.region)
-        has_log = await log.has_head()
-        keys = load_keys(config.state_dir / "keys", config.origin, self._ids, has_log=has_log)
-        stubs = FederationStubs(channels, config.federation.targets, self._federation_name)
-        self._federation_keys = FederationKeys(
-            config.state_dir / "keys",
-            config.statement_keys,
-            config.witness_keys,
-            stubs.keys,
-            lambda: identity.current.trust_pem,
-        )
+        log_deps = LogDeps(config, commit_loop, self._clock, self._ids, self._rng, self.metrics)
+        own = await Membership.open(MembershipSettings.of_own_federation(config), log_deps)
+        self._memberships = Memberships(own)
+        identity = own.identity
         auditing = Auditing(
-            store, self._clock, lambda: SHARDS, config.audit, head_exchanger(stubs, self._clock)
+            store, self._clock, lambda: SHARDS, config.audit, head_exchanger(own.stubs, self._clock)
         )
-        membership_log = self.log = self._make_log(commit_loop, log, keys, stubs)
         await commit_loop.start()
         # This must follow the commit loop's start, which acquires the epoch of the log's shard.
-        await membership_log.load()
-        data = self.data = await self._open_data(commit_loop, channels, stubs)
+        await own.log.load()
+        data = self.data = await self._open_data(commit_loop)
         self._imports = data.checkpoints
         self._trail = auditing.trail
         self.metrics.on_scrape(partial(self._exporter.samples, commit_loop))
-        self._serve(commit_loop, store, log, keys, identity, auditing, data)
+        self._serve(commit_loop, store, auditing, data)
         assert self._server is not None, "server is not created"
         self._access = TaskAccess(
-            config, commit_loop, self.nodes, stubs, data, auditing.trail, self._clock
+            config, commit_loop, self.nodes, self.memberships, data, auditing.trail, self._clock
         )
         self._access.add_to(self._server)
         await data.add_node_services_to(self._server, self._access.staged_ranks)
         self.port = self._server.listen(config.listen)
-        enrollment = await self._add_enrollment(store, keys, identity, auditing.trail)
+        enrollment = await self._add_enrollment(store, own.keys, identity, auditing.trail)
         await self._server.start()
         self._providers = {
             name: ProviderRunner(
@@ -313,12 +294,8 @@ class Application(BaseApplication):
         }
         await self._start_gateway(identity, auditing.trail, data)
         self._services.start(commit_loop, identity)
-        await self._network.start(lambda: self._clients)
-        self._make_clients(commit_loop, store, data, keys, channels, auditing.trail)
-        # A restored region connects after it has replayed its log.
-        if not membership_log.is_replay_pending:
-            self._connect()
-        membership_log.start(self._server.is_clock_trusted)
+        await self._network.start(self._own_clients)
+        own.start(self._client_deps(own), self._server.is_clock_trusted)
         self._start_sweepers(commit_loop, data, auditing)
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(config.metrics_port, config.metrics_host)
@@ -331,11 +308,7 @@ class Application(BaseApplication):
         self._sweepers = (Sweeper("request ids", request_ids.sweep), *data.sweepers, auditing)
         for sweeper in self._sweepers:
             sweeper.start(self._server.is_clock_trusted)
-        jobs = (
-            *data.collectors,
-            data.observer.sampler,
-            Sweeper("signing keys", self._exchange_keys, EXCHANGE_INTERVAL_S),
-        )
+        jobs = (*data.collectors, data.observer.sampler)
         self._sweepers += jobs
         for job in jobs:
             job.start()
@@ -376,8 +349,8 @@ class Application(BaseApplication):
         """Make all peers reconnect, because a reloaded core has no sessions."""
         reloaded = error(Reason.STORE_UNAVAILABLE, "The scheduler reloaded its state.")
         self.nodes.close_all(reloaded)
-        for client in self._clients:
-            client.disconnect(reloaded)
+        for membership in self._memberships or ():
+            membership.disconnect(reloaded)
 
     def _make_core(self, loaded: Iterable[LoadedRow], now: Now) -> RegionCore:
         config = self._settings.config
@@ -387,36 +360,14 @@ class Application(BaseApplication):
         self._exporter.watch(core)
         return core
 
-    def _make_log(
-        self, commit_loop: CommitLoop, log: LogStore, keys: Keys, stubs: FederationStubs
-    ) -> MembershipLog:
-        config = self.config
-        witness = None
-        if config.federation.endpoints:
-            witness = WitnessClient(
-                stubs.metering,
-                self._clock,
-                config.origin,
-                lambda: keys.log.history,
-                self._federation_keys.witness_keys,
-                self._federation_keys.exchange,
-            )
-        deps = LogDeps(config, commit_loop, self._clock, self._ids, self._rng, self.metrics)
-        return MembershipLog(deps, log, keys.log, witness, self._connect)
-
     def _serve(
-        self,
-        commit_loop: CommitLoop,
-        store: Store,
-        log: LogStore,
-        keys: Keys,
-        identity: IdentityDirectory,
-        auditing: Auditing,
-        data: DataPlane,
+        self, commit_loop: CommitLoop, store: Store, auditing: Auditing, data: DataPlane
     ) -> None:
         config = self.config
+        own = self.memberships.own
+        keys = own.keys
         self._server = Server(
-            identity,
+            own.identity,
             PeerCheck(config.trust_domain, self.bans),
             clock=self._clock,
             ids=self._ids,
@@ -441,12 +392,12 @@ class Application(BaseApplication):
             commit_loop,
             store,
             data.uploads,
-            log,
+            own.log.store,
             Tokens(keys.tokens),
             self._ids,
             config.region,
             config.timing.kill,
-            self._rotate_log_key,
+            own.rotate_log_key,
             config.lending(),
             self._add_changes(self._server, commit_loop),
         )
@@ -494,7 +445,7 @@ class Application(BaseApplication):
             ids=self._ids,
             metrics=self.metrics,
             trail=trail,
-            grant_keys=self._federation_keys.grant_keys,
+            grant_keys=self.memberships.own.federation_keys.grant_keys,
         )
         data.add_to(gateway.server)
         assert self._access is not None, "task access is not created"
@@ -557,19 +508,14 @@ class Application(BaseApplication):
             site = make_site(config.region, config.state_dir)
             self._console = ConsoleServer(config.console, site, sessions, server, self._clock)
 
-    def _make_clients(
-        self,
-        commit_loop: CommitLoop,
-        store: Store,
-        data: DataPlane,
-        keys: Keys,
-        channels: Channels,
-        trail: AuditTrail,
-    ) -> None:
-        config, gateway = self.config, self._gateway
-        assert gateway is not None, "gateway is not created"
-
-        assert self._access is not None, "task access is not created"
+    def _client_deps(self, membership: Membership) -> ClientDeps:
+        config = self.config
+        commit_loop = self._commit_loop
+        data = self.data
+        gateway = self._gateway
+        keys = membership.keys
+        assert commit_loop is not None and data is not None and gateway is not None, "not started"
+        assert self._access is not None and self._trail is not None, "not started"
 
         def hello() -> RegionHello:
             beacon, advertised = self._network.address, gateway.advertised
@@ -580,40 +526,32 @@ class Application(BaseApplication):
             gateway.trust_regions(pem)
             data.direct.server.regions_trust_pem = pem if gateway.advertised else ""
 
-        deps = ClientDeps(
+        return ClientDeps(
             core=commit_loop,
-            store=store,
+            store=commit_loop.store,
             reader=data.reader,
             payloads=data.loader,
-            assignments=AssignmentVerifier(config.region, self._federation_keys.grant_keys),
+            assignments=AssignmentVerifier(
+                membership.region, membership.federation_keys.grant_keys
+            ),
             hello=hello,
-            channels=channels,
+            channels=membership.channels,
             clock=self._clock,
             rng=self._rng,
             on_dial_back=self._access.dial_backs.dial,
             delete=self._access.deleter.delete,
             on_beacons=self._network.set_beacons,
-            on_bans=audited_ban_handler(self._federation_bans, trail, self._clock),
+            on_bans=audited_ban_handler(self._federation_bans, self._trail, self._clock),
             on_regions_trust=trust_regions,
             on_routes=self._services.set_routes,
             copy=data.copies.serve,
-            exchange_keys=self._federation_keys.exchange,
+            exchange_keys=membership.federation_keys.exchange,
         )
-        hello_timeout_s = config.timing.hello_timeout / 1000
-        self._clients = [
-            FederationClient(target, self._federation_name, deps, hello_timeout_s=hello_timeout_s)
-            for target in config.federation.targets
-        ]
-
-    def _connect(self) -> None:
-        for client in self._clients:
-            client.start()
 
     # --- callbacks -------------------------------------------------------------------------------
 
-    @property
-    def _federation_name(self) -> str:
-        return federation_dns_name(self.config.trust_domain)
+    def _own_clients(self) -> Sequence[FederationClient]:
+        return self._memberships.own.clients if self._memberships else ()
 
     def _dispatch(self, effects: Sequence[ExternalEffect], _: Sequence[LogEntry]) -> None:  # noqa: C901 - one case per effect
         """Dispatch the core's external effects, in order, after their commit."""
@@ -626,18 +564,18 @@ class Application(BaseApplication):
                     self.nodes.reject(effect.node, effect.session_id, effect.run)
                 case ToFederation():
                     with contained(self.metrics, "send to the federation"):
-                        for client in self._clients:
-                            client.send(effect.session_id, effect.message)
+                        for membership in self.memberships:
+                            membership.send(effect.session_id, effect.message)
                 case CloseFederationSession():
-                    for client in self._clients:
-                        client.disconnect(
+                    for membership in self.memberships:
+                        membership.disconnect(
                             error(Reason.NOT_LEADER, effect.reason), effect.session_id
                         )
                 case ReconnectNodes():
                     self.nodes.close_all(error(Reason.STORE_UNAVAILABLE, effect.reason))
                 case UsagePending():
-                    assert self.log is not None, "log is not created"
-                    self.log.wake()
+                    for membership in self.memberships:
+                        membership.log.wake()
                 case WakeProvider(name=name):
                     if name in self._providers:
                         self._providers[name].wake()
@@ -663,30 +601,12 @@ class Application(BaseApplication):
         self.nodes.send(effect.node, effect.session_id, effect.message)
 
     def _report_load(self, report: ServiceLoadReport) -> None:
-        for client in self._clients:
+        for client in self._own_clients():
             client.send(client.number, report)
 
-    async def _exchange_keys(self) -> int:
-        if any(client.number for client in self._clients):
-            await self._federation_keys.exchange()
-        return 0
-
-    def _rotate_log_key(self) -> str:
-        # The old key is destroyed, and `server rejoin` needs a key that the federation knows.
-        if self._clients and not any(client.number for client in self._clients):
-            raise error(
-                Reason.UNREACHABLE,
-                "The log key cannot be rotated while the federation is unreachable.",
-                remedy="Try again when `intertie status` shows the region's session.",
-            )
-        assert self.log is not None, "log is not created"
-        vkey = self.log.rotate_key()
-        for client in self._clients:  # The next hello announces the key.
-            client.disconnect(error(Reason.UNREACHABLE, "The log key was rotated."))
-        return vkey
-
     def _federation_state(self) -> FederationState:
-        return FederationState(self._clients, self.log.publisher if self.log else None)
+        own = self.memberships.own
+        return FederationState(own.clients, own.log.publisher)
 
     def _is_healthy(self) -> bool:
         return self._commit_loop is not None and self._commit_loop.is_loaded

@@ -18,7 +18,6 @@ from intertie.model.federation_session import ReadBytes
 from intertie.model.inputs import uploaded_digests
 from intertie.model.names import project_of
 from intertie.model.units import format_size
-from intertie.transport.channels import Channels
 from regional.adapters.assignments import PayloadLoader
 from regional.adapters.checkpoint_import import CheckpointImport
 from regional.adapters.copies.payloads import PayloadHandover
@@ -32,7 +31,6 @@ from regional.adapters.payloads import PayloadStore
 from regional.adapters.retention import RunRetention
 from regional.adapters.run_reader import RunReader
 from regional.adapters.secrets import CiphertextFiles
-from regional.adapters.stubs import FederationStubs
 from regional.config import Config
 from regional.domain.core import RegionCore
 from regional.domain.events import ImportMeasured, StorageChanged
@@ -40,6 +38,7 @@ from regional.domain.rows import LEADER, RESTORED, RUN, SHARD, SINGLETON_KEY
 from regional.domain.runs.store import staged_ranks
 from regional.domain.session import Leader
 from regional.logs.store import RunLogs
+from regional.membership import Memberships
 from regional.server.agent.sessions import AgentSessions
 from regional.server.gateway.payloads import PayloadServicer
 from regional.server.gateway.results import ResultServicer
@@ -51,7 +50,6 @@ from regional.server.site_cache import SiteCacheServicer
 from regional.server.task_inputs import InputServicer
 from regional.storage.blob_source import BlobSource
 from regional.storage.older_snapshots import OlderSnapshots
-from regional.storage.peers import Peers
 from regional.storage.pull import Puller
 from regional.storage.task_data import TaskData
 from serverlib.blobs.client_uploads import UPLOADS, ClientUploads
@@ -78,8 +76,7 @@ class DataPlane:
         config: Config,
         commit_loop: CommitLoop,
         blobs: BlobStore,
-        channels: Channels,
-        stubs: FederationStubs,
+        memberships: Memberships,
         nodes: AgentSessions,
         clock: Clock,
         on_transfer: Callable[[int, int], None],
@@ -89,7 +86,8 @@ class DataPlane:
         self._commit_loop = commit_loop
         store, keep_ms = commit_loop.store, config.blob.retention
         self._egress = RegionEgress(commit_loop, config.jurisdiction, clock)
-        self.peers = Peers(channels, config.trust_domain, stubs.tasks, clock)
+        self.peers = memberships.own.peers
+        stubs = memberships.own.stubs
         self.link_traffic = LinkTraffic(commit_loop.post)
         self.references = References(store, lambda: commit_loop.heads[SHARD].epoch, blobs, clock)
         self.references.may_collect = self._knows_its_runs

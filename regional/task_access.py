@@ -11,12 +11,12 @@ from intertie.model.lending import Lending
 from regional.adapters.deletions import Deleter
 from regional.adapters.egress import RegionEgress
 from regional.adapters.secrets import SecretSource
-from regional.adapters.stubs import FederationStubs
 from regional.config import Config
 from regional.data_plane import DataPlane
 from regional.domain.rows import DONE, LENDING, RUN, SHARD, SINGLETON_KEY
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
+from regional.membership import Memberships
 from regional.server.agent.sessions import AgentSessions
 from regional.server.debug import DebugServicer
 from regional.server.links.forwarder import LinkForwarder
@@ -39,12 +39,13 @@ class TaskAccess:
         config: Config,
         commit_loop: CommitLoop,
         nodes: AgentSessions,
-        stubs: FederationStubs,
+        memberships: Memberships,
         data: DataPlane,
         trail: AuditTrail,
         clock: Clock,
     ) -> None:
         self._commit_loop = commit_loop
+        stubs = memberships.own.stubs
         ciphertexts = data.ciphertexts
         source = SecretSource(config.region, ciphertexts, stubs.secrets, data.peers.gateways)
         self._secrets = SecretServicer(self.staged_ranks, source.values, ciphertexts)

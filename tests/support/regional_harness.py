@@ -213,9 +213,8 @@ class RegionHarness:
 
 def publisher_of(application: Application) -> Publisher:
     """Return the log publisher of a running scheduler."""
-    assert application.log is not None
-    assert application.log.publisher is not None
-    return application.log.publisher
+    assert application.memberships.own.log.publisher is not None
+    return application.memberships.own.log.publisher
 
 
 def commit_loop_of(application: Application) -> CommitLoop:

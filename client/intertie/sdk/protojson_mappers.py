@@ -12,6 +12,7 @@ from intertie.model.home_agreement import HomeAgreement
 from intertie.model.lending import Lending, Reclaim
 from intertie.model.members import MemberRemoval, ProjectMember
 from intertie.model.notifications import NotificationTarget
+from intertie.model.partners import PartnerStatus
 from intertie.model.pool_overview import (
     PoolOverview,
 )
@@ -55,6 +56,7 @@ from intertie.wire.changes import REHEARSAL, SETTING
 from intertie.wire.mapping import Mapper
 from intertie.wire.pool import (
     FORECAST,
+    PARTNER_STATUS,
     PILOT_INFO,
     PROJECT_SHARE,
     QUEUE_STATUS,
@@ -96,6 +98,7 @@ MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     QueuedRun: QUEUED_RUN,
     ReservedNodes: RESERVED_NODES,
     ProjectShare: PROJECT_SHARE,
+    PartnerStatus: PARTNER_STATUS,
     PilotInfo: PILOT_INFO,
     Forecast: FORECAST,
     Lending: LENDING,

@@ -1,8 +1,9 @@
 """Converters for node capabilities, region summaries and fencing tokens (federation.v1)."""
 
 from intertie.api.federation.v1 import files_pb2, forecast_pb2, pool_pb2, token_pb2
-from intertie.api.regional.v1 import providers_pb2, queue_pb2
+from intertie.api.regional.v1 import partners_pb2, providers_pb2, queue_pb2
 from intertie.model.forecast import Forecast
+from intertie.model.partners import PartnerStatus
 from intertie.model.pool import NodeCapability, Summary
 from intertie.model.providers import PilotInfo, ProviderStatus
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
@@ -17,6 +18,7 @@ QUEUED_RUN = mapper(QueuedRun, queue_pb2.QueuedRun)
 RESERVED_NODES = mapper(ReservedNodes, queue_pb2.ReservedNodes)
 PROJECT_SHARE = mapper(ProjectShare, queue_pb2.ProjectShare)
 PROVIDER_STATUS = mapper(ProviderStatus, providers_pb2.ProviderStatus)
+PARTNER_STATUS = mapper(PartnerStatus, partners_pb2.PartnerStatus)
 PILOT_INFO = mapper(PilotInfo, providers_pb2.PilotInfo)
 FORECAST = mapper(Forecast, forecast_pb2.Forecast)
 TOKEN = mapper(Token, token_pb2.Token)

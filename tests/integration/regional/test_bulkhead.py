@@ -65,7 +65,7 @@ async def test_assignment_that_breaks_the_core_is_rejected_when_it_is_repeated(
     monkeypatch.setattr(RegionCore, "_dispatch", buggy)
     task = harness.federation.assign("eu", spec).task
     loop = commit_loop_of(application)
-    (client,) = application._clients
+    (client,) = application.memberships.own.clients
     await eventually(lambda: seen and client.number > seen[0].session_id)
     loop.post(changed(seen[0], session_id=client.number))
     assert (await harness.ack(task)).reason == "INTERNAL"

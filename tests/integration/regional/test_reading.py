@@ -106,7 +106,7 @@ async def test_run_that_ends_during_a_read_is_read_from_the_region(
     region = await harness.start()
     agent, task = await _running(harness, spec, started=True)
     log = await harness.blobs(task).put(b"all of it")
-    reader = region._clients[0]._deps.reader
+    reader = region.memberships.own.clients[0]._deps.reader
     assert isinstance(reader, RunReader)
     ask_node = reader._log_reader._read_from_node
 
@@ -131,7 +131,7 @@ async def test_run_that_has_not_reached_its_node_has_an_empty_log(
     await harness.wait_connected()
     task = harness.federation.assign("eu", spec).task
     await eventually(lambda: harness.federation.ack(task), what="the answer")
-    reader = region._clients[0]._deps.reader
+    reader = region.memberships.own.clients[0]._deps.reader
     assert isinstance(reader, RunReader)
 
     async def not_here(_node: str, read: AgentRead) -> AgentByteChunk:

@@ -14,6 +14,7 @@ from intertie.api.federation.v1 import task_spec_pb2 as _task_spec_pb2
 from intertie.api.federation.v1 import telemetry_pb2 as _telemetry_pb2
 from intertie.api.federation.v1 import token_pb2 as _token_pb2
 from intertie.api.regional.v1 import lending_pb2 as _lending_pb2
+from intertie.api.regional.v1 import partners_pb2 as _partners_pb2
 from intertie.api.regional.v1 import providers_pb2 as _providers_pb2
 from intertie.api.regional.v1 import queue_pb2 as _queue_pb2
 from google.protobuf.internal import containers as _containers

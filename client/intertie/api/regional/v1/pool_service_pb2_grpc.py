@@ -5,6 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import failure_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2
 from intertie.api.regional.v1 import lending_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_lending__pb2
+from intertie.api.regional.v1 import partners_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2
 from intertie.api.regional.v1 import pool_service_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2
 from intertie.api.regional.v1 import queue_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_queue__pb2
 
@@ -137,6 +138,21 @@ class PoolServiceStub(object):
                 '/intertie.api.regional.v1.PoolService/CancelReclaim',
                 request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CancelReclaimRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_lending__pb2.Reclaim.FromString,
+                _registered_method=True)
+        self.AddPartner = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/AddPartner',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.AddPartnerRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.PartnerStatus.FromString,
+                _registered_method=True)
+        self.ListPartners = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/ListPartners',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.ListPartnersRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.ListPartnersResponse.FromString,
+                _registered_method=True)
+        self.RemovePartner = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/RemovePartner',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.RemovePartnerRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.PartnerStatus.FromString,
                 _registered_method=True)
         self.GetCircuitBreaker = channel.unary_unary(
                 '/intertie.api.regional.v1.PoolService/GetCircuitBreaker',
@@ -295,6 +311,28 @@ class PoolServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AddPartner(self, request, context):
+        """Joins another federation as a region, to lend to it. Repeating the call with the same token
+        continues it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListPartners(self, request, context):
+        """Lists the other federations that the region lends to.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemovePartner(self, request, context):
+        """Starts to leave a partner. ListPartners shows the progress, until the partner is gone.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetCircuitBreaker(self, request, context):
         """Returns whether the circuit breaker has paused the rescheduling of runs on unreachable nodes.
         """
@@ -411,6 +449,21 @@ def add_PoolServiceServicer_to_server(servicer, server):
                     servicer.CancelReclaim,
                     request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CancelReclaimRequest.FromString,
                     response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_lending__pb2.Reclaim.SerializeToString,
+            ),
+            'AddPartner': grpc.unary_unary_rpc_method_handler(
+                    servicer.AddPartner,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.AddPartnerRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.PartnerStatus.SerializeToString,
+            ),
+            'ListPartners': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListPartners,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.ListPartnersRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.ListPartnersResponse.SerializeToString,
+            ),
+            'RemovePartner': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemovePartner,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.RemovePartnerRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.PartnerStatus.SerializeToString,
             ),
             'GetCircuitBreaker': grpc.unary_unary_rpc_method_handler(
                     servicer.GetCircuitBreaker,
@@ -964,6 +1017,87 @@ class PoolService(object):
             '/intertie.api.regional.v1.PoolService/CancelReclaim',
             intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CancelReclaimRequest.SerializeToString,
             intertie_dot_api_dot_regional_dot_v1_dot_lending__pb2.Reclaim.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AddPartner(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.PoolService/AddPartner',
+            intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.AddPartnerRequest.SerializeToString,
+            intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.PartnerStatus.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListPartners(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.PoolService/ListPartners',
+            intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.ListPartnersRequest.SerializeToString,
+            intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.ListPartnersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemovePartner(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.PoolService/RemovePartner',
+            intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.RemovePartnerRequest.SerializeToString,
+            intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.PartnerStatus.FromString,
             options,
             channel_credentials,
             insecure,
