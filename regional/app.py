@@ -295,7 +295,8 @@ class Application(BaseApplication):
         await self._start_gateway(identity, auditing.trail, data)
         self._services.start(commit_loop, identity)
         await self._network.start(self._own_clients)
-        own.start(self._client_deps(own), self._server.is_clock_trusted)
+        client_deps = partial(self._client_deps, commit_loop, data, self._access, auditing.trail)
+        own.start(client_deps(own), self._server.is_clock_trusted)
         self._start_sweepers(commit_loop, data, auditing)
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(config.metrics_port, config.metrics_host)
@@ -508,14 +509,19 @@ class Application(BaseApplication):
             site = make_site(config.region, config.state_dir)
             self._console = ConsoleServer(config.console, site, sessions, server, self._clock)
 
-    def _client_deps(self, membership: Membership) -> ClientDeps:
+    def _client_deps(
+        self,
+        commit_loop: CommitLoop,
+        data: DataPlane,
+        access: TaskAccess,
+        trail: AuditTrail,
+        membership: Membership,
+    ) -> ClientDeps:
         config = self.config
-        commit_loop = self._commit_loop
-        data = self.data
         gateway = self._gateway
         keys = membership.keys
-        assert commit_loop is not None and data is not None and gateway is not None, "not started"
-        assert self._access is not None and self._trail is not None, "not started"
+        grant_keys = membership.federation_keys.grant_keys
+        assert gateway is not None, "gateway is not created"
 
         def hello() -> RegionHello:
             beacon, advertised = self._network.address, gateway.advertised
@@ -538,10 +544,10 @@ class Application(BaseApplication):
             channels=membership.channels,
             clock=self._clock,
             rng=self._rng,
-            on_dial_back=self._access.dial_backs.dial,
-            delete=self._access.deleter.delete,
+            on_dial_back=access.dial_backs.dial,
+            delete=access.deleter.delete,
             on_beacons=self._network.set_beacons,
-            on_bans=audited_ban_handler(self._federation_bans, self._trail, self._clock),
+            on_bans=audited_ban_handler(self._federation_bans, trail, self._clock),
             on_regions_trust=trust_regions,
             on_routes=self._services.set_routes,
             copy=data.copies.serve,

@@ -126,6 +126,7 @@ async def test_invalid_message_ends_only_its_session(
     application = await harness.start()
     problem = await _attach(harness, "eu:node/n1", HELLO, broken)
     assert problem.reason is Reason.INVALID_FIELD
+    assert application.memberships.own.log.publisher is not None
     await harness.agent("n1")
 
 
