@@ -537,9 +537,7 @@ class Application(BaseApplication):
             store=commit_loop.store,
             reader=data.reader,
             payloads=data.loader,
-            assignments=AssignmentVerifier(
-                membership.region, membership.federation_keys.grant_keys
-            ),
+            assignments=AssignmentVerifier(membership.region, grant_keys),
             hello=hello,
             channels=membership.channels,
             clock=self._clock,
