@@ -122,7 +122,11 @@ class Membership:
         """
         commit_loop = deps.commit_loop
         store = LogStore(
-            commit_loop.store, lambda: commit_loop.heads, settings.origin, settings.region
+            commit_loop.store,
+            lambda: commit_loop.heads,
+            settings.origin,
+            settings.region,
+            settings.federation,
         )
         has_log = await store.has_head()
         keys = load_keys(settings.directory / "keys", settings.origin, deps.ids, has_log=has_log)

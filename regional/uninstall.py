@@ -4,7 +4,7 @@ from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.note import Note
 from intertie.billing.metering.records import parse_record
 from regional.config import Config
-from regional.domain.rows import PENDING, RUN, SHARD
+from regional.domain.rows import PENDING, RUN, SHARD, federation_of_pending
 from regional.metering.store import LogStore
 from serverlib.store.open import open_store
 
@@ -17,7 +17,9 @@ async def count_unsent(config: Config) -> int:
     """
     store = open_store(config.store_url)
     try:
-        count = sum([1 for kind in (RUN, PENDING) async for _ in store.scan(SHARD, kind)])
+        count = sum([1 async for _ in store.scan(SHARD, RUN)])
+        pending = store.scan(SHARD, PENDING)
+        count += sum([1 async for row in pending if not federation_of_pending(row.key)])
         if config.federation.endpoints:
             log = LogStore(store, dict, config.origin, config.region)
             note = await log.cosigned()

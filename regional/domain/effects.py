@@ -16,7 +16,7 @@ from intertie.model.federation_session import FromRegion
 from intertie.model.health import HealthState
 from intertie.model.partners import OWN_FEDERATION
 from regional.domain.events import OperatorRequest
-from regional.domain.rows import PENDING, REQUESTS, SHARD
+from regional.domain.rows import PENDING, REQUESTS, SHARD, pending_key
 from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Site
 from serverlib.runtime.effects import CheckOwnership, Durable, Fail, Reply, Reserve, Write
@@ -148,7 +148,8 @@ class EffectBuffer:
         assert federation or body["region"] == self._site.region, (
             "a region meters only its own usage"
         )
-        self.emit(Write(SHARD, PENDING, body["rid"], records.pending_bytes(body)))
+        key = pending_key(body["rid"], federation)
+        self.emit(Write(SHARD, PENDING, key, records.pending_bytes(body)))
         self._usage_count += 1
 
     def reply(self, request: OperatorRequest, value: object, *, result: str) -> None:

@@ -17,6 +17,8 @@ GRANT = "grant"
 """The signed grant of a run. A restored federation may need it back."""
 PENDING = "pending"
 """A usage record that the sequencer has not yet appended to the metering log."""
+PARTNERS_PENDING = "~"
+"""Starts the keys of partners' pending records. It sorts after every record ID."""
 UNFENCED = "unfenced"
 """An abandoned placement whose processes may still be alive."""
 
@@ -77,3 +79,15 @@ def federation_key(federation: str) -> str:
 def federation_of_key(key: str) -> str:
     """Return the federation in a key that `federation_key` has made."""
     return key.partition(".")[2]
+
+
+def pending_key(rid: str, federation: str) -> str:
+    """Return the key of a pending record. The keys of one federation are adjacent."""
+    return f"{PARTNERS_PENDING}{federation}/{rid}" if federation else rid
+
+
+def federation_of_pending(key: str) -> str:
+    """Return the federation in a key that `pending_key` has made."""
+    if not key.startswith(PARTNERS_PENDING):
+        return ""
+    return key.removeprefix(PARTNERS_PENDING).partition("/")[0]

@@ -109,6 +109,11 @@ class MembershipLog:
             await self.publisher.stop()
         await self._sequencer.stop()
 
+    async def discard(self) -> None:
+        """Stop, and delete a partner's log with the usage that it has not received. Idempotent."""
+        await self.stop()
+        await self.store.erase()
+
     def wake(self) -> None:
         """Signal that there is pending usage."""
         self._sequencer.wake()
@@ -125,15 +130,21 @@ class MembershipLog:
         return await prune_log(self.store, self.publisher, deps.clock, deps.config.retention)
 
     def _on_append(self, state: LogState) -> None:
-        self._deps.metrics.gauge(LOG_SIZE, "sequenced").set(state.size)
+        self._export_size("sequenced", state.size)
         if self.publisher is not None:
             self.publisher.on_append(state)
 
     def _on_cosigned(self, size: int) -> None:
-        self._deps.metrics.gauge(LOG_SIZE, "cosigned").set(size)
+        self._export_size("cosigned", size)
+
+    def _export_size(self, stage: str, size: int) -> None:
+        if not self.store.federation:  # Partners have metrics of their own.
+            self._deps.metrics.gauge(LOG_SIZE, stage).set(size)
 
     def _on_fork(self) -> None:
-        self._alarm("log_fork")
+        # An alarm makes the region unhealthy, and any partner could raise this one at will.
+        if not self.store.federation:
+            self._alarm("log_fork")
         self._sequencer.stop_after_fork()
         self._on_ready()
 

@@ -116,13 +116,21 @@ class Publisher:
                 if isinstance(exc, IntertieError) and exc.reason is Reason.LOG_FORK:
                     self._alarm(exc)
                     return
-                _log.warning("could not publish the metering log; retrying", error=str(exc))
+                _log.warning(
+                    "could not publish the metering log; retrying",
+                    partner=self._log.federation,
+                    error=str(exc),
+                )
             self._grown.set()  # Retry the unpublished state.
             await backoff.wait()
 
     def _alarm(self, exc: IntertieError) -> None:
         self.is_forked = True
-        _log.error("ALARM: metering log fork; signing has stopped", error=str(exc))
+        _log.error(
+            "ALARM: metering log fork; signing has stopped",
+            partner=self._log.federation,
+            error=str(exc),
+        )
         self._on_fork()
 
     # --- handshake -------------------------------------------------------------------------------

@@ -130,7 +130,8 @@ class WitnessClient:
         """Yield this log's entries [start, end) from the mirror, in pages.
 
         Raises:
-            IntertieError: LOG_FORK if the mirror skips an entry; UNREACHABLE if it ends early.
+            IntertieError: LOG_FORK if the mirror skips or adds an entry; UNREACHABLE if it ends
+                early.
         """
         call = self._stub().PullEntries(
             pb.PullEntriesRequest(origin=self._origin, start=start, end=end),
@@ -143,6 +144,8 @@ class WitnessClient:
                 if response.start != at or not response.entries:
                     raise _mismatch_error(self._origin, f"the mirror has no entry {at}")
                 at += len(response.entries)
+                if at > end:
+                    raise _mismatch_error(self._origin, f"the mirror sent entries beyond {end}")
                 yield list(response.entries)
         except grpc.aio.AioRpcError as failure:
             raise error_from_rpc(failure) from failure

@@ -14,6 +14,7 @@ from intertie.base.values import changed
 from intertie.billing.metering.record_ids import parse_rid
 from intertie.model.meters import METERS
 from intertie.model.names import TaskName
+from intertie.model.partners import OWN_FEDERATION, federation_of, qualified_project
 from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.token import Token
 from regional.domain.runs import lifecycle
@@ -50,10 +51,18 @@ class LoggedRun:
 
 
 class LogReplay:
-    """Accumulates the records that the backup lacks. Add them in log order."""
+    """Accumulates the records that the backup lacks. Add them in log order.
 
-    def __init__(self, runs: Iterable[RegionRank]) -> None:
-        self._backup = {run.key: run for run in runs if run.is_live}
+    Args:
+        runs: The runs in the backup.
+        federation: The federation whose log it is. The runs of other federations are ignored.
+    """
+
+    def __init__(self, runs: Iterable[RegionRank], federation: str = OWN_FEDERATION) -> None:
+        self._federation = federation
+        self._backup = {
+            run.key: run for run in runs if run.is_live and federation_of(run.project) == federation
+        }
         self._logged = {key: LoggedRun(*_position(run)) for key, run in self._backup.items()}
         self._counted: dict[str, set[tuple[Token, int]]] = {}
         self._ended: deque[str] = deque()
@@ -65,7 +74,7 @@ class LogReplay:
         if record["kind"] not in ("run_end", "placement", "usage"):
             return
         token = Token.parse(record["run"])
-        task = TaskName(record["project"], record["task"])
+        task = TaskName(qualified_project(record["project"], self._federation), record["task"])
         key = key_of(str(task), token.epoch, record["rank"])
         logged = self._logged.setdefault(key, LoggedRun(Token(token.epoch, 0), 0))
         match record["kind"]:

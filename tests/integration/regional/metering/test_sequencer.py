@@ -12,9 +12,11 @@ from intertie.billing.metering.intervals import RunTime
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.records import Body, MeteredRunKey, Span
 from intertie.billing.metering.sequence import LogState
+from intertie.model.meters import DEVICE_METER
 from intertie.model.shards import METERING_LOG_SHARD
 from intertie.model.states import Outcome, Party
-from regional.domain.rows import PENDING, SHARD
+from regional.domain.rows import PENDING, SHARD, pending_key
+from regional.metering.lent import read_lent
 from regional.metering.sequencer import Sequencer
 from regional.metering.store import REJECTED, LogStore
 from serverlib.store.open import open_store
@@ -28,9 +30,9 @@ ORIGIN = "intertie.example/region/eu/metering"
 class Log:
     """A sequencer on a store with fault injection."""
 
-    def __init__(self, store: FaultyStore, heads: dict[int, ShardHead]) -> None:
+    def __init__(self, store: FaultyStore, heads: dict[int, ShardHead], partner: str = "") -> None:
         self.store, self.heads = store, heads
-        self.log = LogStore(store, lambda: self.heads, ORIGIN, "eu")
+        self.log = LogStore(store, lambda: self.heads, ORIGIN, "eu", partner)
         self.states: list[LogState] = []
         self.alarms: list[str] = []
         self.sequencer = Sequencer(
@@ -45,7 +47,10 @@ class Log:
         )
 
     async def add_pending(self, *bodies: Body) -> None:
-        puts = [Put(PENDING, body["rid"], records.pending_bytes(body)) for body in bodies]
+        puts = [
+            Put(PENDING, pending_key(body["rid"], self.log.federation), records.pending_bytes(body))
+            for body in bodies
+        ]
         await self.store.commit([ShardCommit(SHARD, self.heads[SHARD].epoch, 0, puts)])
 
     async def leaves(self) -> list[bytes]:
@@ -71,7 +76,9 @@ async def log(tmp_path: Path) -> AsyncIterator[Log]:
     await store.close()
 
 
-def _usage(task: int, interval: int = 1, quantity: int = 5) -> Body:
+def _usage(
+    task: int, interval: int = 1, quantity: int = 5, meter: str = "cpu.held_core_ms"
+) -> Body:
     key = MeteredRunKey(
         region="eu",
         project="vision",
@@ -86,7 +93,8 @@ def _usage(task: int, interval: int = 1, quantity: int = 5) -> Body:
     return records.usage(
         key,
         Span(1_000, 2_000, 1_000),
-        meter="cpu.held_core_ms",
+        meter=meter,
+        model="H100" if meter == DEVICE_METER else "",
         interval=interval,
         quantity=quantity,
     )
@@ -197,3 +205,57 @@ async def test_cancellation_during_a_wakeup_is_not_lost(log: Log) -> None:
     resting.cancel()
     await asyncio.wait([resting])
     assert resting.cancelled()
+
+
+async def _start_partner(log: Log, partner: str, *bodies: Body) -> Log:
+    """Start a log with the origin and the region ID of the own one."""
+    other = Log(log.store, log.heads, partner)
+    await other.add_pending(*bodies)
+    other.sequencer.start()
+    await other.drained(len(bodies))
+    await other.sequencer.stop()
+    return other
+
+
+async def test_logs_with_equal_names_and_record_ids_share_nothing(log: Log) -> None:
+    waiting = Log(log.store, log.heads, "east")
+    await waiting.add_pending(*(_usage(n, quantity=1) for n in range(60)))
+    other = await _start_partner(log, "east-2", _usage(0, quantity=2), _usage(1, quantity=2))
+    await log.add_pending(_usage(0, quantity=3))
+    log.sequencer.start()
+    await log.drained(1)
+
+    assert [records.parse_record(leaf)["quantity"] for leaf in await log.leaves()] == [3]
+    assert [records.parse_record(leaf)["quantity"] for leaf in await other.leaves()] == [2, 2]
+    assert len(await waiting.log.pending(100)) == 60
+    assert not await waiting.log.has_head()
+    assert not await log.log.is_taken(_usage(1)["rid"])
+    assert await other.log.prune(2, before_ms=1 << 60, claims_before_ms=1 << 60) == 2
+    assert len(await log.leaves()) == 1
+    assert await log.log.is_taken(_usage(0)["rid"])
+    assert log.alarms == other.alarms == []
+
+
+async def test_erased_log_starts_clean_and_its_lent_time_stays(log: Log) -> None:
+    async def lent() -> dict[str, int]:
+        return await read_lent(log.store, "1970-01-01", "1970-01-02")
+
+    first = _usage(0, quantity=100, meter=DEVICE_METER)
+    west = await _start_partner(log, "west", first)
+    east = await _start_partner(log, "east", first, _usage(1))
+    await east.log.prune(2, before_ms=1 << 60, claims_before_ms=0)
+    await east.add_pending(_usage(2, quantity=20, meter=DEVICE_METER))
+    await log.add_pending(first)
+    assert await lent() == {"east": 120, "west": 100}
+
+    await east.add_pending(first)  # After a restore, a record can be both logged and pending.
+    await east.log.erase()
+    assert await lent() == {"east": 120, "west": 100}
+    assert not await east.log.has_head()
+    assert len(await west.leaves()) == len(await log.log.pending(9)) == 1
+
+    again = await _start_partner(log, "east", first)
+    assert records.parse_record((await again.leaves())[0])["seq"] == 0
+    assert await lent() == {"east": 220, "west": 100}
+    assert await read_lent(log.store, "1969-12-01", "1970-01-01") == {}
+    assert await read_lent(log.store, "1970-01-02", "1970-02-01") == {}
