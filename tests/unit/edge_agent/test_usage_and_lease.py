@@ -19,7 +19,7 @@ from edge_agent.domain.events import (
 from edge_agent.domain.lease import Lease, LeaseMargin
 from intertie.billing.metering.intervals import INTERVAL_MS
 from intertie.errors import IntertieError, Reason
-from intertie.model.agent_session import AckUsage, AgentLease, StartRun, UsageSample
+from intertie.model.agent_session import AckUsage, AgentLease, PartnerLease, StartRun, UsageSample
 from intertie.model.evidence import Evidence
 from tests.support.edge_agent import CoreHarness, key_of
 
@@ -261,3 +261,24 @@ def test_rank_that_fails_just_before_its_stop_signal_reports_the_lease(
     agent.report_exit(process, exit_code=1)
     agent.handle(Collected(key=key_of(command)))
     assert (Evidence.DEADLINE in agent.end(command).evidence) == is_expiry
+
+
+def test_run_of_a_partner_follows_only_that_partners_lease(agent: CoreHarness) -> None:
+    own = agent.start(is_move=True, lease_ms=0)
+    guest = agent.start(task=own.task.replace("/tasks/", ".east/tasks/"), is_move=True, lease_ms=0)
+
+    def renew(seq: int, own_ms: int, partner_ms: int) -> list[object]:
+        agent.clock.advance(0.1)
+        agent.handle(HeartbeatSent(seq=seq, sent_ns=agent.clock.now().boot_ns))
+        partner = PartnerLease(partner="east", lease_ms=partner_ms)
+        return agent.receive(AgentLease(seq=seq, lease_ms=own_ms, partners=(partner,)))
+
+    def started(effects: list[object]) -> list[str]:
+        return [e.key.task for e in effects if isinstance(e, StartProcess)]
+
+    assert started(renew(1, 6_000, 0)) == [own.task]
+    assert started(renew(2, 0, 6_000)) == [guest.task]
+    guest_deadline_ns = agent.clock.now().boot_ns + 3_000 * MS
+    extensions = [e for e in renew(3, 6_000, 0) if isinstance(e, ExtendDeadline)]
+    deadlines = {task: e.deadline_ns for e in extensions for task, _ in e.runs}
+    assert deadlines == {own.task: guest_deadline_ns + 100 * MS, guest.task: guest_deadline_ns}

@@ -1,0 +1,170 @@
+"""A region lends to a partner with equal names, whose runs are guests under their own lease."""
+
+from typing import Any
+
+import pytest
+
+from intertie.base.values import changed
+from intertie.model.agent_session import AgentLease, Heartbeat, StartRun, StopRun
+from intertie.model.federation_session import (
+    AssignAck,
+    InventoryRequest,
+    LeaseGrant,
+    Offer,
+    OfferRequest,
+    RunInventory,
+)
+from intertie.model.lending import Lending
+from intertie.model.partners import Partner
+from intertie.model.pool import Summary
+from intertie.model.queueing import QueueInfo
+from intertie.model.spec import DataItem, Priority, TaskSpec
+from intertie.model.states import Outcome
+from intertie.model.validate import resource_requests
+from intertie.rules.residency.cache_keys import cache_keys
+from regional.domain.effects import CloseFederationSession
+from regional.domain.events import (
+    AddPartner,
+    FederationConnected,
+    FederationMessage,
+    LeavePartner,
+    RemovePartner,
+    RenewalSent,
+    SetLending,
+)
+from serverlib.runtime.effects import Fail, Tick
+from tests.support.regional import CAPABILITY, Region, move_spec, present, sent, task_name
+
+PARTNER_SESSION = 900
+OWN_TASK = task_name(1)
+PARTNER_TASK = OWN_TASK.replace("/vision/", "/vision.east/")
+REQUEST: dict[str, Any] = {"correlation_id": 1, "request_id": "r", "request_digest": "d"}
+
+
+@pytest.fixture
+def lender(connected: Region) -> Region:
+    """A region that is `eu` in its own federation, and `west` in its partner `east`."""
+    connected.handle(AddPartner(partner=Partner(name="east", region="west"), **REQUEST))
+    _connect_partner(connected)
+    return connected
+
+
+def _connect_partner(region: Region) -> list[object]:
+    event = FederationConnected(session_id=PARTNER_SESSION, replica="fed-1", federation="east")
+    return region.handle(event) + _renew_partner(region)
+
+
+def _renew_partner(region: Region) -> list[object]:
+    region.handle(RenewalSent(seq=1, sent_ns=region.now_ns, federation="east"))
+    return _from_partner(region, LeaseGrant(seq=1, lease_ms=20_000, weights={"vision.east": 9}))
+
+
+def _from_partner(region: Region, message: Any) -> list[object]:
+    return region.handle(FederationMessage(session_id=PARTNER_SESSION, message=message))
+
+
+def _assign(region: Region, spec: TaskSpec, **changes: Any) -> list[object]:
+    own_session = region.session_id
+    region.session_id = PARTNER_SESSION
+    _, out = region.assign(spec, PARTNER_TASK, **changes)
+    region.session_id = own_session
+    return out
+
+
+def _summaries(region: Region) -> dict[str, Summary]:
+    """Return the next summary for each federation, by the region's ID there."""
+    region.advance_ms(2_000)
+    effects = region.core.handle(Tick(), region.now)
+    return {summary.region: summary for summary in sent(effects, Summary)}
+
+
+def test_each_federation_hears_only_of_its_own_runs(lender: Region, spec: TaskSpec) -> None:
+    lender.assign(spec, OWN_TASK)
+    (start,) = sent(_assign(lender, spec), StartRun)
+    assert start.execution.env["INTERTIE_TASK"] == OWN_TASK, "the task sees its own name"
+    (own,) = sent(lender.from_federation(InventoryRequest(id=1)), RunInventory)
+    (partner,) = sent(_from_partner(lender, InventoryRequest(id=1)), RunInventory)
+    assert [entry.task for entry in own.entries] == [OWN_TASK]
+    assert [entry.task for entry in partner.entries] == [PARTNER_TASK]
+    assert lender.run(OWN_TASK).ord != lender.run(PARTNER_TASK).ord
+
+
+def test_silent_partner_loses_only_its_own_lease(lender: Region) -> None:
+    for _ in range(6):
+        lender.advance_ms(4_000)
+        lender.renew()
+        (lease,) = sent(lender.heartbeat(), AgentLease)
+    assert lease.lease_ms == 6_000
+    assert [(each.partner, each.lease_ms) for each in lease.partners] == [("east", 0)]
+    assert not sent(_assign(lender, move_spec()), StartRun)
+    assert sent(_renew_partner(lender), StartRun)
+
+
+def test_partner_cannot_claim_a_home_or_a_better_place(lender: Region, spec: TaskSpec) -> None:
+    (ack,) = sent(_assign(lender, spec, at_home=True), AssignAck)
+    assert ack.reason == "NOT_LENT"
+    _assign(lender, spec, queue=QueueInfo(weight=100, priority=Priority.GUARANTEED))
+    queue = lender.run(PARTNER_TASK).request.queue
+    assert (queue.weight, queue.priority) == (1, Priority.NORMAL)
+
+
+def test_partner_must_accept_reclaims_and_gets_no_volume(lender: Region, spec: TaskSpec) -> None:
+    policy = Lending(projects=("vision",), home_projects=("vision",))
+    lender.handle(SetLending(policy=policy, revision=-1, **REQUEST))
+    with_volume = changed(spec, data=(DataItem(name="d", uri="volume:home"),))
+    (volume,) = sent(_assign(lender, with_volume, reclaimable=True), AssignAck)
+    (silent,) = sent(_assign(lender, spec), AssignAck)
+    (accepted,) = sent(_assign(lender, spec, reclaimable=True), AssignAck)
+    assert "volumes" in volume.message
+    assert "takes machines back" in silent.message
+    assert accepted.accepted
+
+
+def test_summary_names_nothing_of_another_federation(lender: Region, spec: TaskSpec) -> None:
+    policy = Lending(projects=("secret", "vision.east"), home_projects=("secret",))
+    lender.handle(SetLending(policy=policy, revision=-1, **REQUEST))
+    spec = changed(spec, run=changed(spec.run, image="example.org/train"))
+    keys = {name: cache_keys(spec, name)["run.image"] for name in ("secret", "vision.east")}
+    heartbeat = Heartbeat(seq=99, has_cached=True, cached=dict.fromkeys(keys.values(), 1))
+    lender.from_node("n1", heartbeat)
+    summaries = _summaries(lender)
+    assert "secret" not in repr(summaries["west"])
+    assert "east" not in repr(summaries["eu"])
+    assert present(summaries["west"].lending).reclaims_for_home
+    assert set(summaries["west"].cached) == {cache_keys(spec, "vision")["run.image"]}
+    assert set(summaries["eu"].cached) == {keys["secret"]}
+
+
+def test_older_agent_gets_no_run_of_a_partner(lender: Region, spec: TaskSpec) -> None:
+    lender.attach("n1", capability=changed(CAPABILITY, features=()))
+    request = OfferRequest(
+        id="o",
+        resource_requests=tuple(resource_requests(spec)),
+        count=1,
+        hold_ms=0,
+        queue=QueueInfo(project="vision.east"),
+    )
+    assert not sent(_from_partner(lender, request), Offer)[0].units
+    assert not _summaries(lender)["west"].classes
+    assert not sent(_assign(lender, spec), StartRun)
+    assert not sent(lender.heartbeat(), AgentLease)[0].partners
+
+
+def test_leaving_stops_only_the_partners_runs(lender: Region, spec: TaskSpec) -> None:
+    lender.assign(spec, OWN_TASK)
+    (start,) = sent(_assign(lender, spec), StartRun)
+    lender.report_running("n1", start)
+    (stop,) = sent(lender.handle(LeavePartner(name="east", **REQUEST)), StopRun)
+    assert (stop.task, stop.outcome, stop.notice_ms) == (PARTNER_TASK, Outcome.RECLAIMED, 60_000)
+    assert {name: each.accepting for name, each in _summaries(lender).items()} == {
+        "eu": True,
+        "west": False,
+    }
+    remove = RemovePartner(name="east", **REQUEST)
+    assert any(isinstance(effect, Fail) for effect in lender.handle(remove))
+    lender.report_ended("n1", start)
+    assert any(isinstance(effect, CloseFederationSession) for effect in lender.handle(remove))
+    assert [run.task for run in lender.live()] == [OWN_TASK]
+    lender.restart()
+    lender.handle(Tick())
+    assert isinstance(_connect_partner(lender)[0], CloseFederationSession)
