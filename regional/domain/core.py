@@ -327,7 +327,8 @@ class RegionCore:
             sessions,
             restore,
             self._in_doubt,
-            on_node_in_use=removal.clear_after_restore,
+            removal,
+            self.timing.partner_resync_ms,
             recheck_nodes=self.monitor.recheck,
         )
 
@@ -354,7 +355,9 @@ class RegionCore:
             self._stops,
             self._preparations,
         )
-        self._partnerships = Partnerships(effects, runs, sessions, residency, lender)
+        self._partnerships = Partnerships(
+            effects, runs, sessions, residency, lender, self._restorer
+        )
         self._operator = RunRequests(site.region, effects, runs, controller.stop, pool)
         running = RunningJobs(site.queue)
         applier = PlanApplier(site, effects, runs, pool, residency, controller, lender, sessions)
@@ -441,6 +444,7 @@ class RegionCore:
             self._budgets.deadline,
             self._imports.deadline,
             self.breaker.deadline,
+            self._restorer.deadline,
             self._in_doubt.deadline,
             self._unschedulable.deadline,
             self._scheduling.deadline,
@@ -629,7 +633,7 @@ class RegionCore:
             case InventoryRequest():
                 session.send_inventory(message.id)
             case ResyncDone():
-                self._restorer.on_resync_done()
+                self._restorer.on_resync_done(session.federation)
             case (
                 FederationHello()
                 | Assign()
@@ -732,9 +736,10 @@ class RegionCore:
     def _on_tick(self) -> None:
         self.breaker.tick()
         self.sessions.tick()
+        self._restorer.tick()
         self._in_doubt.tick()
         self.monitor.tick()
-        if not self.restore.in_progress:
+        if not self.restore.is_waiting:
             self._pilots.tick()
         self.lender.tick()
         self._stops.tick()
@@ -744,7 +749,7 @@ class RegionCore:
         self._imports.tick()
         for run, action in self._budgets.due(self.runs.by_key, self.now):
             self._enforce_limit(run, action)
-        self._unschedulable.tick(is_restoring=self.restore.in_progress)
+        self._unschedulable.tick()
         self._scheduling.tick()
         self.pilot_controller.tick()
         self.queue_reporter.tick()
@@ -778,8 +783,10 @@ class RegionCore:
                 self.sessions.get(federation_of_key(row.key)).load(value)
             case Partner():
                 self._partnerships.load(value)
-            case RestoreMarker() | AwaitedNode():
-                self.restore.load(value)
+            case RestoreMarker():
+                self._restorer.load(federation_of_key(row.key), value)
+            case AwaitedNode():
+                self.restore.awaited_nodes.add(value.node)
             case Lending() | Reclaim() | Quantity():
                 self.lender.load(value)
             case ProjectUsage():

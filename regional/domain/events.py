@@ -103,14 +103,18 @@ class SchedulerStopping(Value, frozen=True, kw_only=True):
 
 
 class RestoreDetected(Value, frozen=True, kw_only=True):
-    """The store was restored from a backup. `size` is as in `RestoreMarker`."""
+    """The store was restored from a backup. `size` is as in the federation's `RestoreMarker`.
+
+    A size of -1 for the own federation reports the restore itself, so it also marks all partners.
+    """
 
     correlation_id: int
     size: int
+    federation: str = OWN_FEDERATION
 
 
 class LogReplayed(Value, frozen=True, kw_only=True):
-    """The metering log was fetched and replayed after a restore.
+    """The metering log of a federation was fetched and replayed after a restore.
 
     `known_runs` are in the backup and `unknown_runs` are not. Both are keyed by run key.
     `metered_until_ms` is the end of the last usage interval on each node, in UTC.
@@ -120,6 +124,7 @@ class LogReplayed(Value, frozen=True, kw_only=True):
     known_runs: Mapping[str, LoggedRun]
     unknown_runs: Mapping[str, LoggedRun] = field(default_factory=dict)
     metered_until_ms: Mapping[str, int] = field(default_factory=dict)
+    federation: str = OWN_FEDERATION
 
 
 class NoFederation(Value, frozen=True, kw_only=True):

@@ -59,7 +59,7 @@ HIGH_WATER = "high_water"
 LEADER = "leader"
 """The newest federation leader that the region has seen."""
 RESTORED = "restored"
-"""Present while the region reconciles a restored store (`RestoreMarker`)."""
+"""Present for each federation that has not resynced since a restore (`RestoreMarker`)."""
 AWAITED = "awaited"
 """A node that has not reported its runs since the restore."""
 

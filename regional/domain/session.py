@@ -105,7 +105,7 @@ class FederationSession:
     @property
     def awaits_resync(self) -> bool:
         """Whether the federation may still resend runs that were lost in a restore."""
-        return self.restore.in_progress
+        return self.restore.is_restoring(self.federation)
 
     # --- connection ------------------------------------------------------------------------------
 
@@ -315,11 +315,12 @@ class FederationSession:
 
     def send_inventory(self, request_id: int) -> None:
         """List all guest runs for the federation, in pages."""
-        if self.restore.in_progress and not self.restore.is_replayed:
+        restored = self.restore.is_replayed(self.federation)
+        if self.awaits_resync and not restored:
             # The federation would abandon the missing runs while they still run under our leases.
             return
         entries = [inventory_entry(self.runs.ranks(run)) for run in self._guest_runs()]
-        size, restored = _INVENTORY_PAGE_SIZE, self.restore.is_replayed
+        size = _INVENTORY_PAGE_SIZE
         for start in range(0, max(1, len(entries)), size):
             page, last = tuple(entries[start : start + size]), start + size >= len(entries)
             self.send(RunInventory(id=request_id, entries=page, last=last, restored=restored))

@@ -44,7 +44,7 @@ class LogReplayer:
     @property
     def is_pending(self) -> bool:
         """Whether the store was restored and the log has not been replayed yet."""
-        copy = self._core().restore.marker
+        copy = self._core().restore.markers.get(self._log.federation)
         return copy is not None and not copy.is_replayed
 
     async def start(self, *, is_standalone: bool) -> None:
@@ -62,7 +62,9 @@ class LogReplayer:
     async def on_behind(self, size: int) -> None:
         """Commit that the log has only `size` records. Call this before recovering the rest."""
         await self._commit_loop.call(
-            lambda correlation_id: RestoreDetected(correlation_id=correlation_id, size=size)
+            lambda correlation_id: RestoreDetected(
+                correlation_id=correlation_id, size=size, federation=self._log.federation
+            )
         )
 
     async def on_ready(self) -> None:
@@ -76,6 +78,7 @@ class LogReplayer:
                     known_runs=since,
                     unknown_runs=others,
                     metered_until_ms=replay.metered_until_ms,
+                    federation=self._log.federation,
                 )
             )
         self._finish()
@@ -86,7 +89,7 @@ class LogReplayer:
 
     async def _read(self) -> LogReplay:
         core = self._core()
-        copy = core.restore.marker
+        copy = core.restore.markers.get(self._log.federation)
         assert copy is not None, "the store was not restored"
         replay = LogReplay(core.runs.values(), self._log.federation)
         if copy.size < 0:

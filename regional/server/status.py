@@ -7,8 +7,10 @@ from typing import NamedTuple, Protocol
 
 from intertie.api.federation.v1.status_service_pb2_grpc import add_StatusServiceServicer_to_server
 from intertie.base.interfaces import NS_PER_MS, Clock, Now
+from intertie.base.values import changed
 from intertie.model.condition import Condition
 from intertie.model.inputs import VOLUME
+from intertie.model.partners import OWN_FEDERATION
 from intertie.model.pool_overview import (
     PoolOverview,
 )
@@ -18,7 +20,7 @@ from regional.config import Config
 from regional.domain.core import RegionCore
 from regional.domain.nodes.classes import classes_for_summary
 from regional.domain.nodes.pool import SIMULATION_REFUSED, PoolNode
-from regional.domain.restore.status import RestoreMarker
+from regional.domain.restore.status import RestoreMarker, RestoreStatus
 from serverlib.blobs.data_server.process import DataServer
 from serverlib.blobs.scrub import Scrubber
 from serverlib.blobs.space import StoreSpace
@@ -94,8 +96,8 @@ def add_status(
         return [*_sessions(id_, state.sessions), *_log(id_, state.publisher)]
 
     async def restored(_: Now) -> Iterable[Condition]:
-        condition = _restored(id_, core().restore.marker, sorted(core().restore.awaited_nodes))
-        return [condition] if federation_state().sessions else []
+        conditions = _restored(id_, core().restore)
+        return conditions if federation_state().sessions else []
 
     async def nodes(now: Now) -> Iterable[Condition]:
         all_nodes = sorted(core().pool.nodes.values(), key=lambda node: node.id)
@@ -158,11 +160,13 @@ async def _data_server(id_: str, server: DataServer, _: Now) -> Iterable[Conditi
     return [condition] if server.problem else []
 
 
-def _restored(id_: str, copy: RestoreMarker | None, nodes: Sequence[str]) -> Condition:
-    awaited = "the federation" if copy is not None and copy.is_replayed else "the metering log"
-    if copy is None:
-        awaited = ", ".join(nodes[:_MAX_LISTED]) + (" and more" if nodes[_MAX_LISTED:] else "")
-    return Condition(
+def _restored(id_: str, restore: RestoreStatus) -> list[Condition]:
+    """Return one condition for the region, and one for each partner that has not resynced."""
+    nodes = sorted(restore.awaited_nodes)
+    awaited = ", ".join(nodes[:_MAX_LISTED]) + (" and more" if nodes[_MAX_LISTED:] else "")
+    if (own := restore.markers.get(OWN_FEDERATION)) is not None:
+        awaited = "the federation" if own.is_replayed else "the metering log"
+    region = Condition(
         subject=id_,
         name="runs",
         need="the state of every run is known",
@@ -170,6 +174,18 @@ def _restored(id_: str, copy: RestoreMarker | None, nodes: Sequence[str]) -> Con
         passed=not awaited,
         runbook="A restored region",
     )
+    partners = (
+        changed(region, name=f"runs of {name}", have=_late_partner(name, marker), passed=False)
+        for name, marker in sorted(restore.markers.items())
+        if name != OWN_FEDERATION
+    )
+    return [region, *partners]
+
+
+def _late_partner(name: str, marker: RestoreMarker) -> str:
+    if marker.is_overdue:
+        return f"restored from a backup; {name} has not resynced, so its newer guests were stopped"
+    return f"restored from a backup; the guests of {name} wait for it to resync"
 
 
 def _provider(provider: ProviderStatus) -> Condition:

@@ -15,6 +15,7 @@ from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import AddPartner, LeavePartner, RemovePartner
 from regional.domain.federations import FederationSessions
+from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.rows import PARTNER, SHARD
 from regional.domain.runs.store import RunStore
 from serverlib.runtime.effects import Erase, Write
@@ -29,6 +30,7 @@ class Partnerships:
     sessions: FederationSessions
     residency: ResidencyPolicy
     lender: Lender
+    restorer: RestoreReconciler
 
     def load(self, partner: Partner) -> None:
         """Load a stored partner."""
@@ -52,6 +54,7 @@ class Partnerships:
         partner = changed(partner, is_leaving=True)
         self._save(partner)
         self.lender.stop_runs(lambda run: run.federation == partner.name, LEAVING)
+        self.restorer.stop_waiting(partner.name)
         self.sessions.send_summary_soon()
         self.effects.reply(request, partner, result=partner.name)
 
@@ -68,6 +71,7 @@ class Partnerships:
         for run in runs:
             if not run.rank:
                 self.runs.close(run)
+        self.restorer.finish(partner.name)
         self.sessions.remove(partner.name)
         self.residency.remove(partner.name)
         del self.sessions.partners[partner.name]

@@ -92,7 +92,9 @@ class RunChanges:
 
     def _can_decide(self, live: Sequence[RegionRank]) -> bool:
         """Reservations are not stored, so they are unknown until the nodes have reconnected."""
-        if not live or self.loop.restore.in_progress or any(rank.stop for rank in live):
+        if not live or any(rank.stop for rank in live):
+            return False
+        if self.loop.restore.is_restoring(live[0].federation):
             return False
         if self.loop.queue and not self.loop.cluster_state().may_preempt:
             return False

@@ -97,9 +97,10 @@ class NodeMonitor:
             return
         self.deadline = None
         for node_id in sorted(self.pool.unreachable):
-            if now_ns >= self.leases.expiry_ns(node_id) and not self.restore.in_progress:
+            if now_ns >= self.leases.expiry_ns(node_id):
                 for run in [run for run in self.pool.runs_on(node_id) if moves_at_expiry(run)]:
-                    if now_ns < self.leases.run_expiry_ns(node_id, run):
+                    is_restoring = self.restore.is_restoring(run.federation)
+                    if is_restoring or now_ns < self.leases.run_expiry_ns(node_id, run):
                         continue
                     if not self.may_move():
                         break
@@ -134,7 +135,8 @@ class NodeMonitor:
         for run in self.pool.runs_on(node_id):
             if run.wait is None:
                 # The open interval of a backup may already be in the log.
-                after = run if self.restore.in_progress else run.with_usage_closed()
+                is_restoring = self.restore.is_restoring(run.federation)
+                after = run if is_restoring else run.with_usage_closed()
                 self.controller.update(run, transition(after, run.state, wait=self._wait(run)))
         if (node := self.pool.nodes.get(node_id)) is not None:
             node.unknown = True

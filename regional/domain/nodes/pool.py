@@ -148,8 +148,8 @@ class PoolNode:
     is_simulation_refused: bool = False
     """Whether it has simulated devices, which the federation does not allow."""
     reliability: NodeReliability = RELIABLE
-    has_unknown_runs: bool = False
-    """Whether it reported runs that the restored store does not have."""
+    unknown_runs: set[tuple[str, Token]] = field(default_factory=set)
+    """Task and token of the live runs that it reported, and that a restored store does not have."""
     orphans: set[tuple[str, Token]] = field(default_factory=set)
     """Task and token of such runs that are still alive although the restore did not adopt them."""
     hardware: Hardware = field(init=False)
@@ -173,7 +173,7 @@ class PoolNode:
             return False
         if self.telemetry.disk_problem is not None:
             return False
-        return not (self.pending_ends or self.quarantined or self.has_unknown_runs or self.orphans)
+        return not (self.pending_ends or self.quarantined or self.unknown_runs or self.orphans)
 
     @property
     def reachability(self) -> Reachability:
@@ -452,7 +452,7 @@ class NodePool:
             pilot = self.pilots.get(run.node)
             if pilot is not None and not (pilot.is_sandboxed or pilot.project):
                 self.save_pilot(changed(pilot, project=run.project))
-        elif before.holds_only_disk != run.holds_only_disk:
+        elif before.holds_only_disk != run.holds_only_disk or run.placement.is_end_deferred:
             self._count(before, -1)
             self._count(run, 1)
             self.mark_metered(run.node, run.billing.metered_until_ms)

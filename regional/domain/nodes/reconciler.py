@@ -1,5 +1,6 @@
 """Reconcile the runs that a node reports with the runs that the region placed on it."""
 
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from intertie.base.values import changed
@@ -11,6 +12,7 @@ from intertie.model.agent_session import (
     StopRun,
 )
 from intertie.model.evidence import Evidence
+from intertie.model.partners import federation_of_task
 from intertie.model.report_limits import bounded_fetch_rates, bounded_progress
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import RUN_TRANSITIONS, FailureClass, Outcome, Party, RunState
@@ -51,18 +53,15 @@ class RunReconciler:
         for task, token in reported:
             self.completion.reinstate(node.id, placement_id(task, token))
         self._adopt_pinned(node, reported)
-        for run in self.pool.runs_on(node.id):
-            may_use_them = (run.task, run.token) in reported or not run.has_started
-            if may_use_them and run.stop is None and not node.has_devices_of(run):
-                reason = f"{node.id} came back with other devices than the run was given"
-                request = StopIntent(outcome=Outcome.EVICTED, reason=reason, cause=Party.REGION)
-                self.controller.stop(run, request)
+        self._evict_from_changed_devices(node, reported)
         for run in self.pool.runs_on(node.id):
             if (agent_run := reported.pop((run.task, run.token), None)) is not None:
                 self._adopt(run, agent_run, node.hello)
             elif not self.restore.is_unconfirmed(run):  # It may have ended since the backup.
                 self._handle_missing(run, node.hello)
-        node.has_unknown_runs = self.restore.in_progress and bool(reported)
+            elif self.restore.is_overdue(run.federation):
+                self._probe(run)
+        node.unknown_runs = {key for key, run in reported.items() if self._is_lost_in_restore(run)}
         self.pool.mark_changed(node.id)
         unfenced = self.pool.allocation(node.id).unfenced
         for orphan in reported.values():
@@ -76,6 +75,24 @@ class RunReconciler:
         self.controller.update_stop_conditions(node.id)
         for run in self.fencing.unconfirmed_placements(node.hello):
             self._probe(run)
+
+    def _evict_from_changed_devices(
+        self, node: PoolNode, reported: Collection[tuple[str, Token]]
+    ) -> None:
+        for run in self.pool.runs_on(node.id):
+            may_use_them = (run.task, run.token) in reported or not run.has_started
+            if may_use_them and run.stop is None and not node.has_devices_of(run):
+                reason = f"{node.id} came back with other devices than the run was given"
+                request = StopIntent(outcome=Outcome.EVICTED, reason=reason, cause=Party.REGION)
+                self.controller.stop(run, request)
+
+    def _is_lost_in_restore(self, orphan: AgentRun) -> bool:
+        """Return whether a run may use resources that a restored store considers free."""
+        if orphan.state is RunState.ENDED:
+            return False
+        federation = federation_of_task(orphan.task)
+        is_member = self.controller.sessions.is_member(federation)
+        return self.restore.is_restoring(federation) or not is_member
 
     def _adopt_pinned(self, node: PoolNode, reported: dict[tuple[str, Token], AgentRun]) -> None:
         """Take the placements that still upload for a resumed run out of `reported`."""
@@ -102,7 +119,9 @@ class RunReconciler:
             self.controller.send_stop(run)
 
     def _handle_missing(self, run: RegionRank, hello: AgentHello) -> None:
-        if not run.has_started and run.stop is None:
+        if run.placement.is_end_deferred:
+            self._probe(run)
+        elif not run.has_started and run.stop is None:
             if run.placement.awaits_launch:  # The node has lost what it staged.
                 before = run
                 run = run.with_placement(awaits_launch=False).revised()
@@ -166,11 +185,24 @@ class RunReconciler:
             if not (run.placement.exited or kill_failed(update)):
                 self.controller.update(run, run.with_placement(exited=True).revised())
             return
-        if self.restore.in_progress and not run.native and run.placement.usage.is_open:
-            return  # The log may have more of that interval.
+        if self._must_defer_end(run):
+            if not (run.placement.is_end_deferred or kill_failed(update)):
+                self.runs.save(run, run.with_placement(is_end_deferred=True).revised())
+            return
         if (first := self.first_cause.select_end(run, update)) is not None:
             self.completion.on_ended(*first)
             self.first_cause.on_ended(run)
+
+    def _must_defer_end(self, run: RegionRank) -> bool:
+        """The log may have more of an open interval, or the result of a later placement.
+
+        A partner that the region leaves may never send its log, so its runs end without it.
+        """
+        if run.native or not self.restore.is_restoring(run.federation):
+            return False
+        if run.federation:
+            return not self.controller.sessions.is_leaving(run.federation)
+        return run.placement.usage.is_open
 
     def on_link_changed(self, event: LinkChanged) -> None:
         """Set or clear the condition of one link."""
@@ -232,7 +264,9 @@ class RunReconciler:
 
     def stop_orphan(self, node_id: str, task: str, token: Token, state: RunState) -> None:
         """Stop a placement that a node should not have, or acknowledge it if it has ended."""
-        if self.restore.in_progress:
+        federation = federation_of_task(task)
+        must_stop = self.restore.is_overdue(federation) and state is not RunState.ENDED
+        if self.restore.is_restoring(federation) and not must_stop:
             return  # It may be valid but newer than the backup.
         if state is RunState.ENDED:
             self.pool.send(node_id, AckRun(task=task, token=token))

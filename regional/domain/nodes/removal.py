@@ -57,6 +57,10 @@ class NodeRemoval:
         """Return whether a node was declared dead and has not connected since."""
         return node_id in self._rows and node_id not in self.pool.nodes
 
+    def has_row(self, node_id: str) -> bool:
+        """Return whether a node was declared dead and has not been readmitted."""
+        return node_id in self._rows
+
     def was_removed_after(self, node_id: str, utc_ms: int) -> bool:
         """Return whether `is_removed`, by a declaration that is not older than a time."""
         return self.is_removed(node_id) and self._rows[node_id].removed_ms >= utc_ms
@@ -82,9 +86,7 @@ class NodeRemoval:
             return
         runs = self.pool.runs_on(node_id)
         self._save(request, allocation)
-        for run in runs:
-            message = f"an operator declared {node_id} dead: {request.reason}"
-            self.completion.abandon(run, message)
+        self.abandon_runs(node_id)
         assert not allocation.runs, "a removed node has no runs"
         self.pool.put_node(node_id, None)
         self.pool.locality.update(node_id, {})
@@ -92,6 +94,12 @@ class NodeRemoval:
         self.on_removed(node_id)
         self.effects.reply(request, len(runs), result=str(len(runs)))
         self.pool.on_capacity_change()
+
+    def abandon_runs(self, node_id: str) -> None:
+        """Abandon the runs on a node that was declared dead."""
+        message = f"an operator declared {node_id} dead: {self._rows[node_id].reason}"
+        for run in self.pool.runs_on(node_id):
+            self.completion.abandon(run, message)
 
     def on_node_connect(self, node: PoolNode) -> None:
         """Require a removed node to report the end of everything that may be alive on it.

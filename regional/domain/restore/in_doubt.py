@@ -9,11 +9,13 @@ runs it ends earlier, when the leases of those nodes expire. Runs that are assig
 affected.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from intertie.base.values import changed
 from intertie.model.agent_session import AgentRun, AgentRunUpdate
+from intertie.model.evidence import Evidence
+from intertie.model.partners import federation_of_task
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer, ReconnectNodes
 from regional.domain.federations import FederationSessions
@@ -44,28 +46,36 @@ class InDoubtRuns:
         self._leases_expired = False
         self._long_expiry_ns: int | None = None
 
-    def start(self) -> None:
-        """Mark the guest runs as in doubt and the known nodes as awaited."""
-        assert not self.status.in_progress, "the resync must be complete"
+    def start(self, federation: str) -> None:
+        """Mark the guest runs of a federation as in doubt, and the known nodes as awaited."""
+        assert not self.status.is_restoring(federation), "the resync must be complete"
         self._leases_expired = False
         for node_id, allocation in self.pool.allocations.items():
             if (allocation.is_known or allocation.is_in_use) and not self.is_removed(node_id):
                 self.status.awaited_nodes.add(node_id)
                 self.effects.emit(Write(SHARD, AWAITED, node_id, AwaitedNode(node=node_id)))
                 self.leases.extensions.record(node_id)  # The backup lacks later planned stops.
-        for run in list(self.runs.values()):
+        for run in [run for run in self.runs.values() if run.federation == federation]:
             if self.status.awaited_nodes and not run.native and not run.restore.is_end_logged:
                 sub = max(run.token.sub, run.restore.max_lost_sub) + run.attempts.retries_left + 1
                 self._set_flags(run, in_doubt=True, max_lost_sub=sub + resumes_left(run))
         for node in self.pool.nodes.values():
-            self.on_node_connect(node)
+            # Only for this federation was the hello kept up to date.
+            reported = (r for r in node.hello.runs if federation_of_task(r.task) == federation)
+            self._check_runs(node, reported)
         self.tick()
 
     def on_node_connect(self, node: PoolNode) -> None:
         """Check the runs in the hello of an awaited node."""
-        if node.id not in self.status.awaited_nodes or self.status.in_progress:
+        self._check_runs(node, (r for r in node.hello.runs if not self._is_restoring(r.task)))
+
+    def _is_restoring(self, task: str) -> bool:
+        return self.status.is_restoring(federation_of_task(task))
+
+    def _check_runs(self, node: PoolNode, runs: Iterable[AgentRun]) -> None:
+        if node.id not in self.status.awaited_nodes:
             return
-        for reported in node.hello.runs:
+        for reported in runs:
             if reported.state is RunState.ENDED:
                 continue
             run = self.runs.find_on_node(node.id, reported.task, reported.token)
@@ -79,12 +89,18 @@ class InDoubtRuns:
 
     def on_run_update(self, node: PoolNode, update: AgentRunUpdate) -> None:
         """Track the end of orphans, and runs that were missing from the node's hello."""
-        if self.status.in_progress:  # An earlier start command may have waited for the node's disk.
+        placement = (update.task, update.token)
+        has_exited = update.state is RunState.ENDED or Evidence.EXITED in update.evidence
+        if placement in node.unknown_runs and has_exited and not kill_failed(update):
+            node.unknown_runs.remove(placement)
+            self.pool.mark_changed(node.id)
+            self.pool.on_capacity_change()
+        if self._is_restoring(update.task):  # A start command may have waited for the node's disk.
             run = AgentRun(task=update.task, token=update.token, state=update.state)
             others = (r for r in node.hello.runs if (r.task, r.token) != (run.task, run.token))
             node.hello = changed(node.hello, runs=(*others, run))
         if node.orphans and update.state is RunState.ENDED and not kill_failed(update):
-            node.orphans.discard((update.task, update.token))
+            node.orphans.discard(placement)
             self.pool.mark_changed(node.id)
             if not node.orphans:
                 self.clear_node(node.id)

@@ -8,22 +8,29 @@ new native runs can start until the region has caught up. Running processes are 
 3. The region waits until its nodes have reported their runs (`in_doubt`).
 
 For each run, the newest token from the log, the federation or a node decides where it is placed.
+
+Each federation takes these steps by itself, and only its own runs wait for them. If a partner has
+not resynced in time, the region stops its placements that the backup lacks, and frees those that
+have ended. It acknowledges none of their reports, so the partner can still resync at any time.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.federation_session import LastSeenRun
+from intertie.model.partners import OWN_FEDERATION
 from intertie.model.token import Token
 from regional.domain.effects import CloseFederationSession, EffectBuffer, ReconnectNodes
 from regional.domain.events import LogReplayed, RestoreDetected
 from regional.domain.federations import FederationSessions
 from regional.domain.nodes.pool import NodePool, PoolNode
+from regional.domain.nodes.removal import NodeRemoval
 from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.replay import LoggedRun, apply_log
 from regional.domain.restore.status import RestoreMarker, RestoreStatus
-from regional.domain.rows import RESTORED, SHARD, SINGLETON_KEY
+from regional.domain.rows import RESTORED, SHARD, federation_key
 from regional.domain.runs.run import RegionRank, key_of, ranks_of
 from regional.domain.runs.store import RunStore
 from serverlib.runtime.effects import Erase, Reply, Write
@@ -39,22 +46,51 @@ class RestoreReconciler:
     sessions: FederationSessions
     status: RestoreStatus
     in_doubt: InDoubtRuns
-    on_node_in_use: Callable[[str], None]
-    """Called for a node that turns out to have received work after the backup."""
+    removal: NodeRemoval
+    partner_resync_ms: int
     recheck_nodes: Callable[[], None]
+
+    def __post_init__(self) -> None:
+        self._overdue_ns: dict[str, int] = {}
+        """When each partner that the region still waits for becomes overdue (boot_ns)."""
+
+    def load(self, federation: str, marker: RestoreMarker) -> None:
+        """Load a stored marker. A partner's time starts again with the scheduler."""
+        self.status.markers[federation] = marker
+        if marker.is_overdue:
+            self._overdue_ns.pop(federation, None)
+        elif federation:
+            due_ns = self.effects.now.boot_ns + self.partner_resync_ms * NS_PER_MS
+            self._overdue_ns.setdefault(federation, due_ns)
 
     def on_restore_detected(self, event: RestoreDetected) -> None:
         """Start the reconciliation, or restart it if the log must be replayed again."""
         assert event.size >= -1, "the size is a count or -1"
-        marker = self.status.marker
-        if marker is None or marker.is_replayed or marker.size < 0:
-            native_keys = frozenset(run.key for run in self.runs.values() if run.native)
-            self._save_marker(RestoreMarker(size=event.size, native_keys=native_keys))
+        federations = [event.federation]
+        if event.federation == OWN_FEDERATION and event.size < 0:
+            federations += self.sessions.partners
+        for federation in filter(self.sessions.is_member, federations):
+            old = self.status.markers.get(federation)
+            if old is None or old.is_replayed or old.size < 0:
+                natives = (run.key for run in self._runs_of(federation) if run.native)
+                marker = RestoreMarker(
+                    size=event.size,
+                    native_keys=frozenset(natives),
+                    detected_ms=old.detected_ms if old else self.effects.now.utc_ms,
+                    is_overdue=self.status.is_overdue(federation),
+                )
+                self._save_marker(federation, marker)
         self.effects.emit(Reply(event.correlation_id, None))
 
     def on_log_replayed(self, event: LogReplayed) -> None:
         """Update the runs from the log, except those that have advanced beyond it."""
-        marker = self.status.marker
+        if self.sessions.is_member(event.federation):
+            self._apply_log(event)
+        self.effects.emit(Reply(event.correlation_id, None))
+
+    def _apply_log(self, event: LogReplayed) -> None:
+        federation = event.federation
+        marker = self.status.markers.get(federation)
         assert marker is not None, "the log is replayed only after a restore"
         for node_id, until_ms in event.metered_until_ms.items():
             self.pool.mark_metered(node_id, until_ms)
@@ -66,46 +102,62 @@ class RestoreReconciler:
             self._save_run(run, after)
             self.sessions.report(after)
             self.runs.close_if_native(after)
-        self._save_marker(changed(marker, is_replayed=True, unknown_runs=event.unknown_runs))
-        if self.sessions.own.id:
+        self._abandon_on_dead_nodes(federation, self._runs_of(federation))
+        marker = changed(marker, is_replayed=True, unknown_runs=event.unknown_runs)
+        self._save_marker(federation, marker)
+        if session_id := self.sessions.get(federation).id:
             # A new session starts with an inventory request, which starts the resync.
             reason = "The region's store was restored from a backup."
-            self.effects.emit(
-                CloseFederationSession(session_id=self.sessions.own.id, reason=reason)
-            )
-        self.effects.emit(Reply(event.correlation_id, None))
+            self.effects.emit(CloseFederationSession(session_id=session_id, reason=reason))
 
     def on_no_federation(self) -> None:
-        """Finish at once in a standalone region that has no guest runs."""
-        marker = self.status.marker
+        """Finish at once in a standalone region that has no runs of an own federation."""
+        marker = self.status.markers.get(OWN_FEDERATION)
         if marker is None:
             return
-        if all(run.native for run in self.runs.values()):
-            self._finish()
+        if all(run.native for run in self._runs_of(OWN_FEDERATION)):
+            self.finish(OWN_FEDERATION)
         else:  # No log will arrive, so the native runs would wait forever.
-            self._save_marker(changed(marker, native_keys=frozenset()))
+            self._save_marker(OWN_FEDERATION, changed(marker, native_keys=frozenset()))
 
-    def on_resync_done(self) -> None:
-        """Finish the resync, and start waiting for the nodes."""
-        if not self.status.is_replayed:
+    def on_resync_done(self, federation: str) -> None:
+        """Finish the resync with a federation, and start waiting for the nodes."""
+        if not self.status.is_replayed(federation):
             return
         # Nodes may have placements and samples that reached neither the log nor the federation.
         for node in self.pool.nodes.values():
-            self._adopt_newer_placements(node)
-        for run in [run for run in self.runs.values() if run.is_live and run.node]:
+            self._adopt_newer_placements(node, lambda run: run.federation == federation)
+        for run in [run for run in self._runs_of(federation) if run.is_live and run.node]:
             self.runs.save(run, run.with_restore(may_skip_samples=True).revised())
-        self._finish()
-        self.in_doubt.start()
+        self.finish(federation)
+        self.in_doubt.start(federation)
 
     def on_node_connect(self, node: PoolNode) -> None:
         """Take the runs of an awaited node into account."""
-        if not self.status.in_progress and node.id in self.status.awaited_nodes:
-            self._adopt_newer_placements(node)
+        if node.id in self.status.awaited_nodes:
+            self._adopt_newer_placements(node, self._is_resynced_and_in_doubt)
             self.in_doubt.on_node_connect(node)
+
+    @property
+    def deadline(self) -> int | None:
+        """When the next partner becomes overdue (boot_ns)."""
+        return min(self._overdue_ns.values(), default=None)
+
+    def tick(self) -> None:
+        """Stop waiting for the partners that have not resynced in time."""
+        for federation, due_ns in list(self._overdue_ns.items()):
+            if due_ns <= self.effects.now.boot_ns:
+                self.stop_waiting(federation)
+
+    def stop_waiting(self, partner: str) -> None:
+        """Take the nodes back from a partner. They reconnect, and `RunReconciler` frees them."""
+        if partner in self._overdue_ns:
+            self._save_marker(partner, changed(self.status.markers[partner], is_overdue=True))
+            self.effects.emit(ReconnectNodes(reason=f"The partner {partner} has not resynced."))
 
     def readopt(self, run: RegionRank, last_seen: LastSeenRun | None) -> bool:
         """Recreate a run that was accepted after the backup. Return False if the run is new."""
-        marker = self.status.marker
+        marker = self.status.markers.get(run.federation)
         if marker is None or last_seen is None or not marker.is_replayed:
             return False
         if not (last_seen.accepted or run.key in marker.unknown_runs or self._is_on_a_node(run)):
@@ -115,8 +167,33 @@ class RestoreReconciler:
         for rank in ranks_of(changed(run, request=request)):
             logged = marker.unknown_runs.get(rank.key)
             self._save_run(None, self._last_known_state(rank, logged, last_seen))
+        self._abandon_on_dead_nodes(run.federation, self.runs.ranks(run))
         self.sessions.report(run)
         return True
+
+    def _runs_of(self, federation: str) -> list[RegionRank]:
+        return [run for run in self.runs.values() if run.federation == federation]
+
+    def _is_resynced_and_in_doubt(self, run: RegionRank) -> bool:
+        return run.restore.in_doubt and not self.status.is_restoring(run.federation)
+
+    def _abandon_on_dead_nodes(self, federation: str, runs: Sequence[RegionRank]) -> None:
+        for node_id in sorted({run.node for run in runs if run.node}):
+            if self._has_died_since(federation, node_id):
+                self.removal.abandon_runs(node_id)
+
+    def _has_died_since(self, federation: str, node_id: str) -> bool:
+        """A partner can return days later. The operator need not keep dead nodes until then."""
+        marker = self.status.markers.get(federation)
+        if marker is None or federation == OWN_FEDERATION:
+            return False
+        return self.removal.was_removed_after(node_id, marker.detected_ms)
+
+    def _is_plausible(self, federation: str, node_id: str) -> bool:
+        """A partner must not add a node to the pool, or undo the removal of one."""
+        allocation = self.pool.allocations.get(node_id)
+        is_known = allocation is not None and allocation.is_known
+        return federation == OWN_FEDERATION or (is_known and not self.removal.has_row(node_id))
 
     def _last_known_state(
         self, rank: RegionRank, logged: LoggedRun | None, last_seen: LastSeenRun
@@ -126,7 +203,7 @@ class RestoreReconciler:
         if last_seen.token <= rank.token:
             return rank
         node_id = last_seen.nodes[rank.rank] if rank.rank < len(last_seen.nodes) else ""
-        if node_id and rank.is_live:
+        if node_id and rank.is_live and self._is_plausible(rank.federation, node_id):
             return self._with_unlogged_placement(rank, last_seen.token, node_id)
         return changed(rank, token=last_seen.token)
 
@@ -140,12 +217,14 @@ class RestoreReconciler:
         reported = (each for node in self.pool.nodes.values() for each in node.hello.runs)
         return any(key_of(each.task, each.token.epoch) == run.key for each in reported)
 
-    def _adopt_newer_placements(self, node: PoolNode) -> None:
+    def _adopt_newer_placements(
+        self, node: PoolNode, may_adopt: Callable[[RegionRank], bool]
+    ) -> None:
         for reported in node.hello.runs:
             run = self.runs.get(key_of(reported.task, reported.token.epoch))
             if run is None or not run.is_live or run.resources.nodes > 1:
                 continue
-            if reported.token > run.token and (self.status.in_progress or run.restore.in_doubt):
+            if reported.token > run.token and may_adopt(run):
                 closed = run.with_usage_closed().revised()
                 self.runs.save(run, closed)
                 after = self._with_unlogged_placement(closed, reported.token, node.id)
@@ -154,7 +233,8 @@ class RestoreReconciler:
 
     def _save_run(self, before: RegionRank | None, after: RegionRank) -> None:
         if after.node:
-            self.on_node_in_use(after.node)
+            if not self._has_died_since(after.federation, after.node):
+                self.removal.clear_after_restore(after.node)
             self.pool.register(after.node)
             if not after.placement.intervals:  # Its usage follows that of the node's earlier runs.
                 until_ms = self.pool.allocation(after.node).metered_until_ms
@@ -162,14 +242,16 @@ class RestoreReconciler:
                 after = after.with_billing(metered_until_ms=until_ms)
         self.runs.save(before, after)
 
-    def _save_marker(self, marker: RestoreMarker) -> None:
-        self.status.marker = marker
-        self.effects.emit(Write(SHARD, RESTORED, SINGLETON_KEY, marker))
+    def _save_marker(self, federation: str, marker: RestoreMarker) -> None:
+        self.load(federation, marker)
+        self.effects.emit(Write(SHARD, RESTORED, federation_key(federation), marker))
 
-    def _finish(self) -> None:
-        """Resume normal operation. Nodes reconnect, so that their runs are reconciled again."""
-        self.status.marker = None
-        self.effects.emit(Erase(SHARD, RESTORED, SINGLETON_KEY))
+    def finish(self, federation: str) -> None:
+        """Clear a federation's marker. Nodes reconnect, so that their runs are reconciled again."""
+        if self.status.markers.pop(federation, None) is None:
+            return
+        self._overdue_ns.pop(federation, None)
+        self.effects.emit(Erase(SHARD, RESTORED, federation_key(federation)))
         self.effects.emit(ReconnectNodes(reason="The region has resynced after a restore."))
         self.pool.on_capacity_change()
         self.recheck_nodes()

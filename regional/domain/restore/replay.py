@@ -236,6 +236,7 @@ def _with_placement(run: RegionRank, logged: LoggedRun) -> RegionRank:
             usage_complete=False,
             unkillable=False,
             exited=False,
+            is_end_deferred=False,
             pinned=None,
         ),
         attempts=changed(

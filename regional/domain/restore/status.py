@@ -8,7 +8,7 @@ from regional.domain.runs.run import RegionRank
 
 
 class RestoreMarker(Value, frozen=True, kw_only=True):
-    """The row that marks the store as restored from a backup."""
+    """The row that marks one federation's runs as restored from a backup."""
 
     size: int = -1
     """The number of metering log records in the backup, or -1 if none are known to be missing."""
@@ -18,6 +18,10 @@ class RestoreMarker(Value, frozen=True, kw_only=True):
     """What the log shows about runs that are not in the backup, by run key."""
     native_keys: frozenset[str] = frozenset()
     """The native runs in the backup. Unlike new ones, they wait, because they may have ended."""
+    detected_ms: int = 0
+    """When the region noticed the restore, in UTC."""
+    is_overdue: bool = False
+    """Whether the region has begun to stop the partner's placements that the backup lacks."""
 
 
 class AwaitedNode(Value, frozen=True, kw_only=True):
@@ -30,30 +34,32 @@ class RestoreStatus:
     """Only the `restore` package changes this state."""
 
     def __init__(self) -> None:
-        self.marker: RestoreMarker | None = None
+        self.markers: dict[str, RestoreMarker] = {}
+        """By federation, for those whose log replay or resync is still outstanding."""
         self.awaited_nodes: set[str] = set()
 
-    def load(self, row: RestoreMarker | AwaitedNode) -> None:
-        """Load a stored row."""
-        if isinstance(row, AwaitedNode):
-            self.awaited_nodes.add(row.node)
-        else:
-            self.marker = row
+    def is_restoring(self, federation: str) -> bool:
+        """Return whether the region may still lack runs of a federation."""
+        return federation in self.markers
+
+    def is_replayed(self, federation: str) -> bool:
+        """Return whether only the resync with a federation is still outstanding."""
+        return federation in self.markers and self.markers[federation].is_replayed
+
+    def is_overdue(self, federation: str) -> bool:
+        """Return whether a federation is a partner for whose resync the nodes no longer wait."""
+        return federation in self.markers and self.markers[federation].is_overdue
 
     @property
-    def in_progress(self) -> bool:
-        """Whether the log replay or the resync with the federation is still outstanding."""
-        return self.marker is not None
-
-    @property
-    def is_replayed(self) -> bool:
-        """Whether only the resync with the federation is still outstanding."""
-        return self.marker is not None and self.marker.is_replayed
+    def is_waiting(self) -> bool:
+        """Whether any federation that is not overdue has yet to resync."""
+        return not all(marker.is_overdue for marker in self.markers.values())
 
     def is_unconfirmed(self, run: RegionRank) -> bool:
         """Return whether a run must be neither started nor abandoned yet."""
         if run.restore.in_doubt:
             return True
-        if self.marker is None or run.restore.is_end_logged:
+        if not self.markers or run.restore.is_end_logged:
             return False
-        return not run.native or run.key in self.marker.native_keys
+        marker = self.markers.get(run.federation)
+        return marker is not None and (not run.native or run.key in marker.native_keys)

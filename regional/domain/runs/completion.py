@@ -226,7 +226,7 @@ class RunCompletion:
         """
         abandoned = self.pool.allocation(node_id).unfenced.get(placement)
         run = self.runs.get(abandoned.key) if abandoned is not None else None
-        if abandoned is None or run is None or self.restore.in_progress:
+        if abandoned is None or run is None or self.restore.is_restoring(run.federation):
             return
         is_awaited = run.state is RunState.QUEUED and run.attempts.awaited_node == node_id
         # A restore can have lost a later placement.

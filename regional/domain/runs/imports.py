@@ -168,7 +168,7 @@ class ImportingRuns:
 
     def _may_be_running(self, run: RegionRank) -> bool:
         """A run that is queued in a restored backup may have been placed afterwards."""
-        return self.restore.in_progress or self.restore.is_unconfirmed(run)
+        return self.restore.is_restoring(run.federation) or self.restore.is_unconfirmed(run)
 
     def _give_up(self, run: RegionRank, problem: str) -> None:
         request = StopIntent(

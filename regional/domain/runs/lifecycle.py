@@ -93,6 +93,7 @@ def requeue(run: RegionRank, cause: Cause, *, exclude: bool) -> RegionRank:
             checkpointed_ms=0,
             unkillable=False,
             exited=False,
+            is_end_deferred=False,
             delayed_stop=None,
             pinned=None,
         ),

@@ -146,7 +146,7 @@ class OverheadMeter:
 
     def _waits_for_region(self, run: RegionRank) -> bool:
         """Return whether the rank waits for a restore, lease, import, node or input."""
-        if self.restore.in_progress or self.restore.is_unconfirmed(run):
+        if self.restore.is_restoring(run.federation) or self.restore.is_unconfirmed(run):
             return True
         if run.has_started:
             return False

@@ -18,6 +18,7 @@ from intertie.model.agent_session import (
 )
 from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
 from intertie.model.grid import GridData
+from intertie.model.partners import federation_of_task
 from intertie.model.task import KeepSnapshots, manifests_of
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import DropPreviousSnapshot, LinkTrafficCounted, ReportFailed
@@ -58,7 +59,8 @@ class RunProgress:
         """Meter the next sample of a rank, unless it follows a gap. Acknowledge recorded ones."""
         run = self.runs.find_on_node(node.id, sample.task, sample.token)
         if run is None:
-            if not self.restore.in_progress:  # The run may be newer than the backup.
+            # The run may be newer than the backup.
+            if not self.restore.is_restoring(federation_of_task(sample.task)):
                 self._ack_sample(node.id, sample)
             return
         if sample.interval > run.placement.intervals + 1:
@@ -161,7 +163,7 @@ class RunProgress:
                 self.sessions.report(after)
             return
         run = self.runs.find_on_node(node.id, offer.task, offer.token)
-        if run is None and self.restore.in_progress:
+        if run is None and self.restore.is_restoring(federation_of_task(offer.task)):
             return  # The agent repeats the offer.
         if run is None or not run.is_live:
             self._send_verdict(node.id, offer, rejection="STALE_TOKEN")

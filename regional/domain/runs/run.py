@@ -229,6 +229,8 @@ class RunPlacement(Value, frozen=True, kw_only=True):
     """Whether the node reported that it could not kill the processes in time."""
     exited: bool = False
     """Whether the node reported that all processes are dead, and that it uploads their files."""
+    is_end_deferred: bool = False
+    """Whether the node has reported the end, which must wait for the resync after a restore."""
     delayed_stop: DelayedStop | None = None
     pinned: PinnedSnapshot | None = None
     save_warning: str = ""
@@ -532,13 +534,15 @@ class RegionRank(Value, frozen=True, kw_only=True):
 
         A tenant chooses how long that takes, so neither the owner nor the next run waits for it.
         """
-        return self.placement.exited and self.placement.usage_complete
+        placement = self.placement
+        return placement.is_end_deferred or (placement.exited and placement.usage_complete)
 
     @property
     def held_resources(self) -> ResourceRequest:
         """The resources that a placed rank has allocated now."""
         if self.holds_only_disk:
-            return ResourceRequest(cpu=0, memory=0, disk=self.resources.disk, native=self.native)
+            disk = 0 if self.placement.is_end_deferred else self.resources.disk
+            return ResourceRequest(cpu=0, memory=0, disk=disk, native=self.native)
         return self.resources
 
     @property

@@ -62,8 +62,6 @@ class QueueReporter:
         if self.deadline is None or self.effects.now.boot_ns < self.deadline:
             return
         self.deadline = None
-        if self.restore.in_progress:
-            return
         state, updates = self.loop.cluster_state(), 0
         largest = self._largest_preemptible_shares(state)
         # Most runs start before anyone reads their status.
@@ -71,6 +69,7 @@ class QueueReporter:
             each
             for each in self._estimates(state)
             if abs(state.now_ms - each.job.queued_ms) >= _PERIOD_MS
+            and not self.restore.is_restoring(self.runs.by_key[each.job.key].federation)
         ]
         shortages: dict[ResourceRequest, str] = {}
         for estimate in waiting:

@@ -60,16 +60,13 @@ class UnschedulableRuns:
         """When the next class times out (boot_ns)."""
         return min(self._since_ns.values()) + self._timeout_ns if self._since_ns else None
 
-    def tick(self, *, is_restoring: bool) -> None:
+    def tick(self) -> None:
         """Check every class of guest runs. Runs older than `min_generation` may not start."""
-        if is_restoring:
-            self._since_ns.clear()
-            return
         classes = self.queue.classes
         self._since_ns = {group: at for group, at in self._since_ns.items() if group in classes}
         for group in [group for group in classes if not group.is_native]:
             session = self.sessions.get(federation_of(group.project))
-            if group.is_autonomous and not session.id:
+            if session.awaits_resync or (group.is_autonomous and not session.id):
                 self._since_ns.pop(group, None)
                 continue
             request = self._evaluate(group, is_old=group.generation < session.min_generation)

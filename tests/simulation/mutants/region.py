@@ -47,7 +47,7 @@ MUTANTS = (
         (
             Cut(
                 "regional.domain.restore.reconciler:RestoreReconciler.on_resync_done",
-                "self.in_doubt.start()",
+                "self.in_doubt.start(federation)",
                 "pass",
             ),
         ),

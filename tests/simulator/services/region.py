@@ -349,8 +349,8 @@ class RegionService:
         core = self.host.runtime.core
         if (
             not isinstance(core, RegionCore)
-            or not core.restore.in_progress
-            or core.restore.is_replayed
+            or not core.restore.is_restoring("")
+            or core.restore.is_replayed("")
         ):
             return
         if self._replayed_core is core:

@@ -56,10 +56,10 @@ async def test_restored_region_does_not_run_or_end_a_task_twice(harness: RegionH
     application = await harness.start()
     await eventually(lambda: agent.is_attached, what="the node is back")
     await consistently(lambda: not agent.runs, 1.0)
-    assert _core(application).restore.in_progress
+    assert _core(application).restore.markers
 
     harness.federation.session_error, harness.witness.is_unavailable = None, False
-    await eventually(lambda: not _core(application).restore.in_progress, what="the comparison")
+    await eventually(lambda: not _core(application).restore.markers, what="the comparison")
     third = harness.federation.assign("eu", WHOLE_NODE).task
     await _run_to_its_end(agent, harness, third)
     assert sorted(_ends(harness)) == sorted(t.rpartition("/")[2] for t in (first, second, third))

@@ -218,7 +218,9 @@ def test_unmarked_restore_is_detected_from_the_log(waiting: tuple[Region, str, B
     region.restart()
     region.handle(RestoreDetected(correlation_id=1, size=7))
     region.handle(RestoreDetected(correlation_id=2, size=9))
-    assert region.rows[MARK] == RestoreMarker(size=7), "the earlier position is kept"
+    marker = region.rows[MARK]
+    assert isinstance(marker, RestoreMarker)
+    assert marker.size == 7, "the earlier position is kept"
     region.connect_federation()
     assert not sent(region.attach("n2"), StartRun)
 
