@@ -7,7 +7,7 @@ VENV   := .venv/bin
 PART   ?=
 RESUME ?=
 WORKERS ?=
-MINUTES ?= 3
+MINUTES ?=
 AGENTS  ?= 4
 SEED    ?= 1
 
@@ -16,7 +16,7 @@ SEED    ?= 1
 RUN_SUITE = $(VENV)/python -m tools.check --suite $@ $(if $(filter-out 0,$(RESUME)),--resume) $(if $(WORKERS),--workers $(WORKERS)) $(PART)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo bundle test-fast test test-all test-hosts test-parts durations coverage explore chaos lint fmt stubs docs site figures baseline pins environment environment-test clean
+.PHONY: help demo bundle test test-e2e test-all test-hosts test-rotation release-check test-parts record coverage explore chaos lint fmt stubs docs site figures baseline pins environment environment-test environment-slow clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
@@ -27,13 +27,13 @@ demo: environment  ## train, serve and bill a model on a federation on this mach
 bundle: environment  ## build one archive with Python and all programs into dist/ (needs micromamba); ARCH=x86_64 or aarch64
 	@$(VENV)/python -m tools.bundle $(if $(ARCH),--arch $(ARCH))
 
-test-fast: environment-test  ## lint, types, unit tests, some seeds and one end-to-end task
+test: environment-test  ## static checks, unit tests, some seeds and a task through every service
 	@$(RUN_SUITE)
 
-test: environment-test  ## run what CI checks for every change
+test-e2e: environment-test  ## contract, integration and end-to-end tests; CI runs these and `make test` for every change
 	@$(RUN_SUITE)
 
-test-all: environment-test  ## all that `make test` leaves out: heavy tests, chaos, more seeds, the wheels and the site (needs micromamba and several GB); RESUME=1 continues
+test-all: environment-test  ## heavy tests, chaos, more seeds, the wheels and the site (needs micromamba and several GB); RESUME=1 continues
 	@$(PYTHON) tools/environment.py heavy
 	@$(RUN_SUITE)
 
@@ -41,13 +41,21 @@ test-hosts: environment-test  ## Slurm, Kubernetes and Debian guests (needs root
 	@$(PYTHON) tools/environment.py hosts
 	@$(RUN_SUITE)
 
+test-rotation: environment-slow  ## the slow parts outside the release gate that have waited longest, for about MINUTES=120 (needs root and micromamba)
+	@$(RUN_SUITE) $(if $(PART),,$$($(VENV)/python -m tools.last_passed --due $(or $(MINUTES),120)))
+
+release-check: environment-slow  ## all that a release must pass, on one commit (needs root and micromamba); RESUME=1 continues
+	@$(RUN_SUITE)
+
 test-parts: environment-test  ## list the parts of the suites; to run some: make test PART="unit mypy"
-	@for suite in test test-all test-hosts; do echo "make $$suite"; $(VENV)/python -m tools.check --suite $$suite --list | sed 's/^/  /'; done
+	@for suite in test test-e2e test-all test-hosts; do echo "make $$suite"; $(VENV)/python -m tools.check --suite $$suite --list | sed 's/^/  /'; done
 
-durations: environment-test  ## merge the times of the slow parts that have run into tests/durations.json
+record: environment-test  ## publish the commits and the times of the slow parts that have passed
 	@$(VENV)/python -m tools.durations
+	@$(VENV)/python -m tools.last_passed
+	@$(VENV)/python -m tools.generated
 
-coverage: environment-test  ## run the tests of `make test` under coverage, and check the minimum of each package
+coverage: environment-test  ## run the tests of `make test` and `make test-e2e` under coverage, and check the minimum of each package
 	@$(if $(filter-out 0,$(RESUME)),,rm -rf .tools/coverage;) mkdir -p .tools/coverage
 	@$(RUN_SUITE)
 
@@ -55,7 +63,7 @@ explore: environment-test  ## look for new bugs with random examples and seeds; 
 	@$(RUN_SUITE)
 
 chaos: environment-test  ## inject faults into real processes, then check every guarantee: make chaos MINUTES=10 AGENTS=4 SEED=7
-	@INTERTIE_CHAOS_S=$$(($(MINUTES) * 60)) INTERTIE_CHAOS_AGENTS=$(AGENTS) INTERTIE_TEST_SEED=$(SEED) \
+	@INTERTIE_CHAOS_S=$$(($(or $(MINUTES),3) * 60)) INTERTIE_CHAOS_AGENTS=$(AGENTS) INTERTIE_TEST_SEED=$(SEED) \
 	    $(VENV)/python -m pytest -q -s -n 0 tests/e2e/chaos/test_chaos.py
 
 lint: environment-test  ## run the checks that take seconds: style, types, layers, protocol
@@ -97,6 +105,10 @@ environment-test:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' \
 	    || { echo "Intertie needs Python 3.11 or newer: make PYTHON=python3.12 ..." >&2; exit 2; }
 	@$(PYTHON) tools/environment.py test
+
+environment-slow: environment-test
+	@$(PYTHON) tools/environment.py heavy
+	@$(PYTHON) tools/environment.py hosts
 
 environment-figures: environment-test
 	@$(PYTHON) tools/environment.py figures

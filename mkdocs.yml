@@ -214,6 +214,7 @@ nav:
       - How files are stored: internals/trees.md
       - How servers keep and delete data: internals/storage.md
       - What is tested: internals/testing.md
+      - Test results: internals/test-results.md
       - Performance: internals/performance.md
       - Performance history: internals/performance-history.md
       - Data for the benchmarks: internals/benchmark-data.md

@@ -3,6 +3,9 @@
 The suites are defined in `tools/checklist.py`. Each check is a process of its own. A failed test is
 repeated once with nothing beside it, unless it checks a guarantee. If it then passes, it is
 reported as FLAKY with its first log.
+
+The release gate is a statement about one commit. So it refuses a changed tree, and the results of
+another commit.
 """
 
 import argparse
@@ -16,12 +19,12 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, as_completed
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from tools.checklist import GUARANTEES, SUITES, Check
+from tools.checklist import GATE, GUARANTEES, SUITES, Check
 from tools.environment import ROOT
 from tools.progress import SuiteProgress
 from tools.results import RecordedTest, read_results
@@ -35,7 +38,7 @@ WORKER_BYTES = 2 << 30
 HEAVY_WORKER_BYTES = 6 << 30
 """A part of `make test-all` can run PyTorch on several nodes."""
 LONG_PART_S = 180
-"""`make test` names the parts that take longer. They still pass, because machines differ."""
+"""CI names the parts that take longer. They still pass, because machines differ."""
 MAX_REPEATED = 5
 """More failures in one check are no accident, so none of them is repeated."""
 CLEANUP_S = 60
@@ -84,9 +87,12 @@ class Result:
 
 
 class CheckRunner:
-    """Runs `workers` checks at once, and keeps the log and the results of each in `directory`."""
+    """Runs `workers` checks at once, and keeps the log and the results of each in `directory`.
 
-    def __init__(self, directory: Path, commit: str, workers: int) -> None:
+    `commit` is called after each check that passes, because the tree can change during a long run.
+    """
+
+    def __init__(self, directory: Path, commit: Callable[[], str], workers: int) -> None:
         directory.mkdir(parents=True, exist_ok=True)
         self._directory = directory
         self._commit = commit
@@ -130,9 +136,12 @@ class CheckRunner:
             return Result(check, 0, earlier["seconds"], "", self._tests(check), earlier["commit"])
         result = self._execute(check)
         if result.ok:
-            passed = {"commit": self._commit, "seconds": result.seconds}
-            record.write_text(json.dumps(passed), encoding="utf-8")
+            self._record(result)
         return result
+
+    def _record(self, result: Result) -> None:
+        passed = {"commit": self._commit(), "seconds": result.seconds}
+        self._file(result.check, "passed").write_text(json.dumps(passed), encoding="utf-8")
 
     def _repeat(self, first: Result) -> Result:
         names = tuple(test.name for test in first.failures)
@@ -142,7 +151,10 @@ class CheckRunner:
         second = self._execute(replace(check, title="the failed tests again, alone"))
         self._report(second)
         passed = {test.name for test in second.tests if test.outcome == "passed"}
-        return replace(first, status=0) if second.ok and passed == set(names) else first
+        if not second.ok or passed != set(names):
+            return first
+        self._record(first)
+        return replace(first, status=0)
 
     def _execute(self, check: Check) -> Result:
         started = time.perf_counter()
@@ -215,7 +227,7 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     workers = options.workers
     if workers is None:
-        is_heavy = options.suite == "test-all"
+        is_heavy = options.suite in ("test-all", "test-rotation", GATE)
         workers = default_workers(HEAVY_WORKER_BYTES if is_heavy else WORKER_BYTES)
     if workers < 1:
         parser.error(f"--workers must be at least 1, not {workers}")
@@ -229,31 +241,72 @@ def main(arguments: Sequence[str]) -> int:
     names = options.names or known
     chosen = [check for check in checks if check.name in names or check.group in names]
     commit = current_commit()
+    directory = LOGS / options.suite
+    if options.suite == GATE and (refusal := gate_refusal(directory, resume=options.resume)):
+        parser.exit(2, f"{refusal}\n")
     print(f"{options.suite} at commit {commit}, WORKERS={workers}", flush=True)
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     started = time.perf_counter()
     cpu_before_s = machine_cpu_s()
-    runner = CheckRunner(LOGS / options.suite, commit, workers)
+    runner = CheckRunner(directory, current_commit, workers)
     try:
         results = runner.run_all(chosen, resume=options.resume)
     except KeyboardInterrupt:
         print(f"\ninterrupted; continue with: make {options.suite} RESUME=1")
         return 128 + signal.SIGINT
     print_slowest(results)
-    if options.suite == "test":
+    if options.suite in ("test", "test-e2e"):
         print_long_parts(results)
     minutes = (time.perf_counter() - started) / 60
     cpu_minutes = (machine_cpu_s() - cpu_before_s) / 60
     print(f"{minutes:.1f} minutes, and {cpu_minutes:.1f} CPU-minutes on this machine")
-    return summarise(results, options.suite)
+    status = summarise(results, options.suite)
+    if options.suite == GATE:
+        return max(status, report_gate(directory, checks, commit, is_whole=not options.names))
+    return status
+
+
+def passed_commits(directory: Path) -> dict[str, str]:
+    """Return the commit at which each check in a suite's directory has passed, by name."""
+    records = directory.glob("*.passed")
+    return {file.stem: json.loads(file.read_bytes())["commit"] for file in records}
+
+
+def gate_refusal(directory: Path, *, resume: bool) -> str:
+    """Return why the release gate cannot start or continue on this tree, or ""."""
+    commit = current_commit()
+    if not re.fullmatch("[0-9a-f]+", commit):
+        return f"The gate tests one commit, but this tree is {commit}. Commit or remove them."
+    others = set(passed_commits(directory).values()) - {commit}
+    if resume and others:
+        return (
+            f"The gate was begun at commit {min(others)}, and this is {commit}. "
+            f"Check out that commit, or begin again without RESUME: make {GATE}"
+        )
+    return ""
+
+
+def report_gate(directory: Path, checks: Sequence[Check], commit: str, *, is_whole: bool) -> int:
+    """Say whether all parts have passed on `commit`. Return 1 if they should have, but have not."""
+    passed = passed_commits(directory)
+    missing = [check.name for check in checks if passed.get(check.name) != commit]
+    if missing:
+        print(f"the gate has NOT passed; not passed at commit {commit}: {' '.join(missing)}")
+        return int(is_whole)
+    print(f"the gate has passed at commit {commit}; to publish that, run: make record")
+    return 0
 
 
 def current_commit() -> str:
-    """Return the ID of the commit, and say if tracked files differ from it."""
-    command = ["git", "describe", "--always", "--exclude=*", "--dirty= with uncommitted changes"]
-    found = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    return found.stdout.strip() or "unknown"
+    """Return the ID of the commit, and say if the files differ from it."""
+
+    def git(*arguments: str) -> str:
+        command = ["git", *arguments]
+        return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
+
+    commit = git("rev-parse", "--short=10", "HEAD").strip() or "unknown"
+    return f"{commit} with uncommitted changes" if git("status", "--porcelain") else commit
 
 
 def machine_cpu_s() -> float:

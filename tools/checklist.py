@@ -8,12 +8,15 @@ import bisect
 import os
 import re
 import secrets
+import subprocess
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from tools.environment import CONDA_PREFIX, ML_VENV, ROOT, TOOLS, VENV
 
+GATE = "release-check"
+"""The suite that must pass on one commit before a release."""
 COVERAGE = TOOLS / "coverage"
 GUARANTEES = (
     "tests/contract/etcd/",
@@ -156,6 +159,16 @@ def _seeds(name: str, count: int, first: int) -> Check:
     return Check(name, title, _module("tests.simulator", "fuzz", *arguments))
 
 
+def _commit_seeds(part: int) -> Check:
+    """Return one half of the 500 seeds that the commit's ID selects, so that nobody picks them."""
+    found = subprocess.run(
+        ["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False
+    )
+    first = 0 if found.returncode else int(found.stdout[:7], 16)
+    check = _seeds(f"commit-seeds-{part + 1}", 250, first + 250 * part)
+    return replace(check, title="simulated federations under faults, from the commit's ID")
+
+
 def _with_coverage(check: Check) -> Check:
     """Measure a pytest run. Coverage makes Python code several times slower."""
     command = _module("coverage", "run", *check.command[1:], "--timeout=600")
@@ -206,6 +219,11 @@ _PARTS: Parts = {
     ),
     "integration": ("all other tests of one real service", ("tests/integration/",)),
     "unit": ("one module or domain", ("tests/unit/",)),
+    "conventions": (
+        "architecture and conventions of the code",
+        ("tests/test_architecture.py", "tests/test_tidy.py"),
+    ),
+    "smoke": ("a task through every service, as real processes", _files("e2e", "smoke")),
     "e2e-devices": (
         "federations with simulated devices or pilots",
         (
@@ -219,7 +237,7 @@ _PARTS: Parts = {
     ),
     "e2e-services": ("a federation that runs services", ("tests/e2e/services/",)),
     "contract": ("each implementation of an interface", ("tests/contract/",)),
-    "other": ("separate hosts, comparisons with other tools, and architecture", ("tests/",)),
+    "other": ("separate hosts, and comparisons with other tools", ("tests/",)),
     "simulation": ("federations in virtual time", ("tests/simulation/",)),
 }
 _SPLITS = {
@@ -263,7 +281,7 @@ _HEAVY_PARTS: Parts = {
         _files("e2e", "diagnosis pytorch_examples recovery runtime"),
     ),
     "heavy-gangs": (
-        "shared directories",
+        "real gangs, and shared directories",
         _files("e2e", "gang_programs gang_sizes shared_directories"),
     ),
     "heavy-launchers": ("launchers on separate hosts", _files("sites", "gangs launchers")),
@@ -274,6 +292,10 @@ _HEAVY_PARTS: Parts = {
     "heavy-wan": (
         "slow and failing links between hosts",
         _files("sites", "checkpoint_import large_files links slow_moves spillover wan"),
+    ),
+    "heavy-replicas": (
+        "replicas of the federation, with etcd and PostgreSQL",
+        ("tests/integration/replicas/", *_files("sites", "replicas")),
     ),
     "heavy-sites": ("all other tests on separate hosts", ("tests/sites/",)),
     "heavy-services": ("services and the console", ("tests/e2e/console/", "tests/e2e/services/")),
@@ -358,7 +380,7 @@ PROPERTIES_PART = "properties"
 _PROPERTY_FILES = [file for file in _TEST_FILES if b"hypothesis" in (ROOT / file).read_bytes()]
 _HEAVY = (
     *_divide(_HEAVY_PARTS, "heavy and not hosts and not alone"),
-    *(_seeds(f"seeds-{first}", 245, first) for first in range(20, 1_000, 245)),
+    *(_seeds(f"more-seeds-{first}", 245, first) for first in range(20, 1_000, 245)),
     Check("mutants", "the simulator detects every mutant", _module("tests.simulation.mutants")),
     _pytest(
         PROPERTIES_PART,
@@ -368,7 +390,6 @@ _HEAVY = (
     ),
     *map(_only_alone, _divide(_HEAVY_ALONE_PARTS, "heavy and not hosts and alone")),
 )
-_SMOKE = _pytest("smoke", "one end-to-end task", _QUICK, ["tests/e2e/test_smoke.py"])
 _PROPERTIES = Check(
     "properties",
     "property tests with new examples",
@@ -377,18 +398,37 @@ _PROPERTIES = Check(
 )
 _FLOORS = Check("floors", "minimum branch coverage", _module("tools.coverage_floor"), alone=True)
 
+_FAST_GROUPS = ("unit", "conventions", "smoke")
+_FAST_TESTS = tuple(check for check in _TESTS if check.group in _FAST_GROUPS)
+# The parts of mypy are apart, so that no worker waits for the previous one.
+_FAST = (
+    *(_LIBRARY_TYPES, *_FAST_TESTS[:2]),
+    *(_SERVICE_TYPES, *_FAST_TESTS[2:4]),
+    *(_ALL_TYPES, *_FAST_TESTS[4:]),
+    *(_SEEDS, *_QUICK_LINT),
+)
+_END_TO_END = tuple(check for check in _TESTS if check.group not in _FAST_GROUPS)
+_ALL = (*map(_slow, _HEAVY), _SITE)
+_HOSTS = tuple(replace(_slow(each), alone=True) for each in _divide(_HOST_PARTS, "hosts"))
+_GATE_PARTS = (
+    *("heavy-demo", "heavy-gangs", "heavy-replicas", "heavy-chaos", "mutants", "site"),
+    *("lab", "lab-upgrade", "slurm", "guest"),
+)
+"""The slow parts of the release gate. All others run in rotation."""
+
 SUITES: Mapping[str, tuple[Check, ...]] = {
     "lint": _LINT,
-    "test-fast": (*(check for check in _TESTS if check.group == "unit"), *_LINT, _SEEDS, _SMOKE),
-    # The parts of mypy are far apart, so that no worker waits for the previous one.
-    "test": (
-        *(_LIBRARY_TYPES, *_TESTS[:10]),
-        *(_SERVICE_TYPES, *_TESTS[10:20]),
-        *(_ALL_TYPES, *_TESTS[20:]),
-        *(_SEEDS, *_QUICK_LINT),
+    "test": _FAST,
+    "test-e2e": _END_TO_END,
+    "test-all": _ALL,
+    "test-hosts": _HOSTS,
+    GATE: (
+        *_FAST,
+        *_END_TO_END,
+        *map(_commit_seeds, range(2)),
+        *(check for check in (*_ALL, *_HOSTS) if check.name in _GATE_PARTS),
     ),
-    "test-all": (*map(_slow, _HEAVY), _SITE),
-    "test-hosts": tuple(replace(_slow(each), alone=True) for each in _divide(_HOST_PARTS, "hosts")),
+    "test-rotation": tuple(check for check in (*_ALL, *_HOSTS) if check.name not in _GATE_PARTS),
     "coverage": (*map(_with_coverage, _TESTS), _FLOORS),
     "explore": (_PROPERTIES, _seeds("seeds", 100, first=secrets.randbelow(10**9))),
 }

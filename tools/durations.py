@@ -10,7 +10,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from pathlib import Path
 
-from tools.checklist import PROPERTIES_PART, SUITES, Check
+from tools.checklist import GATE, PROPERTIES_PART, SUITES, Check
 from tools.environment import ROOT, TOOLS
 from tools.results import RecordedTest, read_results
 
@@ -50,11 +50,13 @@ def main() -> None:
     if not logs.is_dir():
         parser.error(f"{logs} is not a directory; run make test-all or make test-hosts first")
     old = json.loads(RECORD.read_bytes())["test_seconds"]
-    seconds = {
-        check.name: merge_part(check, old.get(check.name, {}), logs / suite)
-        for suite in SLOW_SUITES
-        for check in SUITES[suite]
-    }
+    seconds = {}
+    for suite in SLOW_SUITES:
+        for check in SUITES[suite]:
+            tests = old.get(check.name, {})
+            for directory in (suite, "test-rotation", GATE):
+                tests = merge_part(check, tests, logs / directory)
+            seconds[check.name] = tests
     minutes = {part: round(sum(tests.values()) / 60, 1) for part, tests in seconds.items() if tests}
     record = {"part_minutes": minutes, "test_seconds": seconds}
     RECORD.write_text(json.dumps(record, indent=1) + "\n", encoding="utf-8")

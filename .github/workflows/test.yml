@@ -37,6 +37,8 @@ jobs:
         run: |
           sudo git config --system --add safe.directory "$GITHUB_WORKSPACE"
           sudo env "PATH=$PATH" make test
+      - name: make test-e2e
+        run: sudo env "PATH=$PATH" make test-e2e
       - uses: actions/upload-artifact@v4
         if: failure()
         with:

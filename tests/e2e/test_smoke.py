@@ -1,4 +1,4 @@
-"""One task from submission to its output, through every service. Part of `make test-fast`."""
+"""One task from submission to its output, through every service. Part of `make test`."""
 
 from intertie.model.states import TaskState
 from tests.support.cluster import User

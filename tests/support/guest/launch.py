@@ -6,6 +6,8 @@ one CPU and slow system calls, but it computes at the host's speed, and it canno
 """
 
 import json
+import os
+import platform
 import shlex
 import socket
 import subprocess
@@ -46,13 +48,14 @@ _CONSOLES = {X86_64.architecture: "ttyS0", ARM64.architecture: "ttyAMA0"}
 def start_qemu(image: Image, directory: Path, ssh_port: int) -> int:
     """Start QEMU in the background, and return its process ID.
 
-    It always emulates the CPU, so that the tests behave alike on hosts without a usable KVM.
+    It uses KVM if the host has it, unless INTERTIE_TEST_KVM is 0. Otherwise it emulates the CPU.
     """
     architecture = image.recipe.architecture
     forward = f"hostfwd=tcp:127.0.0.1:{ssh_port}-{GUEST_ADDRESS}:22"
     command = [
         f"qemu-system-{architecture}",
         *_MACHINES[architecture],
+        *(("-accel", "kvm") if _has_kvm(architecture) else ()),
         *("-accel", "tcg,tb-size=1024", "-smp", "2", "-m", str(MEMORY_MIB)),
         *("-nodefaults", "-display", "none", "-serial", f"file:{directory / 'console.log'}"),
         *("-daemonize", "-pidfile", str(directory / "guest.pid")),
@@ -67,6 +70,12 @@ def start_qemu(image: Image, directory: Path, ssh_port: int) -> int:
     ]
     subprocess.run(command, check=True, stdin=subprocess.DEVNULL)
     return int((directory / "guest.pid").read_text(encoding="ascii"))
+
+
+def _has_kvm(architecture: str) -> bool:
+    is_wanted = os.environ.get("INTERTIE_TEST_KVM") != "0"
+    is_native = architecture == X86_64.architecture == platform.machine()
+    return is_wanted and is_native and os.access("/dev/kvm", os.R_OK | os.W_OK)
 
 
 def start_user_mode(image: Image, directory: Path, ssh_port: int) -> int:

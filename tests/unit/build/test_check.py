@@ -4,6 +4,7 @@ import ast
 import contextlib
 import itertools
 import re
+import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -12,7 +13,7 @@ from unittest import mock
 import pytest
 
 from tools.check import CheckRunner, main, print_slowest, summarise
-from tools.checklist import GUARANTEES, PROPERTIES_PART, SUITES, Check
+from tools.checklist import GATE, GUARANTEES, PROPERTIES_PART, SUITES, Check
 from tools.environment import ROOT
 from tools.workers import MAX_WORKERS, default_workers
 
@@ -45,7 +46,7 @@ class Project:
         return Check("tests", "tests", command, tuple(files), environment=environment)
 
     def run(self, *checks: Check, commit: str = "c1", resume: bool = False) -> int:
-        results = CheckRunner(self.root / "logs", commit, 3).run_all(checks, resume=resume)
+        results = CheckRunner(self.root / "logs", lambda: commit, 3).run_all(checks, resume=resume)
         print_slowest(results)
         return summarise(results)
 
@@ -125,6 +126,39 @@ def test_a_group_selects_its_parts_and_slow_ones_are_named(
     assert output.splitlines()[-1] == "2 passed, 0 failed"
 
 
+def test_the_gate_passes_only_on_one_unchanged_commit(
+    project: Project, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def git(arguments: str) -> None:
+        identity = ("-c", "user.name=t", "-c", "user.email=t@example.org")
+        subprocess.run(["git", *identity, *arguments.split()], cwd=project.root, check=True)
+
+    def gate(*arguments: str) -> object:
+        try:
+            with mock.patch("signal.signal"):
+                return main([f"--suite={GATE}", "--workers=1", *arguments])
+        except SystemExit as refusal:
+            return refusal.code
+
+    checks = (shell("a", "true"), shell("b", "test ! -e logs/edit || echo >> .gitignore"))
+    monkeypatch.setattr("tools.check.SUITES", {GATE: checks})
+    monkeypatch.setattr("tools.check.LOGS", project.root / "logs")
+    project.write({".gitignore": "logs"})
+    for arguments in ("init -q", "add .", "commit -qm first"):
+        git(arguments)
+    assert gate("a") == 0
+    assert "has NOT passed" in capsys.readouterr().out
+    assert gate("--resume") == 0
+    assert "the gate has passed" in capsys.readouterr().out
+
+    git("commit -q --allow-empty -m second")
+    assert gate("--resume") == 2
+    assert "was begun at commit" in capsys.readouterr().err
+    project.write({"logs/edit": ""})
+    assert gate() == 1, "the tree has changed during the run"
+    assert gate() == 2
+
+
 @pytest.mark.parametrize("is_terminal", [False, True])
 def test_progress_is_shown_while_a_check_runs(
     project: Project, monkeypatch: pytest.MonkeyPatch, is_terminal: bool
@@ -191,7 +225,8 @@ def selects(check: Check, marks: set[str]) -> bool:
 
 
 def test_every_test_belongs_to_exactly_one_part() -> None:
-    parts = (*SUITES["test"], *SUITES["test-all"], *SUITES["test-hosts"])
+    quick = (*SUITES["test"], *SUITES["test-e2e"])
+    parts = (*quick, *SUITES["test-all"], *SUITES["test-hosts"])
     checks = [check for check in parts if check.name != PROPERTIES_PART]
     for path in ROOT.glob("tests/**/*.py"):
         is_alone = re.search(r"mark\.alone", path.read_text()) is not None
@@ -200,7 +235,7 @@ def test_every_test_belongs_to_exactly_one_part() -> None:
             continue
         file = str(path.relative_to(ROOT))
         containing = [check for check in checks if file in check.tests]
-        is_quick = any(file in check.tests for check in SUITES["test"])
+        is_quick = any(file in check.tests for check in quick)
         common = set() if is_quick else module_marks(path)
         for marks in itertools.product(["", "heavy"], ["", "hosts"], ["", "alone" * is_alone]):
             assert sum(selects(check, {*marks, *common}) for check in containing) == 1, (
@@ -215,3 +250,9 @@ def test_no_test_that_the_guarantees_cite_is_repeated() -> None:
     cited = re.findall(r"tests/(?!simulator)\w+/[\w/]+(?:\.py)?", page)
     assert cited
     assert [path for path in cited if not f"{path}/".startswith(GUARANTEES)] == []
+
+
+def test_each_slow_part_is_in_the_gate_or_in_the_rotation() -> None:
+    gate, rotation = ({check.name for check in SUITES[name]} for name in (GATE, "test-rotation"))
+    every = ("test", "test-e2e", "test-all", "test-hosts")
+    assert {check.name for name in every for check in SUITES[name]} <= gate ^ rotation

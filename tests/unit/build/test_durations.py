@@ -5,6 +5,7 @@ from pathlib import Path
 
 from tools.checklist import Check
 from tools.durations import merge_part
+from tools.last_passed import PassedCommit, due_parts
 
 PART = Check("part", "", (), tests=("a.py",))
 
@@ -32,3 +33,11 @@ def test_a_check_without_tests_has_one_time(tmp_path: Path) -> None:
     assert merge_part(check, {"seeds": 9}, tmp_path) == {"seeds": 9}
     (tmp_path / "seeds.passed").write_text('{"seconds": 3}')
     assert merge_part(check, {"seeds": 9}, tmp_path) == {"seeds": 3}
+
+
+def test_the_rotation_takes_the_parts_that_have_waited_longest() -> None:
+    checks = [Check(name, "", ()) for name in ("recent", "old", "never")]
+    record = {"recent": PassedCommit("b", "2027-02"), "old": PassedCommit("a", "2027-01")}
+    minutes = {"recent": 1, "old": 30, "never": 30}
+    assert due_parts(checks, record, minutes, 60) == ["never", "old"]
+    assert due_parts(checks, record, minutes, 1) == ["never"]
