@@ -16,7 +16,7 @@ from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import federation_dns_name
 from intertie.model.federation_session import FromRegion
 from intertie.model.partners import OWN_FEDERATION, federation_of
-from intertie.transport.channels import Channels
+from regional.adapters.edge.channels import translated_channels
 from regional.adapters.federation_client import ClientDeps, FederationClient
 from regional.adapters.federation_keys import EXCHANGE_INTERVAL_S, FederationKeys
 from regional.adapters.keys import Keys, load_keys
@@ -26,7 +26,6 @@ from regional.metering.membership_log import LogDeps, MembershipLog
 from regional.metering.store import LogStore
 from regional.metering.witness import WitnessClient
 from regional.storage.peers import Peers
-from serverlib.rpc.channels import monitored_channels
 from serverlib.store.sweeper import Sweeper
 
 
@@ -86,10 +85,9 @@ class Membership:
         self._server_name = federation_dns_name(settings.trust_domain)
         self._hello_timeout_s = deps.config.timing.hello_timeout / 1000
         self.identity = IdentityDirectory(settings.identity_path, settings.trust_domain)
-        if self.federation == OWN_FEDERATION:
-            self.channels = monitored_channels(self.identity, deps.clock, deps.metrics)
-        else:
-            self.channels = Channels(self.identity, deps.clock)
+        self.channels = translated_channels(
+            self.federation, self.identity, deps.clock, deps.metrics
+        )
         self.stubs = FederationStubs(self.channels, settings.targets, self._server_name)
         self.peers = Peers(self.channels, settings.trust_domain, self.stubs.tasks, deps.clock)
         self.federation_keys = FederationKeys(

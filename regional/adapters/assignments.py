@@ -18,11 +18,13 @@ from intertie.billing.metering.record_ids import ID
 from intertie.errors import IntertieError, PeerError, Reason, error
 from intertie.model.federation_session import Assign, Assignment
 from intertie.model.names import TaskName
+from intertie.model.partners import OWN_FEDERATION, federation_of_task, unqualified_project
 from intertie.model.sharing import MERGE_REMOVED, is_merged
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.validate import limits, resource_requests, validate, validation_steps
 from intertie.wire.canonical import decode_spec
 from intertie.wire.payloads import open_payload
+from regional.adapters.edge.translator import Translator
 from regional.adapters.payloads import PayloadStore
 from regional.domain.events import Assigned, AssignRefused
 from regional.storage.peers import Peers
@@ -36,10 +38,22 @@ _log = logger(__name__)
 
 
 class AssignmentVerifier:
-    """Verifies the assignments for one region against the keys that `keys` returns."""
+    """Verifies the assignments of one federation.
 
-    def __init__(self, region: str, keys: Callable[[], Sequence[StatementKey]]) -> None:
+    Args:
+        region: The ID that this region has there.
+        keys: Returns the keys that sign its grants.
+        federation: Its name. An assignment has the region's names, and its grant the federation's.
+    """
+
+    def __init__(
+        self,
+        region: str,
+        keys: Callable[[], Sequence[StatementKey]],
+        federation: str = OWN_FEDERATION,
+    ) -> None:
         self._region = region
+        self._translator = Translator(federation)
         self._keys = keys
         self._prepared: tuple[bytes, TaskSpec] | None = None
 
@@ -62,6 +76,7 @@ class AssignmentVerifier:
             grant = None if assignment.preparation else self._grant(assign, name, utc_ms)
             spec = self._spec(assignment.spec)
             _check_assignment(assignment, spec)
+            self._translator.check_spec(spec)
         except IntertieError as exc:
             return AssignRefused(
                 session_id=session,
@@ -95,7 +110,7 @@ class AssignmentVerifier:
         assignment = assign.assignment
         pairs = {
             "task": (grant.task, name.id),
-            "project": (grant.project, name.project),
+            "project": (grant.project, unqualified_project(name.project)),
             "epoch": (grant.epoch, str(assignment.epoch)),
             "region": (grant.region, self._region),
             "payer": (grant.payer, assignment.payer),
@@ -172,6 +187,7 @@ async def _complete(metadata: TaskSpec, data: bytes, task: str) -> TaskSpec:
     try:
         spec = open_payload(metadata, data)
         await Slices().run(validation_steps(spec))
+        Translator(federation_of_task(task)).check_spec(spec)
     except IntertieError as exc:
         if exc.reason is Reason.UNKNOWN_FIELD:  # It quotes nothing, and a newer region may accept.
             raise

@@ -2,6 +2,8 @@
 
 The region renews its lease six times per period. The lease counts from just before the renewal is
 sent. A broken session only causes delay, because the next run inventory repairs lost messages.
+
+The channels translate all names, and remove what a partner may not send (`regional.adapters.edge`).
 """
 
 import asyncio
@@ -30,6 +32,7 @@ from intertie.model.federation_session import (
     Assign,
     BanList,
     Beacons,
+    ByteChunk,
     DataDeleted,
     DeleteData,
     FederationHello,
@@ -42,6 +45,7 @@ from intertie.model.federation_session import (
     RegionHello,
     ResyncRequest,
 )
+from intertie.model.partners import OWN_FEDERATION
 from intertie.model.pool import Summary
 from intertie.model.service_routes import ServiceRoutes
 from intertie.transport.channels import Channels
@@ -50,8 +54,10 @@ from intertie.transport.rpc_errors import error_of_call, preserve_status
 from intertie.transport.versions import check_release, negotiate
 from intertie.wire.strictness import is_known
 from regional.adapters.assignments import AssignmentVerifier, PayloadLoader
+from regional.adapters.edge.translator import Translator
 from regional.adapters.egress import decode_policy_update
 from regional.adapters.resync import resync_page
+from regional.adapters.run_reader import error_chunk
 from regional.domain.bulkhead import internal_refusal
 from regional.domain.events import (
     Assigned,
@@ -81,7 +87,7 @@ _numbers = itertools.count(1)
 class Reader(Protocol):
     """Serves ReadBytes requests."""
 
-    async def read(self, request: ReadBytes) -> FromRegion:
+    async def read(self, request: ReadBytes) -> ByteChunk:
         """Return the chunk, or the error, as a message."""
         ...
 
@@ -115,6 +121,8 @@ class ClientDeps:
     copy: ServeCopy | None = None
     exchange_keys: Callable[[], Awaitable[None]] | None = None
     """Runs before a session's first message is read, because new keys may have signed it."""
+    federation: str = OWN_FEDERATION
+    """A partner never reaches `on_beacons`, `on_bans`, `on_regions_trust` or `on_routes`."""
 
 
 class FederationClient:
@@ -236,7 +244,8 @@ class FederationClient:
         check_release(self._target, hello.software)
         negotiate(self._target, hello.protocol, hello.protocol)
         self._regions_trust_pem = hello.regions_trust_pem
-        self._deps.on_regions_trust(hello.regions_trust_pem)
+        if self._deps.federation == OWN_FEDERATION:
+            self._deps.on_regions_trust(hello.regions_trust_pem)
         _log.info("attached to the federation", target=self._target, replica=hello.replica)
         return hello
 
@@ -258,6 +267,7 @@ class FederationClient:
                 generation=hello.generation,
                 shard_epoch=hello.shard_epoch,
                 refuses_simulated_devices=hello.refuses_simulated_devices,
+                federation=self._deps.federation,
             )
         )
         try:
@@ -297,7 +307,9 @@ class FederationClient:
         while not outbox.is_closed:
             self._seq += 1
             sent_ns = self._deps.clock.now().boot_ns
-            self._deps.core.post(RenewalSent(seq=self._seq, sent_ns=sent_ns))
+            self._deps.core.post(
+                RenewalSent(seq=self._seq, sent_ns=sent_ns, federation=self._deps.federation)
+            )
             outbox.put(region_message_to_pb(LeaseRenew(seq=self._seq)))
             await asyncio.sleep(self._renew_s)
 
@@ -395,7 +407,7 @@ class FederationClient:
             case ServiceRoutes():
                 deps.on_routes(message, self._regions_trust_pem)
             case PolicyUpdate():
-                deps.core.post(decode_policy_update(message))
+                deps.core.post(changed(decode_policy_update(message), federation=deps.federation))
             case FederationHello():
                 raise error(Reason.INVALID_FIELD, f"{self._target} sent a second hello.")
             case _:
@@ -405,6 +417,13 @@ class FederationClient:
 
     async def _serve_read(self, request: ReadBytes, number: int) -> None:
         response = await self._deps.reader.read(request)
+        if not response.error:
+            try:
+                data = Translator(self._deps.federation).report(request.stream, response.data)
+            except IntertieError as exc:
+                response = error_chunk(request, exc.reason, exc.message)
+            else:
+                response = changed(response, data=data)
         # Queue one chunk at a time, so that a lease renewal never waits behind a download.
         async with self._chunk_lock:
             if self._outbox is not None:
@@ -423,7 +442,8 @@ class FederationClient:
     async def _serve_resync(self, request: ResyncRequest, number: int) -> None:
         # The federation asks again at the next run inventory.
         with suppress(StoreUnavailableError):
-            self.send(number, await resync_page(self._deps.store, request))
+            page = await resync_page(self._deps.store, request, self._deps.federation)
+            self.send(number, page)
 
 
 def _refuse_after_bug(number: int, assign: Assign) -> AssignRefused:

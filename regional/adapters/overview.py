@@ -11,6 +11,7 @@ from intertie.errors import Reason, error
 from intertie.model.days import day_of
 from intertie.model.federation_session import ReadBytes
 from intertie.model.names import project_of
+from intertie.model.partners import federation_of, unqualified_project
 from intertie.model.pool_overview import OVERVIEW_STREAM, DeviceHistory, PoolOverview
 from intertie.model.shards import DEVICE_HISTORY_SHARD
 from intertie.model.units import DAY_MS
@@ -66,7 +67,7 @@ class PoolObserver:
         history = DeviceHistory()
         async for day in self._days(request.since, request.until):
             # Native runs have no user, so the federation learns nothing about them.
-            named = (each for each in day.users if each.user and project in ("", each.project))
+            named = (each for each in day.users if each.user and _covers(project, each.project))
             history = DeviceHistory(users=sum_users((*history.users, *named)))
         return DEVICE_HISTORY.to_pb(history).SerializeToString()
 
@@ -104,3 +105,10 @@ class PoolObserver:
             raise commit_unconfirmed_error()
         assert isinstance(core, RegionCore), "expected a RegionCore"
         return core
+
+
+def _covers(requested: str, project: str) -> bool:
+    """A request without a project is for all projects of the federation that sent it."""
+    if unqualified_project(requested):
+        return requested == project
+    return federation_of(requested) == federation_of(project)

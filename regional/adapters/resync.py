@@ -10,6 +10,7 @@ from intertie.base.codec import decoder
 from intertie.base.interfaces import Store
 from intertie.billing.metering.grant import SignedGrant
 from intertie.model.federation_session import ResyncPage, ResyncRequest, ResyncRun
+from intertie.model.partners import OWN_FEDERATION
 from intertie.model.report_limits import within_limits
 from regional.domain.rows import DONE, GRANT, LISTED, RUN, SHARD
 from regional.domain.runs.redaction import redacted_update
@@ -23,14 +24,15 @@ _run, _grant = decoder(RegionRank), decoder(SignedGrant)
 _NO_GRANT = SignedGrant(b"", 0, (), b"")
 
 
-async def resync_page(store: Store, request: ResyncRequest) -> ResyncPage:
-    """Return one page of runs. Raises StoreUnavailableError."""
+async def resync_page(
+    store: Store, request: ResyncRequest, federation: str = OWN_FEDERATION
+) -> ResyncPage:
+    """Return one page of the runs of a federation. Raises StoreUnavailableError."""
     named, _, after = request.page.partition("/")
     kind = DONE if named == DONE else RUN
     runs: list[ResyncRun] = []
     size, next_ = 0, f"{DONE}/" if kind == RUN else ""
-    for row in await store.list_rows(kind, LISTED, after=after, limit=PAGE_ROWS):
-        run = _run(row.body)
+    for run in await _next_ranks(store, kind, after, federation):
         if (
             not run.native
             and not run.rank
@@ -38,10 +40,20 @@ async def resync_page(store: Store, request: ResyncRequest) -> ResyncPage:
         ):
             runs.append(entry)
             size += len(msgspec.json.encode(entry))
-        next_ = f"{kind}/{row.ord}"
+        next_ = f"{kind}/{run.ord}"
         if size >= PAGE_BYTES:
             break
     return ResyncPage(page=request.page, runs=tuple(runs), next=next_)
+
+
+async def _next_ranks(store: Store, kind: str, after: str, federation: str) -> list[RegionRank]:
+    """A page token has a task's ID, so a page never ends with a run of another federation."""
+    while rows := await store.list_rows(kind, LISTED, after=after, limit=PAGE_ROWS):
+        ranks = (_run(row.body) for row in rows)
+        if found := [rank for rank in ranks if rank.federation == federation]:
+            return found
+        after = rows[-1].ord
+    return []
 
 
 async def _describe_run(store: Store, head: RegionRank) -> ResyncRun | None:

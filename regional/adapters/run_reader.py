@@ -22,6 +22,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
 from intertie.model.gateway import MAX_REPORT_BYTES, REPORT
 from intertie.model.names import project_of
+from intertie.model.partners import federation_of_task, unqualified_task
 from intertie.model.pool_overview import (
     DEVICE_USE_STREAM,
     OVERVIEW_STREAM,
@@ -99,7 +100,8 @@ class RunReader:
     async def read(self, request: ReadBytes) -> ByteChunk:
         """Return the requested chunk. Errors are returned in the message, not raised."""
         try:
-            with self._limit.slot(project_of(request.task)):
+            # A partner can invent projects, so all of them share one part of the limit.
+            with self._limit.slot(federation_of_task(request.task) or project_of(request.task)):
                 if request.stream == STORAGE_STREAM:
                     report = STORAGE.to_pb(await storage_report(self._references, request.task))
                     return _chunk(request, report.SerializeToString(), 0, final=True)
@@ -107,14 +109,14 @@ class RunReader:
                     return _chunk(request, await self._describe_pool(request), 0, final=True)
                 return await self._read(request)
         except IntertieError as exc:
-            return _error_chunk(request, exc.reason, exc.message)
+            return error_chunk(request, exc.reason, exc.message)
         except StoreUnavailableError:
-            return _error_chunk(
+            return error_chunk(
                 request, Reason.STORE_UNAVAILABLE, "The region's store is unavailable."
             )
         except Exception:  # noqa: BLE001 - it would end the session that all tasks share
             _log.exception("could not read a run's data", task=request.task)
-            return _error_chunk(request, Reason.INTERNAL, "The region had an internal error.")
+            return error_chunk(request, Reason.INTERNAL, "The region had an internal error.")
 
     async def stream(self, request: ReadBytes) -> AsyncGenerator[ByteChunk, None]:
         """Yield chunks up to the end. With `wait_ms`, follow a log until its run ends."""
@@ -350,7 +352,9 @@ class RunReader:
 
 
 def _report(ranks: Sequence[RegionRank]) -> RunUpdate:
-    return changed(build_update(ranks), record=record_of(ranks))
+    """A report is copied and read as a file, so it has the names of the task's federation."""
+    update = build_update(ranks)
+    return changed(update, task=unqualified_task(update.task), record=record_of(ranks))
 
 
 def _local_request(task: str, n: int) -> ReadBytes:
@@ -368,7 +372,8 @@ def _chunk_of_file(request: ReadBytes, data: bytes, offset: int, size: int) -> B
     return changed(chunk, end_offset=size)
 
 
-def _error_chunk(request: ReadBytes, reason: Reason, message: str) -> ByteChunk:
+def error_chunk(request: ReadBytes, reason: Reason, message: str) -> ByteChunk:
+    """Return the answer to a read that has failed."""
     return ByteChunk(
         id=request.id,
         data=b"",

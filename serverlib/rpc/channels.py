@@ -1,5 +1,9 @@
 """The outgoing channels of a service."""
 
+from collections.abc import Callable
+
+import grpc.aio
+
 from intertie.base.interfaces import Clock
 from intertie.identity.load import IdentityDirectory
 from intertie.transport.channel import ChannelOptions
@@ -15,6 +19,7 @@ def monitored_channels(
     metrics: Metrics,
     *,
     options: ChannelOptions = ChannelOptions(),
+    wrap: Callable[[grpc.aio.Channel], grpc.aio.Channel] = lambda channel: channel,
 ) -> Channels:
     """Return channels that count their rebuilds and export when their certificate expires."""
     export_expiry(metrics, identity)
@@ -22,4 +27,4 @@ def monitored_channels(
     def count_rebuild() -> None:
         metrics.counter(CHANNELS_REBUILT).inc()
 
-    return Channels(identity, clock, options=options, on_rebuild=count_rebuild)
+    return Channels(identity, clock, options=options, on_rebuild=count_rebuild, wrap=wrap)

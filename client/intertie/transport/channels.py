@@ -55,6 +55,7 @@ class Channels:
         clock: Its time is sent with each call.
         options: Size limits and timeouts of the channels.
         on_rebuild: Called for each channel that is replaced.
+        wrap: Returns what callers get in place of a new channel.
     """
 
     def __init__(
@@ -64,7 +65,9 @@ class Channels:
         *,
         options: ChannelOptions = ChannelOptions(),
         on_rebuild: Callable[[], None] = lambda: None,
+        wrap: Callable[[grpc.aio.Channel], grpc.aio.Channel] = lambda channel: channel,
     ) -> None:
+        self._wrap = wrap
         self.identity = identity
         self._clock = clock
         self._on_rebuild = on_rebuild
@@ -182,7 +185,7 @@ class Channels:
                 self._clock,
                 self._options.persistent() if is_persistent else self._options,
             )
-            entry = self._open[key] = _Open(channel, (target, server_name, trust_pem))
+            entry = self._open[key] = _Open(self._wrap(channel), (target, server_name, trust_pem))
         return entry
 
     async def _poll(self, poll_s: float) -> None:

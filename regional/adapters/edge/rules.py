@@ -1,0 +1,117 @@
+"""What the edge does with each class of field. `fields` assigns the classes."""
+
+import re
+from enum import Enum, auto
+
+import msgspec
+
+from intertie.base.values import changed
+from intertie.errors import IntertieError, PeerError, Reason
+from intertie.model.copies import COPY_CONSUMERS
+from intertie.model.inputs import VOLUME
+from intertie.model.names import PROJECT, TASK_ID, project_of
+from intertie.model.partners import federation_of, qualified_project, unqualified_task
+from serverlib.scheduling.capacity import RegionProfile
+
+WITHHELD_TASK = "(a task)"
+"""Stands in a text for the name of a task that may belong to another federation."""
+
+_TASK = re.compile(rf"projects/{PROJECT.pattern}/tasks/{TASK_ID.pattern}")
+_RESOURCE = re.compile(rf"projects/(?:{PROJECT.pattern}(?:/tasks/{TASK_ID.pattern})?)?")
+_QUOTED_TASK = re.compile(rf"projects/[^/\s]+/tasks/{TASK_ID.pattern}")
+_PROFILE: msgspec.json.Decoder[RegionProfile] = msgspec.json.Decoder(RegionProfile)
+
+
+class Rule(Enum):
+    """The class of a field. Only the first four concern the region's own federation."""
+
+    PROJECT = auto()
+    """The ID of a project. A partner must not leave it empty, which can mean the pool's owner."""
+    TASK = auto()
+    """The full name of a task."""
+    RESOURCE = auto()
+    """The full name of a task or project, or `projects/` for all projects of the federation."""
+    CONSUMER = auto()
+    """The full name of a task, or one of `COPY_CONSUMERS`."""
+    TEXT = auto()
+    """A sentence for people. A partner sees only its own tasks in it."""
+    ACTOR = auto()
+    """A user's identity, for the audit log. A partner's is marked: trust domains can be equal."""
+    SOFTWARE = auto()
+    """Names of software, among which are volumes. A partner neither sees nor requests those."""
+    PROFILE = auto()
+    """A `RegionProfile` as JSON. A partner gets it without the names in the lending policy."""
+    REQUIRED = auto()
+    """A message that a partner must send, because its default has an empty project."""
+    WITHHELD = auto()
+    """It is removed from whatever goes to a partner or comes from one."""
+    REFUSED = auto()
+    """A partner's message or spec that sets it is refused."""
+    HARMLESS = auto()
+    """It passes unchanged. If it is a message, its fields have their own classes."""
+
+
+NAME_RULES = frozenset({Rule.PROJECT, Rule.TASK, Rule.RESOURCE, Rule.CONSUMER})
+
+
+def refusal(field: str, problem: str) -> IntertieError:
+    """Return the error for a field. It quotes no value, because a partner may receive it."""
+    return PeerError(Reason.INVALID_FIELD, f"{field}: {problem}.")
+
+
+def check_own(_rule: Rule, field: str, name: str) -> str:
+    """Return a name to or from the own federation. Only the names of partners have a dot."""
+    if "." in name:
+        raise refusal(field, "names something of another federation")
+    return name
+
+
+def from_partner(partner: str, rule: Rule, field: str, text: str) -> str:
+    """Return a partner's text as the region knows it. Raises INVALID_FIELD."""
+    match rule:
+        case Rule.PROJECT if PROJECT.fullmatch(text):
+            return qualified_project(text, partner)
+        case Rule.TASK | Rule.CONSUMER if _TASK.fullmatch(text):
+            return _qualified_name(text, partner)
+        case Rule.RESOURCE if _RESOURCE.fullmatch(text):
+            return _qualified_name(text, partner)
+        case Rule.ACTOR:
+            return f"partner {partner}: {text}"
+        case Rule.SOFTWARE if text.startswith(VOLUME):
+            raise refusal(field, "a partner's tasks get no volumes")
+    if rule in NAME_RULES:
+        raise refusal(field, "is not a valid name")
+    return text
+
+
+def to_partner(partner: str, rule: Rule, field: str, text: str) -> str | None:
+    """Return a text as a partner knows it, or None to leave it out. Raises INVALID_FIELD."""
+    if not text or (rule is Rule.CONSUMER and text in COPY_CONSUMERS):
+        return text
+    match rule:
+        case Rule.TEXT:
+            return _QUOTED_TASK.sub(lambda match: _quoted_task(match[0], partner), text)
+        case Rule.SOFTWARE if text.startswith(VOLUME):
+            return None
+        case Rule.PROFILE:
+            return _without_names(text)
+    if rule not in NAME_RULES:
+        return text
+    if federation_of(project_of(text)) != partner:
+        raise refusal(field, "names something of another federation")
+    return text.replace(f".{partner}", "", 1)
+
+
+def _qualified_name(name: str, partner: str) -> str:
+    project, separator, rest = name.removeprefix("projects/").partition("/")
+    return f"projects/{qualified_project(project, partner)}{separator}{rest}"
+
+
+def _quoted_task(task: str, partner: str) -> str:
+    return unqualified_task(task) if federation_of(project_of(task)) == partner else WITHHELD_TASK
+
+
+def _without_names(text: str) -> str:
+    profile = _PROFILE.decode(text)
+    lending = changed(profile.lending, projects=(), caps=(), banned_users=(), home_projects=())
+    return msgspec.json.encode(changed(profile, lending=lending), order="deterministic").decode()
