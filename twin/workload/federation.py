@@ -38,6 +38,7 @@ from intertie.rules.scheduling.snapshot import Arrival, TwinSnapshot
 from serverlib.runtime.effects import Fail, Tick
 from twin.workload.cluster import Timeline
 from twin.workload.conditions import AS_DECLARED, TrueConditions
+from twin.workload.projects import with_project_ids
 from twin.workload.region import INCARNATION, RegionContext, SimulatedRegion
 from twin.workload.results import TaskResult
 from twin.workload.stranded import why_stranded
@@ -68,6 +69,7 @@ class FederationSimulation:
         conditions: TrueConditions = AS_DECLARED,
     ) -> None:
         _check_regions(snapshot, change)
+        snapshot, change = with_project_ids(snapshot, change)
         self._epoch_ms = _epoch_of(snapshot)
         self._timeline = Timeline(self._epoch_ms)
         self._tasks = {task.id: task for task in tasks_of(snapshot, change.surge, seed)}

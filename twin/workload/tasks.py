@@ -1,14 +1,13 @@
 """The tasks of a simulated federation: what the router and the schedulers do not know of them."""
 
 import random
-import zlib
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from intertie.base.values import changed
-from intertie.model.names import PROJECT
 from intertie.model.spec import TaskSpec
 from intertie.rules.scheduling.snapshot import Arrival, TwinSnapshot
+from twin.workload.projects import project_id
 from twin.workload.results import SimulatedRunResult
 
 _SURGE_SPREAD = 0.05
@@ -57,12 +56,7 @@ def tasks_of(snapshot: TwinSnapshot, surge: float, seed: int) -> list[SimulatedT
 def new_task(number: int, arrival: Arrival, spec: TaskSpec) -> SimulatedTask:
     """Return the task with this number in the order of submission."""
     task_id = f"00-00000000-0000-7000-8000-{number:012x}"
-    return SimulatedTask(arrival, task_id, _project_id(arrival), spec)
-
-
-def _project_id(arrival: Arrival) -> str:
-    name = arrival.project
-    return name if PROJECT.fullmatch(name) else f"project-{zlib.crc32(name.encode())}"
+    return SimulatedTask(arrival, task_id, project_id(arrival.project), spec)
 
 
 def _surge(snapshot: TwinSnapshot, factor: float, seed: int) -> Iterator[Arrival]:

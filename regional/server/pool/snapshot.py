@@ -9,7 +9,7 @@ from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.model.lending import Quantity
 from intertie.model.project import Project
-from intertie.model.spec import Placement, Priority, TaskSpec
+from intertie.model.spec import Placement, Priority, Residency, TaskSpec
 from intertie.rules.residency import payload
 from intertie.rules.scheduling.snapshot import RegionSnapshot, TwinSnapshot
 from regional.domain.admission.lending_rules import rank_quantity
@@ -21,6 +21,8 @@ from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error
 from serverlib.scheduling.capacity import with_region
 from serverlib.scheduling.capture import DEFAULT_SINCE_MS, RunRecord, TaskRecord, Workload
+
+_PARTNER_NOTE = "Simulated without the data classes and the residency policy of their partner"
 
 _decode_run = decoder(RegionRank)
 
@@ -48,6 +50,8 @@ class RegionSnapshots:
         def add(run: RegionRank) -> bool:
             if not run.rank and (not run.is_live or workload.reserve()):
                 workload.add(_record(run, site.region, now_ms), _spec(run, site.region))
+                if run.federation:
+                    workload.counts[_PARTNER_NOTE] += 1
                 if not run.native:  # A project must not have the name of a region.
                     weights.setdefault(run.project, max(1, run.request.queue.weight))
             return run.request.queued_ms >= workload.begin_ms
@@ -81,8 +85,11 @@ def _spec(run: RegionRank, region: str) -> TaskSpec:
     spec, queue = run.spec, run.request.queue
     data = tuple(changed(item, at=(), size=0, uri=payload.ANY_BUCKET) for item in spec.data)
     spec = changed(spec, data=data, model_weights=(), payload=None, latency=None, budget=None)
+    if run.federation:  # The snapshot has only the residency policy of the own federation.
+        data = tuple(changed(item, data_class="") for item in data)
+        spec = changed(spec, data=data, residency=Residency())
     priority = queue.priority if queue.project else spec.priority
-    only = (region,) if set(spec.placement.only) == {region} else ()
+    only = (region,) if set(spec.placement.only) == {run.region_id(region)} else ()
     return changed(spec, placement=Placement(only=only), priority=priority)
 
 
