@@ -70,6 +70,7 @@ from regional.server.agent.sessions import AgentSessions
 from regional.server.enrollment import JoinSettings, NodeEnrollment, add_enrollment
 from regional.server.gateway.listener import GatewayListener
 from regional.server.node_blobs import live_pilot
+from regional.server.partner_health import PartnerHealth
 from regional.server.pool.service import PoolServicer
 from regional.server.pool.snapshot import RegionSnapshots
 from regional.server.services import REGION_METHODS, add_services
@@ -393,12 +394,11 @@ class Application(BaseApplication):
             commit_loop,
             store,
             data.uploads,
-            own.log.store,
+            self.memberships,
             Tokens(keys.tokens),
             self._ids,
             config.region,
             config.timing.kill,
-            own.rotate_log_key,
             config.lending(),
             self._add_changes(self._server, commit_loop),
         )
@@ -412,6 +412,7 @@ class Application(BaseApplication):
             self.metrics,
             self._backups,
             self._federation_state,
+            PartnerHealth(commit_loop, self.memberships),
             self._services.conditions,
             self.nodes.refusals,
             data.space,

@@ -107,6 +107,28 @@ groups:
           summary: Usage records of {{ $labels.instance }} have waited 15 minutes for the federation's signature.
           runbook_url: docs/operate/runbooks.md#log-not-cosigned
 
+      - alert: IntertiePartnerUnreachable
+        expr: intertie_partner_attached == 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The region at {{ $labels.instance }} cannot reach its partner {{ $labels.partner }}.
+          runbook_url: docs/operate/runbooks.md#a-partner-has-a-problem
+
+      - alert: IntertiePartnerLogNotCosigned
+        expr: |
+          intertie_partner_log_forked == 1
+          or (
+            intertie_partner_log_size{stage="sequenced"} offset 15m
+            > ignoring (stage) intertie_partner_log_size{stage="cosigned"}
+            and ignoring (stage) intertie_partner_attached == 1
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The partner {{ $labels.partner }} does not sign the usage records of {{ $labels.instance }}.
+          runbook_url: docs/operate/runbooks.md#a-partner-has-a-problem
+
       - alert: IntertieNodesUnreachable
         expr: intertie_region_unreachable_nodes > 0
         for: 15m

@@ -292,6 +292,63 @@ tests:
         eval_time: 60m
         exp_alerts: []
 
+  - name: IntertiePartnerUnreachable fires
+    interval: 1m
+    input_series:
+      - {series: 'intertie_partner_attached{instance="a",partner="east"}', values: 0x60}
+    alert_rule_test:
+      - alertname: IntertiePartnerUnreachable
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, partner: east}
+            exp_annotations:
+              summary: The region at a cannot reach its partner east.
+              runbook_url: docs/operate/runbooks.md#a-partner-has-a-problem
+
+  - name: IntertiePartnerUnreachable is quiet
+    interval: 1m
+    input_series:
+      - {series: 'intertie_partner_attached{instance="a",partner="east"}', values: 1x30 0x29}
+    alert_rule_test:
+      - alertname: IntertiePartnerUnreachable
+        eval_time: 60m
+        exp_alerts: []
+
+  - name: IntertiePartnerLogNotCosigned fires
+    interval: 1m
+    input_series:
+      - {series: 'intertie_partner_log_size{instance="a",partner="east",stage="sequenced"}', values: 10+10x60}
+      - {series: 'intertie_partner_log_size{instance="a",partner="east",stage="cosigned"}', values: 10x60}
+      - {series: 'intertie_partner_attached{instance="a",partner="east"}', values: 1x60}
+      - {series: 'intertie_partner_log_forked{instance="a",partner="west"}', values: 1x60}
+    alert_rule_test:
+      - alertname: IntertiePartnerLogNotCosigned
+        eval_time: 60m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, partner: east}
+            exp_annotations:
+              summary: The partner east does not sign the usage records of a.
+              runbook_url: docs/operate/runbooks.md#a-partner-has-a-problem
+          - exp_labels: {severity: warning, instance: a, partner: west}
+            exp_annotations:
+              summary: The partner west does not sign the usage records of a.
+              runbook_url: docs/operate/runbooks.md#a-partner-has-a-problem
+
+  - name: IntertiePartnerLogNotCosigned is quiet
+    interval: 1m
+    input_series:
+      - {series: 'intertie_partner_log_size{instance="a",partner="east",stage="sequenced"}', values: 10+10x60}
+      - {series: 'intertie_partner_log_size{instance="a",partner="east",stage="cosigned"}', values: 0+10x60}
+      - {series: 'intertie_partner_attached{instance="a",partner="east"}', values: 1x60}
+      - {series: 'intertie_partner_log_size{instance="a",partner="west",stage="sequenced"}', values: 10+10x60}
+      - {series: 'intertie_partner_log_size{instance="a",partner="west",stage="cosigned"}', values: 10x60}
+      - {series: 'intertie_partner_attached{instance="a",partner="west"}', values: 0x60}
+      - {series: 'intertie_partner_log_forked{instance="a",partner="east"}', values: 0x60}
+    alert_rule_test:
+      - alertname: IntertiePartnerLogNotCosigned
+        eval_time: 60m
+        exp_alerts: []
+
   - name: IntertieNodesUnreachable fires
     interval: 1m
     input_series:

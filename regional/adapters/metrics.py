@@ -22,7 +22,7 @@ from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.telemetry import metrics as m
 from serverlib.telemetry.registry import Metrics, Sample
 
-_ORIGINS = {False: "guest", True: "native"}
+_ORIGINS = ("guest", "home", "native")
 _RESULTS = {False: "on_time", True: "late"}
 _PILOT_STATES = ("pending", "starting", "idle", "busy", "unreachable", "leaving")
 
@@ -49,7 +49,7 @@ class RegionMetrics:
         self._sessions = sessions
         self._clients = clients
         # rate() misses the first event of a series that does not start at zero.
-        for origin in _ORIGINS.values():
+        for origin in _ORIGINS:
             metrics.histogram(m.QUEUE_WAIT, origin)
             for outcome in Outcome:
                 metrics.counter(m.RUNS_ENDED, origin, outcome)
@@ -63,10 +63,10 @@ class RegionMetrics:
 
     def _on_run_state(self, run: RegionRank) -> None:
         if run.state is RunState.ENDED and run.result.outcome is not None:
-            self._metrics.counter(m.RUNS_ENDED, _ORIGINS[run.native], run.result.outcome).inc()
+            self._metrics.counter(m.RUNS_ENDED, _origin(run), run.result.outcome).inc()
         elif run.state is RunState.STAGING and run.attempts.count == 1 and not run.rank:
             wait_ms = max(0, run.placement.created_ms - run.request.queued_ms)
-            self._metrics.histogram(m.QUEUE_WAIT, _ORIGINS[run.native]).observe(wait_ms / 1000)
+            self._metrics.histogram(m.QUEUE_WAIT, _origin(run)).observe(wait_ms / 1000)
 
     def _on_reclaimed(self, reclaim: Reclaim) -> None:
         took_ms = max(0, reclaim.reclaimed_ms - reclaim.created_ms)
@@ -98,6 +98,12 @@ class RegionMetrics:
         yield from _providers(core.pilot_controller)
 
 
+def _origin(run: RegionRank) -> str:
+    if run.native:
+        return "native"
+    return "guest" if run.is_guest else "home"
+
+
 def _by_resource(metric: m.GaugeMetric, quantity: Quantity, *labels: str) -> Iterator[Sample]:
     """Yield cores, bytes and devices. The quantity has devices in thousandths."""
     yield metric, ("cpu", *labels), quantity.cpu / 1000
@@ -108,8 +114,8 @@ def _by_resource(metric: m.GaugeMetric, quantity: Quantity, *labels: str) -> Ite
 def _utilization(pool: NodePool) -> Iterator[Sample]:
     yield from _by_resource(m.CAPACITY, in_thousandths(pool.size))
     placed = [run for allocation in pool.allocations.values() for run in allocation.occupants()]
-    for is_native, origin in _ORIGINS.items():
-        runs = [run for run in placed if run.native == is_native]
+    for origin in _ORIGINS:
+        runs = [run for run in placed if _origin(run) == origin]
         held = Quantity(
             cpu=sum(run.held_resources.cpu for run in runs),
             memory=sum(run.held_resources.memory for run in runs),

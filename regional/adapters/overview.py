@@ -7,18 +7,25 @@ from collections.abc import AsyncIterator
 
 from intertie.base.codec import decoder, encode
 from intertie.base.interfaces import NS_PER_MS, Clock, Put, ShardCommit
+from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.days import day_of
 from intertie.model.federation_session import ReadBytes
 from intertie.model.names import project_of
 from intertie.model.partners import federation_of, unqualified_project
-from intertie.model.pool_overview import OVERVIEW_STREAM, DeviceHistory, PoolOverview
+from intertie.model.pool_overview import (
+    OVERVIEW_STREAM,
+    DeviceHistory,
+    PartnerDeviceTime,
+    PoolOverview,
+)
 from intertie.model.shards import DEVICE_HISTORY_SHARD
 from intertie.model.units import DAY_MS
 from intertie.wire.status import DEVICE_HISTORY, POOL_OVERVIEW
 from regional.domain.core import RegionCore
 from regional.domain.overview.builder import OverviewBuilder, week_start_ms
 from regional.domain.overview.history import IdleTimes, sample_pool, sum_histories, sum_users
+from regional.metering.lent import read_lent
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error
 from serverlib.store.sweeper import Sweeper
@@ -69,6 +76,10 @@ class PoolObserver:
             # Native runs have no user, so the federation learns nothing about them.
             named = (each for each in day.users if each.user and _covers(project, each.project))
             history = DeviceHistory(users=sum_users((*history.users, *named)))
+        if not project or project in self._core().lender.policy.home_projects:
+            lent = await read_lent(self._store, request.since, request.until)
+            partners = (PartnerDeviceTime(partner=name, lent_ms=ms) for name, ms in lent.items())
+            history = changed(history, partners=tuple(partners))
         return DEVICE_HISTORY.to_pb(history).SerializeToString()
 
     async def _days(self, since: str, until: str) -> AsyncIterator[DeviceHistory]:

@@ -75,7 +75,8 @@ class Publisher:
         self._witnessed = 0
         self._mirrored = 0
         self._task: asyncio.Task[None] | None = None
-        self._is_open = False
+        self.is_open = False
+        """Whether the first handshake has succeeded, so that the log may grow."""
         self.is_forked = False
         self.cosigned_size = 0
 
@@ -141,7 +142,7 @@ class Publisher:
         state = await self._log.load()
         head = witnessed.head
         if head is not None and head.size > state.size:
-            if self._is_open:
+            if self.is_open:
                 raise _fork_error(head, "this process never signed that many records")
             await self._on_behind(state.size)
             await recover(self._log, self._client.pull, head, self._clock)
@@ -153,9 +154,9 @@ class Publisher:
         self._witnessed = self.cosigned_size = checked.size
         self._mirrored = min(witnessed.mirrored, state.size)
         await self._resend_checkpoint()
-        if not self._is_open:
+        if not self.is_open:
             await self._on_ready()
-            self._is_open = True
+            self.is_open = True
 
     async def _resend_checkpoint(self) -> None:
         """Resend the stored cosigned checkpoint to a witness that was restored from a backup."""

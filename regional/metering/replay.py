@@ -50,9 +50,11 @@ class LogReplayer:
     async def start(self, *, is_standalone: bool) -> None:
         """Check for the restore marker. Call this before any node can connect.
 
-        A standalone region has no witness to wait for, so it continues immediately.
+        The own federation's log reports the restore, and the core then marks every partner too. So
+        it must start before those of the partners. A standalone region has no witness to wait for,
+        so it continues immediately.
         """
-        if self._mark.exists():
+        if not self._log.federation and self._mark.exists():
             await self.on_behind(_SIZE_UNKNOWN)
             self._mark.unlink()
         if is_standalone:

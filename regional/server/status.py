@@ -21,6 +21,7 @@ from regional.domain.core import RegionCore
 from regional.domain.nodes.classes import classes_for_summary
 from regional.domain.nodes.pool import SIMULATION_REFUSED, PoolNode
 from regional.domain.restore.status import RestoreMarker, RestoreStatus
+from regional.server.partner_health import PartnerHealth
 from serverlib.blobs.data_server.process import DataServer
 from serverlib.blobs.scrub import Scrubber
 from serverlib.blobs.space import StoreSpace
@@ -80,6 +81,7 @@ def add_status(
     metrics: Metrics,
     backups: BackupSchedule,
     federation_state: Callable[[], FederationState],
+    partners: PartnerHealth,
     service_ports: Callable[[Iterable[str]], Iterable[Condition]],
     refusals: Callable[[], Mapping[str, str]],
     space: StoreSpace,
@@ -129,12 +131,14 @@ def add_status(
         sources.alarms(id_, metrics),
         restored,
         federation,
+        partners.conditions,
         providers,
         grid,
         nodes,
     )
     metrics.on_scrape(partial(storage_samples, space.references))
     metrics.on_scrape(scrubber.samples)
+    metrics.on_scrape(partners.samples)
     storage = partial(storage_report, space.references)
     servicer = StatusServicer("regional", id_, clock, all_sources, storage, overview)
     add_StatusServiceServicer_to_server(servicer, server)
@@ -174,8 +178,9 @@ def _restored(id_: str, restore: RestoreStatus) -> list[Condition]:
         passed=not awaited,
         runbook="A restored region",
     )
+    warning = changed(region, passed=True, is_warning=True)
     partners = (
-        changed(region, name=f"runs of {name}", have=_late_partner(name, marker), passed=False)
+        changed(warning, name=f"runs of {name}", have=_late_partner(name, marker))
         for name, marker in sorted(restore.markers.items())
         if name != OWN_FEDERATION
     )

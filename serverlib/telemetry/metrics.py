@@ -159,12 +159,31 @@ CREDENTIAL_EXPIRY = GaugeMetric(
 REGION_ATTACHED = GaugeMetric(
     "intertie_region_attached", "1 while the session with the federation is open."
 )
+PARTNER_ATTACHED = GaugeMetric(
+    "intertie_partner_attached", "1 while the session with a partner is open.", ("partner",)
+)
+PARTNER_LEASE = GaugeMetric(
+    "intertie_partner_lease_seconds", "Time left of the lease from a partner.", ("partner",)
+)
+PARTNER_CERTIFICATE = GaugeMetric(
+    "intertie_partner_certificate_expiry_timestamp_seconds",
+    "Expiry of the region's certificate in a partner (Unix time).",
+    ("partner",),
+)
+PARTNER_LOG_SIZE = GaugeMetric(
+    "intertie_partner_log_size",
+    "Like `intertie_log_size`, for the metering log of a partner.",
+    ("partner", "stage"),
+)
+PARTNER_LOG_FORKED = GaugeMetric(
+    "intertie_partner_log_forked", "1 if the metering log of a partner has forked.", ("partner",)
+)
 REGION_UNREACHABLE = GaugeMetric(
     "intertie_region_unreachable_nodes", "Nodes of the pool without a session."
 )
 RUNS_ENDED = CounterMetric(
     "intertie_region_runs_ended_total",
-    "Ended `guest` and `native` runs. Each rank of a gang counts.",
+    "Ended `guest`, `home` and `native` runs. Each rank of a gang counts.",
     ("origin", "outcome"),
 )
 QUEUE_WAIT = HistogramMetric(

@@ -6,8 +6,10 @@ from intertie.base.values import Value
 class Condition(Value, frozen=True, kw_only=True):
     """Result of one health check, with the expected (`need`) and observed (`have`) value.
 
-    `subject` is the ID of the process, `regions/ID` or `nodes/ID`. `runbook` is the heading in
-    docs/operate/runbooks.md that explains how to fix a failed check.
+    `subject` is the ID of the process, `regions/ID`, `nodes/ID` or `partners/NAME`. `runbook` is
+    the heading in docs/operate/runbooks.md that explains how to fix a failed check. `is_warning`
+    marks a problem of another party, such as a partner. The check then passes, because this service
+    is healthy.
     """
 
     subject: str
@@ -16,6 +18,12 @@ class Condition(Value, frozen=True, kw_only=True):
     have: str
     passed: bool
     runbook: str = ""
+    is_warning: bool = False
+
+    @property
+    def needs_attention(self) -> bool:
+        """Whether the check has failed, or is a warning."""
+        return self.is_warning or not self.passed
 
 
 class ServiceStatus(Value, frozen=True, kw_only=True):

@@ -120,11 +120,19 @@ class PoolHour(Value, frozen=True, kw_only=True):
         return device_ms / max(1, self.sampled_ms)
 
 
+class PartnerDeviceTime(Value, frozen=True, kw_only=True):
+    """The metered device time that a region has lent to one partner."""
+
+    partner: str
+    lent_ms: int
+
+
 class DeviceHistory(Value, frozen=True, kw_only=True):
     """The device time of a period, by hour and by user."""
 
     hours: tuple[PoolHour, ...] = ()
     users: tuple[UserDeviceTime, ...] = ()
+    partners: tuple[PartnerDeviceTime, ...] = ()
 
 
 class PoolOverview(Value, frozen=True, kw_only=True):

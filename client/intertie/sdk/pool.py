@@ -302,17 +302,24 @@ class PoolClient(ServiceClient):
         )
         return RECLAIM.from_pb(await self._unary("CancelReclaim", request))
 
-    async def create_adjustment(self, seq: int, quantity: int, reason: str) -> str:
-        """Correct usage record `seq` by a signed quantity and return the new record's ID."""
+    async def create_adjustment(
+        self, seq: int, quantity: int, reason: str, *, partner: str = ""
+    ) -> str:
+        """Correct usage record `seq` by a signed quantity and return the new record's ID.
+
+        With `partner`, the record is in the log that the region keeps for that partner.
+        """
         request = pb.CreateAdjustmentRequest(
-            seq=seq, quantity=quantity, reason=reason, request_id=self._ids.uuid7()
+            seq=seq, quantity=quantity, reason=reason, partner=partner, request_id=self._ids.uuid7()
         )
         response = await self._unary("CreateAdjustment", request)
         return str(response.rid)
 
-    async def rotate_log_key(self) -> str:
-        """Replace the key that signs the region's metering log, and return the new vkey."""
-        return str((await self._unary("RotateLogKey", pb.RotateLogKeyRequest())).vkey)
+    async def rotate_log_key(self, *, partner: str = "") -> str:
+        """Replace the key that signs the region's metering log, or a partner's. Return its vkey."""
+        return str(
+            (await self._unary("RotateLogKey", pb.RotateLogKeyRequest(partner=partner))).vkey
+        )
 
     async def add_partner(self, name: str, token: str) -> PartnerStatus:
         """Make the region join another federation, and lend to it.

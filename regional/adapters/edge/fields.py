@@ -142,6 +142,7 @@ _REQUIRED: Fields = {
 # uses. The region has no gateway, beacon, service, workspace or link there.
 _WITHHELD: Fields = {
     "DebugStart": "link",
+    "DeviceHistory": "partners",
     "FederationHello": "regions_trust_pem refuses_simulated_devices",
     "FederationMessage": "ban_list beacons service_routes set_idle_timeout",
     "GridData": "problem",  # It may quote the address of the feed.
@@ -321,6 +322,7 @@ _INSIDE_WITHHELD: Fields = {
     "BanList": "ids serials",
     "Beacon": "region address",
     "KeyUsage": "key_sha256",
+    "PartnerDeviceTime": "partner",
     "RoundTrip": "region",
     "ServiceLoad": "name ready",
     "ServicePeer": "region jurisdiction",

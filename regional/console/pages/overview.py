@@ -12,10 +12,12 @@ from serverlib.console.visit import NavigationSection, Visit
 async def _overview(visit: Visit) -> Response:
     client = PoolClient(visit.connection)
     overview = await client.get_overview()
+    conditions = (await client.status()).conditions
     return visit.render(
         "overview.html",
         overview=overview,
-        problems=[each for each in (await client.status()).conditions if not each.passed],
+        problems=[each for each in conditions if not each.passed],
+        partners=[each for each in conditions if each.subject.startswith("partners/")],
         refresh_s=refresh_interval_s(overview.node_count),
     )
 

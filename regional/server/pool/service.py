@@ -6,9 +6,9 @@ Mutations carry a request_id, and a repeated request returns the original result
 import asyncio
 import hashlib
 import unicodedata
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1 import pool_service_pb2_grpc as pb_grpc
@@ -23,6 +23,7 @@ from intertie.model.dependencies import upstreams_of
 from intertie.model.inputs import digest_of, items_of
 from intertie.model.lending import Lending
 from intertie.model.names import TaskName, shard_of, task_id
+from intertie.model.partners import qualified_project
 from intertie.model.secrets import secret_names
 from intertie.model.spec import Kind, TaskSpec
 from intertie.model.token import Token
@@ -35,6 +36,8 @@ from regional.domain.events import AdjustUsage, CreateNative, EvictRun, RemoveNo
 from regional.domain.nodes.pool import node_not_found_error
 from regional.domain.rows import DONE, LISTED, RUN, SHARD
 from regional.domain.runs.run import RegionRank, key_of
+from regional.membership import Membership, Memberships
+from regional.metering.store import LogStore
 from regional.server.pool.failures import FailureMethods, node_id
 from regional.server.pool.lending import LendingMethods
 from regional.server.pool.messages import missing_node_to_pb, node_to_pb, run_to_pb
@@ -56,18 +59,6 @@ MAX_QUANTITY = 1 << 53
 _decode = decoder(RegionRank)
 
 
-class Log(Protocol):
-    """The part of the metering log that adjustments need."""
-
-    async def leaf(self, seq: int) -> bytes | None:
-        """Return one leaf, or None if it is pruned or beyond the end of the log."""
-        ...
-
-    async def is_taken(self, rid: str) -> bool:
-        """Return whether a record with this ID is in the log or pending."""
-        ...
-
-
 class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
     """Implements PoolService. See docs/reference/protocol.md for the methods.
 
@@ -75,12 +66,11 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         commit_loop: Submits requests to the core.
         store: Holds the runs.
         uploads: Holds the files of native tasks.
-        log: The metering log.
+        memberships: Have the metering logs and their keys.
         tokens: Creates and verifies page tokens.
         ids: Generates the IDs of native tasks and reclaims.
         region: ID of this region.
         kill_ms: Maximum time to kill a task.
-        rotate_key: Replaces the log key, and returns the new vkey.
         initial_lending: The lending policy until an operator sets one.
         gate: Rehearses changes of the lending policy.
     """
@@ -90,19 +80,17 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         commit_loop: CommitLoop,
         store: Store,
         uploads: ClientUploads,
-        log: Log,
+        memberships: Memberships,
         tokens: Tokens,
         ids: IdSource,
         region: str,
         kill_ms: int,
-        rotate_key: Callable[[], str],
         initial_lending: Lending,
         gate: ChangeGate,
     ) -> None:
-        self._rotate_key = rotate_key
         super().__init__(commit_loop, store, tokens, ids, kill_ms, initial_lending, gate)
         self._uploads = uploads
-        self._log = log
+        self._memberships = memberships
         self._region = region
         self._adjusting = asyncio.Lock()
 
@@ -276,8 +264,8 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
     async def RotateLogKey(
         self, request: pb.RotateLogKeyRequest, context: Context
     ) -> pb.RotateLogKeyResponse:
-        """Replace the log key."""
-        return pb.RotateLogKeyResponse(vkey=self._rotate_key())
+        """Replace the key of the own log, or of a partner's."""
+        return pb.RotateLogKeyResponse(vkey=self._membership(request.partner).rotate_log_key())
 
     async def CreateAdjustment(
         self, request: pb.CreateAdjustmentRequest, context: Context
@@ -290,10 +278,11 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             raise invalid("reason", f"is over {MAX_TEXT} characters, the limit of a record")
         if not 0 < abs(request.quantity) < MAX_QUANTITY:
             raise invalid("quantity", f"{request.quantity} is zero or too large")
+        log = self._membership(request.partner).log.store
         async with self._adjusting:  # Otherwise two adjustments of one record could get one number.
-            original, record = await self._usage(request.seq)
-            n = await self._next_number(record["rid"])
-            key = _run_key(record)
+            original, record = await self._usage(log, request.seq)
+            n = await self._next_number(log, record["rid"])
+            key = _run_key(record, log.federation)
             body = await self._store.get(SHARD, DONE, key)
             closed = _decode(body) if body is not None else None
             make_event = partial(
@@ -310,8 +299,18 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         assert isinstance(rid, str), f"expected a record ID, got {type(rid).__name__}"
         return pb.CreateAdjustmentResponse(rid=rid)
 
-    async def _usage(self, seq: int) -> tuple[bytes, Mapping[str, Any]]:
-        leaf = await self._log.leaf(seq) if seq >= 0 else None
+    def _membership(self, partner: str) -> Membership:
+        membership = self._memberships.get(partner)
+        if membership is None:
+            raise error(
+                Reason.NOT_FOUND,
+                f"This region has no metering log for a partner named {partner[:80]!r}.",
+                remedy="List the partners with: intertie pool partner list",
+            )
+        return membership
+
+    async def _usage(self, log: LogStore, seq: int) -> tuple[bytes, Mapping[str, Any]]:
+        leaf = await log.leaf(seq) if seq >= 0 else None
         if leaf is None:
             raise error(
                 Reason.NOT_FOUND,
@@ -326,9 +325,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             )
         return leaf, record
 
-    async def _next_number(self, rid: str) -> int:
+    async def _next_number(self, log: LogStore, rid: str) -> int:
         for n in range(1, MAX_ADJUSTMENTS):
-            if not await self._log.is_taken(f"{rid}/adj/{n}"):
+            if not await log.is_taken(f"{rid}/adj/{n}"):
                 return n
         raise error(
             Reason.QUOTA_EXCEEDED,
@@ -349,9 +348,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         return core
 
 
-def _run_key(record: Mapping[str, Any]) -> str:
+def _run_key(record: Mapping[str, Any], federation: str) -> str:
     """Return the store key of a record's run and rank. All placements of a run share it."""
-    task = str(TaskName(record["project"], record["task"]))
+    task = str(TaskName(qualified_project(record["project"], federation), record["task"]))
     return key_of(task, Token.parse(record["run"]).epoch, record["rank"])
 
 

@@ -29,6 +29,10 @@ from intertie.sdk.metering.pull import PullResult, pull_log
 
 app = typer.Typer(no_args_is_help=True, help="Pull, correct and archive metering logs.")
 
+PartnerLog = Annotated[
+    str, typer.Option(metavar="NAME", help="Use the log that your region keeps for this partner.")
+]
+
 
 @app.command("pull")
 def pull_(
@@ -211,13 +215,17 @@ def adjust(
         int, typer.Option("--by", metavar="N", help="Signed change, in the meter's base unit.")
     ],
     reason: Annotated[str, typer.Option("--reason", help="Reason, stored in the new record.")],
+    partner: PartnerLog = "",
     output: Output = Format.TABLE,
 ) -> None:
     """Correct a usage record in your region by appending an adjustment record.
 
     Example: intertie bill metering adjust 42 --by -60000 --reason "the node was idle"
     """
-    rid = call_api(open_pool(ctx), lambda client: client.create_adjustment(seq, quantity, reason))
+    rid = call_api(
+        open_pool(ctx),
+        lambda client: client.create_adjustment(seq, quantity, reason, partner=partner),
+    )
     print_result({"rid": rid}, output, [rid])
 
 
@@ -243,14 +251,16 @@ def archive(ctx: typer.Context, output: Output = Format.TABLE) -> None:
 
 
 @app.command("rotate-key")
-def rotate_key(ctx: typer.Context, output: Output = Format.TABLE) -> None:
+def rotate_key(ctx: typer.Context, partner: PartnerLog = "", output: Output = Format.TABLE) -> None:
     """Replace the key that signs your region's log. Earlier records and receipts stay valid.
 
     Verifiers follow to the new key by themselves. Afterwards, back up the region.
 
     Example: intertie bill metering rotate-key
     """
-    key = NoteKey.parse(call_api(open_pool(ctx), lambda client: client.rotate_log_key()))
+    key = NoteKey.parse(
+        call_api(open_pool(ctx), lambda client: client.rotate_log_key(partner=partner))
+    )
     if output.is_structured:
         print_structured({"vkey": key.vkey, "fingerprint": key.fingerprint}, output)
     else:

@@ -67,7 +67,8 @@ def usage(
     """Show a period's hours and cost by project, user, name, task, region, day, hour or label.
 
     By name, a sweep or a service is one row. By hour, the rows follow FOCUS 1.2, for FinOps tools.
-    By home, it shows the device-hours that a lab has used at home, lent, borrowed and lost.
+    By home, it shows the device-hours that a lab has used at home, lent, borrowed and lost,
+    with a row for each partner.
     By user, it adds the share of the time in which their devices were idle. The table is rounded.
 
     Example: intertie bill usage --by home --since 14d

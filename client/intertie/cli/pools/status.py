@@ -46,7 +46,7 @@ def status(
 ) -> None:
     """Show your tasks, who holds the devices of your home, and what is wrong.
 
-    A user sees only the failing conditions, or all with -o wide. Each has a runbook.
+    A user sees only failures and warnings, or all with -o wide. Each has a runbook.
     On the head of a lab, it checks both the federation and the region.
 
     Example: intertie status --check
@@ -151,29 +151,33 @@ def _show_health(result: ServiceStatus, output: Format, *, only_failing: bool) -
     summary = (
         f"{len(failing)} of {len(result.conditions)} conditions failing" if failing else "healthy"
     )
+    warnings = [condition for condition in result.conditions if condition.is_warning]
+    if warnings:
+        summary += f", with {len(warnings)} warning{'' if len(warnings) == 1 else 's'}"
     print_lines(
         [
             f"{result.service} {result.id}: {summary} "
             f"({result.software}, up {format_age(result.started_ms)})",
         ]
     )
-    passing = [
-        condition for condition in result.conditions if condition.passed and not only_failing
-    ]
-    if not (failing or passing):
+    problems = [*failing, *warnings]
+    passing = [each for each in result.conditions if not (each.needs_attention or only_failing)]
+    if not (problems or passing):
         return
     print_lines([""])
     print_table(
         ["SUBJECT", "CONDITION", "PASSED", "ACTUAL", "REQUIRED"],
-        [_row(c, wide=output is Format.WIDE) for c in (*failing, *passing)],
+        [_row(c, wide=output is Format.WIDE) for c in (*problems, *passing)],
         wide=output is Format.WIDE,
     )
-    pages = dict.fromkeys(condition.runbook for condition in failing if condition.runbook)
+    pages = dict.fromkeys(condition.runbook for condition in problems if condition.runbook)
     if pages:
         print_lines(["", *(f"runbook: docs/operate/runbooks.md, {page}" for page in pages)])
 
 
 def _row(condition: Condition, *, wide: bool) -> list[str]:
     passed = "yes" if condition.passed else "no"
-    required = condition.need if wide or not condition.passed else ""
+    if condition.is_warning:
+        passed = "warning"
+    required = condition.need if wide or condition.needs_attention else ""
     return [condition.subject, condition.name, passed, condition.have, required]

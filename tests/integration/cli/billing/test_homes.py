@@ -47,7 +47,7 @@ def hours(billed: BilledMonth, identity: str, *period: str) -> dict[str | None, 
     """Return the hours at home, lent, borrowed, lost and unclassified, by home."""
     period = period or ("--month", billed.month.period)
     rows = billed.harness.json("bill", "usage", "--by=home", *period, identity=identity)["rows"]
-    return {row["home"]: list(row.values())[3:] for row in rows}
+    return {row["home"]: list(row.values())[4:] for row in rows}
 
 
 def test_each_run_counts_for_the_home_that_it_had(billed: BilledMonth) -> None:

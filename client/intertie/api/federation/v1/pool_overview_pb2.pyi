@@ -104,12 +104,22 @@ class OverviewRun(_message.Message):
     def __init__(self, project: _Optional[str] = ..., user: _Optional[str] = ..., task_id: _Optional[str] = ..., name: _Optional[str] = ..., devices: _Optional[int] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., idle_ms: _Optional[int] = ..., wait_detail: _Optional[str] = ...) -> None: ...
 
 class DeviceHistory(_message.Message):
-    __slots__ = ("hours", "users")
+    __slots__ = ("hours", "users", "partners")
     HOURS_FIELD_NUMBER: _ClassVar[int]
     USERS_FIELD_NUMBER: _ClassVar[int]
+    PARTNERS_FIELD_NUMBER: _ClassVar[int]
     hours: _containers.RepeatedCompositeFieldContainer[PoolHour]
     users: _containers.RepeatedCompositeFieldContainer[UserDeviceTime]
-    def __init__(self, hours: _Optional[_Iterable[_Union[PoolHour, _Mapping]]] = ..., users: _Optional[_Iterable[_Union[UserDeviceTime, _Mapping]]] = ...) -> None: ...
+    partners: _containers.RepeatedCompositeFieldContainer[PartnerDeviceTime]
+    def __init__(self, hours: _Optional[_Iterable[_Union[PoolHour, _Mapping]]] = ..., users: _Optional[_Iterable[_Union[UserDeviceTime, _Mapping]]] = ..., partners: _Optional[_Iterable[_Union[PartnerDeviceTime, _Mapping]]] = ...) -> None: ...
+
+class PartnerDeviceTime(_message.Message):
+    __slots__ = ("partner", "lent_ms")
+    PARTNER_FIELD_NUMBER: _ClassVar[int]
+    LENT_MS_FIELD_NUMBER: _ClassVar[int]
+    partner: str
+    lent_ms: int
+    def __init__(self, partner: _Optional[str] = ..., lent_ms: _Optional[int] = ...) -> None: ...
 
 class PoolHour(_message.Message):
     __slots__ = ("start_time", "sampled_ms", "capacity_ms", "time")

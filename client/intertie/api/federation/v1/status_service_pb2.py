@@ -26,7 +26,7 @@ from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__
 from intertie.api.federation.v1 import pool_overview_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_pool__overview__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/intertie/api/federation/v1/status_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a.intertie/api/federation/v1/pool_overview.proto\"\x18\n\x16GetPoolOverviewRequest\"\x12\n\x10GetStatusRequest\"\xbb\x01\n\rServiceStatus\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x10\n\x08software\x18\x03 \x01(\t\x12.\n\nstart_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x39\n\nconditions\x18\x05 \x03(\x0b\x32%.intertie.api.federation.v1.Condition\x12\x10\n\x08\x66\x65\x61tures\x18( \x03(\t\"g\n\tCondition\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04need\x18\x03 \x01(\t\x12\x0c\n\x04have\x18\x04 \x01(\t\x12\x0e\n\x06passed\x18\x05 \x01(\x08\x12\x0f\n\x07runbook\x18\x06 \x01(\t\"!\n\x11GetStorageRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\xad\x01\n\rStorageReport\x12\x36\n\x06totals\x18\x01 \x03(\x0b\x32&.intertie.api.federation.v1.StoredData\x12\x35\n\x05items\x18\x02 \x03(\x0b\x32&.intertie.api.federation.v1.StoredData\x12\x14\n\x0cis_truncated\x18\x03 \x01(\x08\x12\x17\n\x0fmissing_regions\x18\x04 \x03(\t\"\x98\x01\n\nStoredData\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\r\n\x05owner\x18\x03 \x01(\t\x12\x15\n\rstorage_class\x18\x04 \x01(\t\x12\x12\n\nsize_bytes\x18\x05 \x01(\x03\x12/\n\x0b\x65xpire_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xce\x02\n\rStatusService\x12\x64\n\tGetStatus\x12,.intertie.api.federation.v1.GetStatusRequest\x1a).intertie.api.federation.v1.ServiceStatus\x12\x66\n\nGetStorage\x12-.intertie.api.federation.v1.GetStorageRequest\x1a).intertie.api.federation.v1.StorageReport\x12o\n\x0fGetPoolOverview\x12\x32.intertie.api.federation.v1.GetPoolOverviewRequest\x1a(.intertie.api.federation.v1.PoolOverviewb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/intertie/api/federation/v1/status_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a.intertie/api/federation/v1/pool_overview.proto\"\x18\n\x16GetPoolOverviewRequest\"\x12\n\x10GetStatusRequest\"\xbb\x01\n\rServiceStatus\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x10\n\x08software\x18\x03 \x01(\t\x12.\n\nstart_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x39\n\nconditions\x18\x05 \x03(\x0b\x32%.intertie.api.federation.v1.Condition\x12\x10\n\x08\x66\x65\x61tures\x18( \x03(\t\"{\n\tCondition\x12\x0f\n\x07subject\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04need\x18\x03 \x01(\t\x12\x0c\n\x04have\x18\x04 \x01(\t\x12\x0e\n\x06passed\x18\x05 \x01(\x08\x12\x0f\n\x07runbook\x18\x06 \x01(\t\x12\x12\n\nis_warning\x18\x07 \x01(\x08\"!\n\x11GetStorageRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\xad\x01\n\rStorageReport\x12\x36\n\x06totals\x18\x01 \x03(\x0b\x32&.intertie.api.federation.v1.StoredData\x12\x35\n\x05items\x18\x02 \x03(\x0b\x32&.intertie.api.federation.v1.StoredData\x12\x14\n\x0cis_truncated\x18\x03 \x01(\x08\x12\x17\n\x0fmissing_regions\x18\x04 \x03(\t\"\x98\x01\n\nStoredData\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\r\n\x05owner\x18\x03 \x01(\t\x12\x15\n\rstorage_class\x18\x04 \x01(\t\x12\x12\n\nsize_bytes\x18\x05 \x01(\x03\x12/\n\x0b\x65xpire_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xce\x02\n\rStatusService\x12\x64\n\tGetStatus\x12,.intertie.api.federation.v1.GetStatusRequest\x1a).intertie.api.federation.v1.ServiceStatus\x12\x66\n\nGetStorage\x12-.intertie.api.federation.v1.GetStorageRequest\x1a).intertie.api.federation.v1.StorageReport\x12o\n\x0fGetPoolOverview\x12\x32.intertie.api.federation.v1.GetPoolOverviewRequest\x1a(.intertie.api.federation.v1.PoolOverviewb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -40,13 +40,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SERVICESTATUS']._serialized_start=207
   _globals['_SERVICESTATUS']._serialized_end=394
   _globals['_CONDITION']._serialized_start=396
-  _globals['_CONDITION']._serialized_end=499
-  _globals['_GETSTORAGEREQUEST']._serialized_start=501
-  _globals['_GETSTORAGEREQUEST']._serialized_end=534
-  _globals['_STORAGEREPORT']._serialized_start=537
-  _globals['_STORAGEREPORT']._serialized_end=710
-  _globals['_STOREDDATA']._serialized_start=713
-  _globals['_STOREDDATA']._serialized_end=865
-  _globals['_STATUSSERVICE']._serialized_start=868
-  _globals['_STATUSSERVICE']._serialized_end=1202
+  _globals['_CONDITION']._serialized_end=519
+  _globals['_GETSTORAGEREQUEST']._serialized_start=521
+  _globals['_GETSTORAGEREQUEST']._serialized_end=554
+  _globals['_STORAGEREPORT']._serialized_start=557
+  _globals['_STORAGEREPORT']._serialized_end=730
+  _globals['_STOREDDATA']._serialized_start=733
+  _globals['_STOREDDATA']._serialized_end=885
+  _globals['_STATUSSERVICE']._serialized_start=888
+  _globals['_STATUSSERVICE']._serialized_end=1222
 # @@protoc_insertion_point(module_scope)

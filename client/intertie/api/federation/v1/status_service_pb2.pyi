@@ -35,20 +35,22 @@ class ServiceStatus(_message.Message):
     def __init__(self, service: _Optional[str] = ..., id: _Optional[str] = ..., software: _Optional[str] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[Condition, _Mapping]]] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Condition(_message.Message):
-    __slots__ = ("subject", "name", "need", "have", "passed", "runbook")
+    __slots__ = ("subject", "name", "need", "have", "passed", "runbook", "is_warning")
     SUBJECT_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     NEED_FIELD_NUMBER: _ClassVar[int]
     HAVE_FIELD_NUMBER: _ClassVar[int]
     PASSED_FIELD_NUMBER: _ClassVar[int]
     RUNBOOK_FIELD_NUMBER: _ClassVar[int]
+    IS_WARNING_FIELD_NUMBER: _ClassVar[int]
     subject: str
     name: str
     need: str
     have: str
     passed: bool
     runbook: str
-    def __init__(self, subject: _Optional[str] = ..., name: _Optional[str] = ..., need: _Optional[str] = ..., have: _Optional[str] = ..., passed: bool = ..., runbook: _Optional[str] = ...) -> None: ...
+    is_warning: bool
+    def __init__(self, subject: _Optional[str] = ..., name: _Optional[str] = ..., need: _Optional[str] = ..., have: _Optional[str] = ..., passed: bool = ..., runbook: _Optional[str] = ..., is_warning: bool = ...) -> None: ...
 
 class GetStorageRequest(_message.Message):
     __slots__ = ("name",)

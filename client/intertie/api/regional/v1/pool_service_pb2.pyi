@@ -252,16 +252,18 @@ class EvictRunRequest(_message.Message):
     def __init__(self, task: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class CreateAdjustmentRequest(_message.Message):
-    __slots__ = ("seq", "quantity", "reason", "request_id")
+    __slots__ = ("seq", "quantity", "reason", "request_id", "partner")
     SEQ_FIELD_NUMBER: _ClassVar[int]
     QUANTITY_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    PARTNER_FIELD_NUMBER: _ClassVar[int]
     seq: int
     quantity: int
     reason: str
     request_id: str
-    def __init__(self, seq: _Optional[int] = ..., quantity: _Optional[int] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+    partner: str
+    def __init__(self, seq: _Optional[int] = ..., quantity: _Optional[int] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., partner: _Optional[str] = ...) -> None: ...
 
 class CreateAdjustmentResponse(_message.Message):
     __slots__ = ("rid",)
@@ -270,8 +272,10 @@ class CreateAdjustmentResponse(_message.Message):
     def __init__(self, rid: _Optional[str] = ...) -> None: ...
 
 class RotateLogKeyRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("partner",)
+    PARTNER_FIELD_NUMBER: _ClassVar[int]
+    partner: str
+    def __init__(self, partner: _Optional[str] = ...) -> None: ...
 
 class RotateLogKeyResponse(_message.Message):
     __slots__ = ("vkey",)
