@@ -134,6 +134,7 @@ nav:
           - Supported hosts: operate/supported-hosts.md
           - Check a node: operate/check-a-node.md
           - Home first: operate/home.md
+          - Limit run times: operate/time-limits.md
           - See who uses the devices: operate/device-use.md
           - Use a machine that you lend: operate/owner-first.md
           - Size the machines: operate/sizing.md

@@ -73,6 +73,7 @@ from federation.domain.tasks.billing.ledger import ReservationLedger, RunTimeRes
 from federation.domain.tasks.billing.price_changes import AnnouncedPrices, PublishedTariff, Tariffs
 from federation.domain.tasks.billing.projects import Projects
 from federation.domain.tasks.billing.quotas import QuotaTracker
+from federation.domain.tasks.billing.user_limits import UserLimitExpiry
 from federation.domain.tasks.blobs import BlobUsage
 from federation.domain.tasks.checkpoint_waits import CheckpointWaits
 from federation.domain.tasks.deadlines import Deadlines
@@ -183,9 +184,7 @@ class FederationCore:
         self.blob_usage = BlobUsage()
         self.timing = timing
         self.members = ProjectMembers(effects)
-        self.quotas = QuotaTracker(
-            self.projects.quotas, lambda project: self.wakeups.on_limit_change(project)
-        )
+        self._init_quotas()
         lookups = self._routing_lookups(order)
         self.router = router = Router(
             fleet, timing, rng, lookups, prices or Prices(), latencies, policy
@@ -234,6 +233,14 @@ class FederationCore:
             prepared_region=lambda task: self.preparations.destination_of(task),
             spread_region=lambda task: self._spread.region_of(task),
         )
+
+    def _init_quotas(self) -> None:
+        self.quotas = QuotaTracker(
+            self.projects.quotas,
+            self.projects.user_device_millis,
+            lambda project: self.wakeups.on_limit_change(project),
+        )
+        self._user_limits = UserLimitExpiry(self.effects, self.projects, self._on_user_limit_change)
 
     def _init_spending(self, timing: Timing) -> None:
         """Create the components that limit what projects use and spend."""
@@ -518,6 +525,11 @@ class FederationCore:
         yield Component(rows={ProjectMember: self.members.load})
         yield Component(rows={Project: self.projects.load}, on_task=self.projects.on_task_change)
         yield Component(on_task=self.quotas.on_task_change)
+        yield Component(
+            on_start=self._user_limits.update_timer,
+            timer=self._user_limits,
+            tick=(TickPhase.LIMITS, self._user_limits.tick),
+        )
         yield Component(on_task=self.activity.on_task_change)
         yield Component(rows={BillingAccount: self.accounts.load, Spending: self.accounts.load})
         yield Component(rows={Hold: self.funds.load})
@@ -905,9 +917,10 @@ class FederationCore:
         try:
             if isinstance(event, events.SetProject):
                 reply = self.projects.set(event, self.accounts)
-                if event.settings.quotas.user_device_millis is not None:
-                    for task in [t for t in self.tasks.live.values() if t.project == event.id]:
-                        self._enqueuer.reclassify(task.id)
+                settings = event.settings
+                if settings.user_limit or settings.quotas.user_device_millis is not None:
+                    self._on_user_limit_change(event.id)
+                    self._user_limits.update_timer()
             elif isinstance(event, events.SetAccount):
                 self.accounts.set(event)
             else:
@@ -921,6 +934,12 @@ class FederationCore:
         else:
             self.wakeups.on_funds_change()
         self.effects.reply(event.correlation_id, reply)
+
+    def _on_user_limit_change(self, project: str) -> None:
+        """A user with a limit has their own scheduling classes, so that they block nobody."""
+        for task in [t for t in self.tasks.live.values() if t.project == project]:
+            self._enqueuer.reclassify(task.id)
+        self.wakeups.wake_all(project)
 
     def _on_run_update(self, region: str, update: protocol.RunUpdate) -> None:
         is_current = self._runs.is_current(region, update)

@@ -13,11 +13,13 @@ from intertie.api.federation.v1.project_service_pb2_grpc import ProjectServiceSe
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import invalid
+from intertie.formats.text import format_time
 from intertie.identity.location import check_location
 from intertie.identity.spiffe import Role
+from intertie.model.members import MemberRole
 from intertie.model.money import Money
 from intertie.model.names import PROJECT as PROJECT_ID
-from intertie.model.project import MAX_WEIGHT, ProjectSettings, ProjectTrust, Quotas
+from intertie.model.project import MAX_WEIGHT, ProjectSettings, ProjectTrust, Quotas, UserLimit
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import OnDisconnect, RegionState
 from intertie.model.tags import suggestion
@@ -29,7 +31,7 @@ from serverlib.rpc.layers.authorization import denied
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.wire.tokens import Tokens
 
-MANAGER_SETTINGS = frozenset({"user_device_millis"})
+MANAGER_SETTINGS = frozenset({"user_device_millis", "user_limit"})
 """The fields of `ProjectSettings` and `Quotas` that a project's managers may set and reset."""
 
 
@@ -162,12 +164,30 @@ class ProjectServicer(ProjectServiceServicer):
             _check_manager_settings(request.settings)
             create = not self._tasks.core.projects.exists(id_)  # It has no task yet.
         _validate(settings)
+        if settings.user_limit is not None:
+            self._validate_user_limit(id_, settings.user_limit)
         if settings.monthly_budget is not None:  # It must count what was spent before it.
             await self._spending.refresh(force=True)
         await self._commit_loop.call(
             lambda n: SetProject(correlation_id=n, id=id_, create=create, settings=settings)
         )
         return self._read(id_)
+
+    def _validate_user_limit(self, project: str, limit: UserLimit) -> None:
+        members = self._tasks.core.members.of_project(project)
+        # A removed member's limit can still be removed.
+        is_removal = limit.device_millis is None
+        names = tuple(m.name for m in members if is_removal or m.role is not MemberRole.REMOVED)
+        if limit.user not in names:
+            message = f"{project} has no member {limit.user[:63]!r}{suggestion(limit.user, names)}"
+            raise invalid(
+                "user_limit.user", message, remedy=f"See: intertie project show {project}"
+            )
+        if (limit.device_millis or 0) < 0:
+            raise invalid("user_limit.device_millis", "must be at least 0")
+        if limit.until_ms and limit.until_ms <= self._clock.now().utc_ms:
+            message = f"{format_time(limit.until_ms)} has passed"
+            raise invalid("user_limit.until_time", message, remedy="Choose a later time.")
 
 
 def _check_manager_settings(settings: pb.ProjectSettings) -> None:

@@ -381,7 +381,15 @@ class RegionCore:
             site.region, effects, runs, queue, running, pool.mix, loop, timing.notice_ms
         )
         self._changes = RunChanges(
-            timing.notice_ms, effects, runs, pool, sessions, lender, loop, self._deadlines
+            timing.notice_ms,
+            effects,
+            runs,
+            pool,
+            sessions,
+            lender,
+            loop,
+            self._deadlines,
+            controller.stop,
         )
         self.forecasts = LoadForecasts(timing.forecast_step_ms, effects, pool, queue)
         self.pilot_controller = PilotController(
@@ -562,6 +570,7 @@ class RegionCore:
                 self.breaker.acknowledge(request)
             case SetLending():
                 self.lender.set_policy(request)
+                self._changes.on_policy_change()
             case CreateReclaim():
                 self.lender.create_reclaim(request)
             case ReturnReclaim():

@@ -356,6 +356,10 @@ class SimulatedRegion:
         if request.sharing and not (request.fraction or request.max_share):
             shares = self.pool.capacity().occupied_shares(request)
             request = changed(request, max_share=max(shares, default=0))
+        default_ms = 0
+        if assigned is not None and not spec.run.timeout:
+            limits = rules.run_limits_of(self.pool.policy, spec, at_home=assigned.at_home)
+            default_ms = limits.default_ms
         job = Job(
             key=task.id,
             project=task.project,
@@ -365,7 +369,8 @@ class SimulatedRegion:
             info=with_spec(info, spec),
             interruptible=spec.tolerance.interruptible,
             reclaimable=assigned is not None and assigned.reclaimable,
-            timeout_ms=spec.run.timeout,
+            timeout_ms=spec.run.timeout or default_ms,
+            is_timeout_default=default_ms > 0,
             grace_ms=grace_ms(
                 checkpoint.write_time if checkpoint else 0, SimulatedPool.timing.notice_ms
             ),

@@ -4,12 +4,25 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import call_api, open_admin, open_client
+from intertie.base.clock import SystemClock
+from intertie.cli.clients import call_api, open_admin, open_client, open_projects
 from intertie.cli.joining.token import print_new_token
-from intertie.cli.options import AuditReason, Format, Output, Project, Yes, confirm
+from intertie.cli.options import (
+    AuditReason,
+    Format,
+    Output,
+    Project,
+    Yes,
+    confirm,
+    parse_time,
+    reject_options,
+)
 from intertie.cli.printing import Column, View, print_notice, print_result
+from intertie.formats.project_limits import format_user_limit
 from intertie.identity.join_string import Purpose
 from intertie.model.members import MemberRemoval, ProjectMember
+from intertie.model.project import ProjectSettings, UserLimit
+from intertie.model.units import format_milli, parse_milli
 from intertie.sdk.protojson import json_of
 
 app = typer.Typer(no_args_is_help=True, help="Invite, appoint and remove the members of a project.")
@@ -54,17 +67,52 @@ def invite(
 def update(
     ctx: typer.Context,
     name: Name,
-    manager: Manager,
+    manager: Annotated[bool | None, typer.Option(help="Whether they manage the project.")] = None,
+    max_devices: Annotated[
+        str,
+        typer.Option(metavar="LIMIT", help="Accelerators that they have at a time, or 'default'."),
+    ] = "",
+    until: Annotated[
+        str, typer.Option(help="When that limit ends: a time in UTC, or a duration such as 7d.")
+    ] = "",
+    reason: Annotated[str, typer.Option(help="Why they get it. Recorded in the audit log.")] = "",
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Appoint or demote a manager.
+    """Appoint or demote a manager, or give one member another device limit.
 
     Example: intertie project member update bob --manager
+
+    Example: intertie project member update bob --max-devices 8 --until 14d --reason "deadline"
     """
     project = open_client(ctx, project).project
-    member = call_api(open_admin(ctx), lambda c: c.update_member(project, name, manager=manager))
-    MEMBERS.print_one(member, output)
+    if manager is not None:
+        reject_options(ctx, "--max-devices", "--until", "--reason", why="with a change of role")
+        member = call_api(
+            open_admin(ctx), lambda c: c.update_member(project, name, manager=manager)
+        )
+        MEMBERS.print_one(member, output)
+        return
+    if not max_devices:
+        ctx.fail("Give --manager, --no-manager or --max-devices.")
+    limit = UserLimit(user=name)
+    line = f"{name} has the device limit of all members of {project}"
+    if max_devices == "default":
+        reject_options(ctx, "--until", why="with --max-devices default")
+    else:
+        now_ms = SystemClock().now().utc_ms
+        limit = UserLimit(
+            user=name,
+            device_millis=parse_milli(max_devices, "--max-devices"),
+            until_ms=max(1, parse_time(until, "--until", now_ms, is_future=True)) if until else 0,
+        )
+        line = f"device limit of {format_user_limit(limit)}"
+    settings = ProjectSettings(user_limit=limit)
+    result = call_api(open_projects(ctx), lambda c: c.set(project, settings, reason=reason))
+    quota = result.quotas.device_millis
+    if quota is not None and quota < (limit.device_millis or 0):
+        print_notice(f"warning: the whole project may use only {format_milli(quota)} devices.")
+    print_result(json_of(result), output, [line])
 
 
 @app.command()

@@ -129,15 +129,19 @@ def confirm(question: str, *, yes: bool) -> None:
     typer.confirm(question, abort=True, err=True)
 
 
-def parse_time(text: str, option: str, now_ms: int) -> int:
-    """Parse a time in UTC, such as `2026-11-01`, or a duration before `now_ms`, such as `7d`."""
+def parse_time(text: str, option: str, now_ms: int, *, is_future: bool = False) -> int:
+    """Parse a time in UTC, such as `2026-11-01`, or a duration before `now_ms`, such as `7d`.
+
+    With `is_future`, a duration counts forward.
+    """
     from intertie.model.units import parse_millis
 
     try:
         at = datetime.fromisoformat(text)
     except ValueError:
         try:
-            return max(0, now_ms - parse_millis(text, option))
+            duration_ms = parse_millis(text, option)
+            return now_ms + duration_ms if is_future else max(0, now_ms - duration_ms)
         except IntertieError:
             remedy = "Write a time in UTC, such as 2026-11-01T08:00, or a duration, such as 7d."
             raise invalid(option, f"{text[:40]!r} is not a date", remedy=remedy) from None

@@ -13,7 +13,7 @@ from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, RelatedList, View, print_notice
 from intertie.cli.storage import Storage, print_storage
 from intertie.errors import IntertieError, invalid
-from intertie.formats.project_limits import parse_limits
+from intertie.formats.project_limits import format_user_limit, parse_limits
 from intertie.formats.text import format_money, format_time
 from intertie.identity.spiffe import Role
 from intertie.model.home_agreement import HomeAgreement
@@ -69,7 +69,8 @@ def _used(name: str, text: Callable[[int], str] = str) -> Callable[[Project], st
 
 def _user_limit(project: Project) -> str:
     limit = project.quotas.user_device_millis
-    return "" if limit is None else f"up to {format_milli(limit)}"
+    general = [] if limit is None else [f"up to {format_milli(limit)}"]
+    return "; ".join((*general, *map(format_user_limit, project.user_limits)))
 
 
 def _spent(project: Project) -> str:

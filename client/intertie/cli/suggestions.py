@@ -34,6 +34,7 @@ _OPTIONS_BY_FIELD = {
     "run.timeout=8h": "--time --time-limit",
     "resources.accelerators=1": "--gpus --gres",
     "'placement.only=[REGION]'": "--region --partition",
+    "checkpoint.max_requeues=10": "--requeue",
     "array=10": "--array",
     "priority=CLASS": "--priority",
     "run.env.NAME=VALUE": "--env",

@@ -7,7 +7,7 @@ from msgspec.structs import asdict
 from intertie.errors import invalid
 from intertie.formats.specfile import load_value
 from intertie.model.lending import FULL_SHARE, UNLIMITED, Lending, ProjectCap, Quantity
-from intertie.model.spec import Bytes, Milli
+from intertie.model.spec import Bytes, Milli, Millis
 from intertie.model.units import format_milli
 from intertie.model.validate.lending import check_policy
 
@@ -27,12 +27,14 @@ class _FileCap(ProjectCap, frozen=True, kw_only=True):
 class _LendingFile(Lending, frozen=True, kw_only=True):
     caps: tuple[_FileCap, ...] = ()
     home_projects: tuple[str, ...] | None = None  # type: ignore[assignment] # None: omitted
+    longest_home_run: Millis | None = None  # type: ignore[assignment] # None: omitted
 
 
 def load_lending(path: Path, *, home_projects: tuple[str, ...] = ()) -> Lending:
     """Read and validate a policy. A resource that a cap omits is unlimited.
 
-    `home_projects` applies if the file does not have that field.
+    `home_projects` applies if the file does not have that field. Without `longest_home_run`,
+    `longest_run` binds the home projects too.
     Raises NOT_FOUND, or INVALID_FIELD naming the field.
     """
     file = load_value(path, _LendingFile)
@@ -41,7 +43,9 @@ def load_lending(path: Path, *, home_projects: tuple[str, ...] = ()) -> Lending:
     )
     if file.home_projects is not None:
         home_projects = file.home_projects
-    policy = Lending(**asdict(file) | {"caps": caps, "home_projects": home_projects})
+    home_run = file.longest_run if file.longest_home_run is None else file.longest_home_run
+    filled = {"caps": caps, "home_projects": home_projects, "longest_home_run": home_run}
+    policy = Lending(**asdict(file) | filled)
     if not 0 <= policy.share <= FULL_SHARE:
         raise invalid(
             "share",

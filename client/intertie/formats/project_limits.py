@@ -1,12 +1,13 @@
-"""Parse the budget and quotas of a project, for the command line and the console."""
+"""Parse and format the budget and quotas of a project, for the command line and the console."""
 
 from collections.abc import Mapping
 
 from intertie.errors import invalid
+from intertie.formats.text import format_time
 from intertie.model.money import TEXT as MONEY_TEXT
 from intertie.model.money import Money
-from intertie.model.project import ProjectSettings, Quotas
-from intertie.model.units import parse_bytes, parse_milli
+from intertie.model.project import ProjectSettings, Quotas, UserLimit
+from intertie.model.units import format_milli, parse_bytes, parse_milli
 
 
 def parse_limits(limits: Mapping[str, tuple[str, str]]) -> ProjectSettings:
@@ -33,6 +34,12 @@ def parse_limits(limits: Mapping[str, tuple[str, str]]) -> ProjectSettings:
         elif text:
             quotas[name] = parsers.get(name, parse_count)(text, label)
     return ProjectSettings(monthly_budget=budget, quotas=Quotas(**quotas), reset=tuple(reset))
+
+
+def format_user_limit(limit: UserLimit) -> str:
+    """Format one user's device limit, as in `bob: 8 until 2026-11-01T00:00:00Z`."""
+    until = f" until {format_time(limit.until_ms)}" if limit.until_ms else ""
+    return f"{limit.user}: {format_milli(limit.device_millis or 0)}{until}"
 
 
 def parse_money(text: str, option: str, example: str) -> Money:

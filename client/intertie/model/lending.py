@@ -11,6 +11,7 @@ from enum import StrEnum
 from msgspec import field
 
 from intertie.base.values import Value
+from intertie.model.run_limits import RunLimits, run_limits
 from intertie.model.spec import Bytes, Milli, Millis
 
 FULL_SHARE = 1_000
@@ -130,9 +131,23 @@ class Lending(Value, frozen=True, kw_only=True):
     banned_users: tuple[str, ...] = ()
     """Pseudonyms of the users whose tasks the region does not run."""
     home_projects: tuple[str, ...] = ()
-    """The projects whose home the region agrees to be. Only `banned_users` applies to them."""
+    """The projects whose home the region agrees to be. Only bans and run times bind them."""
     protect_guests: bool = False
     """Waives the right to stop guests for the work of a home project."""
+    default_run: Millis = 0
+    """The time limit of a task without `run.timeout`, as a guest or at home."""
+    longest_home_run: Millis = 0
+    """Like `longest_run`, which is for guests, but for the tasks of home projects."""
+
+    def run_limits(self, *, at_home: bool, is_endless: bool) -> RunLimits:
+        """Return the limits on the time of a run. `is_endless` means a service or a workspace."""
+        return run_limits(
+            default_ms=self.default_run,
+            guest_ms=self.longest_run,
+            home_ms=self.longest_home_run,
+            at_home=at_home,
+            is_endless=is_endless,
+        )
 
     @property
     def reclaims_for_home(self) -> bool:

@@ -283,6 +283,8 @@ class LendingTerms(Value, frozen=True, kw_only=True):
     home_projects: tuple[str, ...] = ()
     reclaims_for_home: bool = False
     limits: tuple[LendingLimit, ...] = ()
+    default_run_ms: int = 0
+    longest_home_run_ms: int = 0
 
 
 class Summary(Value, frozen=True, kw_only=True):

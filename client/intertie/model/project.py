@@ -38,6 +38,20 @@ DEFAULT_QUOTAS = Quotas(
 )
 
 
+class UserLimit(Value, frozen=True, kw_only=True):
+    """The device limit of one user, which replaces `Quotas.user_device_millis` for them.
+
+    Attributes:
+        user: The name of a member.
+        device_millis: Accelerators, in thousandths. In `ProjectSettings`, None removes the limit.
+        until_ms: The UTC time at which it ends, or 0 for never.
+    """
+
+    user: str
+    device_millis: int | None = None
+    until_ms: int = 0
+
+
 class ProjectTrust(Value, frozen=True, kw_only=True):
     """Where a project's data may go. A task can only narrow this (docs/tasks/trust.md).
 
@@ -83,6 +97,7 @@ class Project(Value, frozen=True, kw_only=True):
         monthly_budget: The most that it may spend in one UTC month.
         location: The jurisdiction path of members whose certificates have none.
         quotas: Its own quotas. The API also fills in the federation's defaults.
+        user_limits: The users who have their own device limit, ordered by name.
         trust: Its trusted regions and default residency.
         home: The region that its manager has named as its home. That region must agree too.
         on_disconnect: The default of `tolerance.on_disconnect` for its runs at home.
@@ -100,6 +115,7 @@ class Project(Value, frozen=True, kw_only=True):
     monthly_budget: Money | None = None
     location: str = ""
     quotas: Quotas = Quotas()
+    user_limits: tuple[UserLimit, ...] = ()
     trust: ProjectTrust = TRUST_ALL
     home: str = ""
     on_disconnect: OnDisconnect | None = None
@@ -124,6 +140,7 @@ class ProjectSettings(Value, frozen=True, kw_only=True):
     quotas: Quotas = Quotas()
     location: str = ""
     reset: tuple[str, ...] = ()
+    user_limit: UserLimit | None = None
 
     def apply(self, project: Project) -> Project:
         """Return the changed project."""
@@ -138,4 +155,14 @@ class ProjectSettings(Value, frozen=True, kw_only=True):
             monthly_budget=self.monthly_budget or budget,
             location=self.location or location,
             quotas=self.quotas.over(changed(project.quotas, **cleared)),
+            user_limits=self._user_limits(project),
         )
+
+    def _user_limits(self, project: Project) -> tuple[UserLimit, ...]:
+        new = self.user_limit
+        if new is None:
+            return project.user_limits
+        limits = [each for each in project.user_limits if each.user != new.user]
+        if new.device_millis is not None:
+            limits.append(new)
+        return tuple(sorted(limits, key=lambda each: each.user))

@@ -339,6 +339,7 @@ class CheckpointSpec(Value, frozen=True, kw_only=True):
     restore: RestoreScope = RestoreScope.ALL
     shards: tuple[str, ...] = ()
     ignore: tuple[str, ...] = ()
+    max_requeues: int = 0
 
 
 REMOVED_FIELDS = frozenset({(CheckpointSpec, "restore"), (CheckpointSpec, "shards")})
@@ -536,3 +537,13 @@ class TaskSpec(Value, frozen=True, kw_only=True):
     service: ServiceSpec | None = None
     workspace: WorkspaceSpec | None = None
     payload: PayloadRef | None = None
+
+    @property
+    def max_requeues(self) -> int:
+        """How often the task continues after a run has reached its time limit."""
+        return self.checkpoint.max_requeues if self.checkpoint is not None else 0
+
+    @property
+    def total_timeout(self) -> Millis:
+        """The time that `run.timeout` allows over all requeues, or 0 for no limit."""
+        return self.run.timeout * (1 + self.max_requeues)

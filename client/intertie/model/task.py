@@ -444,6 +444,7 @@ class Task(Value, frozen=True, kw_only=True):
     `epoch` is the latest epoch issued. Failures up to run `retried_run` are ignored because a user
     retried the task. `relays` lists the jurisdictions of replicas that store the payload only
     because of `allow_relay`. `free_attempts` counts the failures that cost no attempt.
+    `requeues` counts the runs after which it continued at a time limit.
 
     An array has `members`; a member has the array's ID in `group`, and its `index`. They share one
     stored spec, so their rows have `spec_ref` instead of `spec`. `waits_for` has the IDs of the
@@ -478,6 +479,7 @@ class Task(Value, frozen=True, kw_only=True):
     epoch: Epoch = FIRST_EPOCH
     attempts: int = 0
     free_attempts: int = 0
+    requeues: int = 0
     backoff: int = 0
     excluded: tuple[str, ...] = ()
     checkpoint: CheckpointRef | None = None

@@ -117,7 +117,7 @@ def scored_work_ms(scheduling_class: SchedulingClass) -> int:
     is_urgent = scheduling_class.links or scheduling_class.kind in (Kind.SERVICE, Kind.WORKSPACE)
     if is_urgent or not work.is_guess:
         return work.ms
-    return max(work.ms, min(UNKNOWN_RUN_MS, scheduling_class.timeout_ms or UNKNOWN_RUN_MS))
+    return max(work.ms, min(UNKNOWN_RUN_MS, scheduling_class.total_timeout_ms or UNKNOWN_RUN_MS))
 
 
 def estimate_time(

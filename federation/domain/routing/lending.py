@@ -4,14 +4,17 @@ The region enforces its own lending policy on every offer and assignment. This c
 requests that would be rejected.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.fitting import format_count
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.model.pool import WHOLE, LendingLimit, LendingTerms, ResourceRequest
 from intertie.model.requires import BUCKET_MOUNTS, INTERNET, LINKS
+from intertie.model.run_limits import RunLimits, run_limits
 from intertie.model.spec import Kind
+from intertie.model.task import Verdict
+from intertie.model.texts import abbreviated
 from intertie.model.units import format_millis, format_size
 from intertie.rules.capability.matching import common_models
 
@@ -32,12 +35,79 @@ def lending_rejection(scheduling_class: SchedulingClass, region: str, terms: Len
     if scheduling_class.principal in terms.banned_users:
         return f"has banned the user {scheduling_class.principal}"
     if is_home(scheduling_class, region, terms):
-        return ""
+        return run_time_rejection(scheduling_class, region, terms)
     return (
         policy_rejection(scheduling_class, terms)
+        or run_time_rejection(scheduling_class, region, terms)
         or size_rejection(scheduling_class, terms)
         or _reclaim_rejection(scheduling_class, terms)
     )
+
+
+def run_limits_in(scheduling_class: SchedulingClass, region: str, terms: LendingTerms) -> RunLimits:
+    """Return the default and the longest run time of a class in a region."""
+    return run_limits(
+        default_ms=terms.default_run_ms,
+        guest_ms=terms.longest_run_ms,
+        home_ms=terms.longest_home_run_ms,
+        at_home=is_home(scheduling_class, region, terms),
+        is_endless=scheduling_class.kind in (Kind.SERVICE, Kind.WORKSPACE),
+    )
+
+
+def run_time_rejection(scheduling_class: SchedulingClass, region: str, terms: LendingTerms) -> str:
+    """Return why a task asks for more time than it would get in a region, or ""."""
+    if not (terms.longest_run_ms or terms.longest_home_run_ms or terms.default_run_ms):
+        return ""
+    limits = run_limits_in(scheduling_class, region, terms)
+    if not limits.admits(scheduling_class.timeout_ms):
+        return f"takes only tasks with a run.timeout of up to {format_millis(limits.longest_ms)}"
+    has_only_estimate = (
+        not scheduling_class.timeout_ms and scheduling_class.work.source == "estimate"
+    )
+    total_ms = limits.default_ms * (1 + scheduling_class.requeues)
+    if has_only_estimate and 0 < total_ms < _known_ms(scheduling_class):
+        default = format_millis(limits.default_ms)
+        return f"stops a task without run.timeout after {default}, and estimate.duration is longer"
+    return ""
+
+
+def run_time_remedy(scheduling_class: SchedulingClass, region: str, terms: LendingTerms) -> str:
+    """Return what to change after a `run_time_rejection`."""
+    longest_ms = run_limits_in(scheduling_class, region, terms).longest_ms
+    if not longest_ms:
+        return "Set `run.timeout`."
+    remedy = f"Set `run.timeout: {format_millis(longest_ms)}` or less."
+    if scheduling_class.kind is Kind.WORKSPACE:
+        return remedy
+    return f"{remedy} With `checkpoint.max_requeues`, longer work continues from its checkpoint."
+
+
+def run_time_warnings(
+    scheduling_class: SchedulingClass,
+    verdicts: Sequence[Verdict],
+    members: Mapping[str, FleetMember],
+) -> list[str]:
+    """Warn if a task is too long for its home, or may be stopped at a limit that it has not set."""
+    warnings = []
+    defaults = []
+    for verdict in verdicts:
+        region = verdict.region
+        terms = members[region].terms if region in members else None
+        if terms is None:
+            continue
+        default_ms = run_limits_in(scheduling_class, region, terms).default_ms
+        if verdict.feasible and default_ms:
+            defaults.append(f"{format_millis(default_ms)} in {region}")
+        rejection = run_time_rejection(scheduling_class, region, terms)
+        is_refused_at_home = rejection and is_home(scheduling_class, region, terms)
+        # If no region can run it, the plan's remedy has the reason.
+        if is_refused_at_home and any(each.feasible for each in verdicts):
+            remedy = run_time_remedy(scheduling_class, region, terms)
+            warnings.append(f"it cannot run at home, because {region} {rejection}. {remedy}")
+    if defaults and not (scheduling_class.timeout_ms or scheduling_class.requeues):
+        warnings.append(f"it has no run.timeout, so it is stopped after {abbreviated(defaults)}.")
+    return warnings
 
 
 def size_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -> str:
@@ -104,9 +174,6 @@ def policy_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -> 
         return (
             "gives guests no network, which gangs, links, mounts and `run.network: internet` need"
         )
-    longest_ms = terms.longest_run_ms
-    if longest_ms and not 0 < scheduling_class.timeout_ms <= longest_ms:
-        return f"lends only to tasks with a run.timeout of up to {format_millis(longest_ms)}"
     if scheduling_class.write_ms > terms.notice_ms:
         notice, takes = format_millis(terms.notice_ms), format_millis(scheduling_class.write_ms)
         return f"gives notice of {notice}, and writing a checkpoint takes {takes}"

@@ -67,7 +67,7 @@ def possible_starts(
     longest_ms = max(estimate.total_ms(0), stated_run_ms(single, node))
     needed_ms = round(SAFETY_FACTOR * longest_ms) + SAFETY_MS
     if scheduling_class.work.is_guess:
-        unknown_ms = scheduling_class.timeout_ms or scheduling_class.deadline_ms // 2
+        unknown_ms = scheduling_class.total_timeout_ms or scheduling_class.deadline_ms // 2
         needed_ms = max(needed_ms, unknown_ms + SAFETY_MS)
     run_ms, times = round(estimate.run_ms), {now_ms}
     if horizon_ms:

@@ -15,7 +15,7 @@ from federation.domain.routing.checkpoint_limits import region_warnings
 from federation.domain.routing.conclusion import with_scores
 from federation.domain.routing.device_notes import describe_drivers, describe_sizes, tcp_warnings
 from federation.domain.routing.fitting import format_request
-from federation.domain.routing.lending import guest_terms
+from federation.domain.routing.lending import guest_terms, run_time_warnings
 from federation.domain.routing.move_time import with_move_pause
 from federation.domain.routing.off_peak import StartTimes, may_wait
 from federation.domain.routing.offers import clamp_offer, for_region
@@ -206,7 +206,7 @@ class Planner:
         scorer = Scorer(scheduling_class, members, facts, self._router.weights, free.__getitem__)
         plan = Plan(verdicts=verdicts, warnings=warnings, sizes=sizes)
         plan = with_scores(plan, scheduling_class, scorer, usable, members, facts)
-        warnings = plan.warnings
+        warnings = (*plan.warnings, *run_time_warnings(scheduling_class, verdicts, members))
         if plan.chosen:
             warnings += _reclaim_warnings(scheduling_class, members[plan.chosen])
         remedy = plan.remedy

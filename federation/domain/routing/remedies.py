@@ -11,9 +11,12 @@ from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing import fitting
 from federation.domain.routing.lending import (
     guest_terms,
+    is_home,
     lendable_units,
     lending_rejection,
     policy_rejection,
+    run_time_rejection,
+    run_time_remedy,
     size_rejection,
 )
 from federation.domain.routing.links import link_remedy
@@ -25,7 +28,7 @@ from intertie.model.position import parse_position
 from intertie.model.spec import Kind, Latency
 from intertie.model.states import RegionState
 from intertie.model.task import Check, CheckReason, Verdict
-from intertie.model.units import format_bytes, format_millis
+from intertie.model.units import format_bytes
 from intertie.rules.residency.trust import TRUST_REMEDY
 
 _WHEN_FREED = "the task starts when a run there ends or is preempted for it"
@@ -216,12 +219,13 @@ def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
     refusal = f"The owner of {region} {lending_rejection(scheduling_class, region, terms)}"
     if scheduling_class.principal in terms.banned_users:
         return f"{refusal}: use another region, or contact the owner."
-    if not terms.open:
+    is_guest = not is_home(scheduling_class, region, terms)
+    if is_guest and not terms.open:
         return f"{refusal}: contact the owner, or wait."
-    if terms.longest_run_ms and not 0 < scheduling_class.timeout_ms <= terms.longest_run_ms:
-        return f"{refusal}. Set `run.timeout: {format_millis(terms.longest_run_ms)}` or less."
-    if policy_rejection(scheduling_class, terms):
+    if is_guest and policy_rejection(scheduling_class, terms):
         return f"{refusal}: change the task to match, or ask the owner to lend on other terms."
+    if run_time_rejection(scheduling_class, region, terms):
+        return f"{refusal}. {run_time_remedy(scheduling_class, region, terms)}"
     if size_rejection(scheduling_class, terms):
         return f"{refusal}, so it can never run there: request less, or ask the owner to lend more."
     if scheduling_class.has_lost_too_much:

@@ -95,7 +95,7 @@ class SavingsEstimator:
         done_ms = earlier * self._work_ms + ran_ms
         # Without an estimate, a task is as likely as not to last as long again.
         left_ms = done_ms if self._class.work.is_guess else self._work_ms - done_ms
-        timeout_ms = self._class.timeout_ms
+        timeout_ms = self._class.total_timeout_ms
         return min(left_ms, timeout_ms - done_ms) if timeout_ms else left_ms
 
     def amount_here(self, run_ms: float) -> float | None:
@@ -169,7 +169,7 @@ class SavingsEstimator:
                 return "a task with a deadline moves only with estimate.duration"
             if SAFETY_FACTOR * needed_ms + SAFETY_MS > deadline_ms:
                 return "its deadline is too close"
-        if 0 < self._class.timeout_ms < needed_ms and option.estimate.run_ms > self._work_ms:
+        if 0 < self._class.total_timeout_ms < needed_ms and option.estimate.run_ms > self._work_ms:
             return "it would exceed run.timeout there"
         if 0 < lending_ends_ms(self._class, self._members[region]) < min(needed_ms, _HORIZON_MS):
             return "the lending hours there end too soon"

@@ -159,6 +159,7 @@ class SchedulingClass:
     interruptible: bool = False
     deadline_ms: int = 0
     timeout_ms: int = 0
+    requeues: int = 0
     attempts: int = 1
     project: str = ""
     user: str = ""
@@ -186,6 +187,11 @@ class SchedulingClass:
     def variants(self) -> Sequence[int]:
         """The indexes of the requests that a run may use."""
         return range(len(self.requests)) if self.pinned is None else (self.pinned,)
+
+    @property
+    def total_timeout_ms(self) -> int:
+        """The time that `run.timeout` allows over all requeues, or 0 for no limit."""
+        return self.timeout_ms * (1 + self.requeues)
 
     def with_features(self, more: Sequence[str]) -> "SchedulingClass":
         """Return the class of a task that uses more features. The result is not interned."""
@@ -364,7 +370,7 @@ class SchedulingClasses:
         work_ms = _work(task.spec, self._history, task.project).ms
         if task.run is not None and (speed := declared_speed(task.spec, task.run.variant)):
             work_ms = math.ceil(work_ms / speed)
-        return min(work_ms, task.spec.run.timeout or work_ms)
+        return min(work_ms, task.spec.total_timeout or work_ms)
 
     def of(
         self,
@@ -444,8 +450,8 @@ class SchedulingClasses:
         work = _work(spec, self._history, project)
         if ran_ms > work.ms:
             work = changed(work, ms=_round_duration(ran_ms), source="ran")
-        if 0 < spec.run.timeout < work.ms:
-            work = changed(work, ms=spec.run.timeout)
+        if 0 < spec.total_timeout < work.ms:
+            work = changed(work, ms=spec.total_timeout)
         return work
 
     def _inputs_of(
@@ -544,6 +550,7 @@ def _new_class(
         reclaimable=is_reclaimable(spec),
         deadline_ms=spec.tolerance.deadline,
         timeout_ms=spec.run.timeout,
+        requeues=spec.max_requeues,
         attempts=attempts,
         stored_bytes=0 if checkpoint.uri else 3 * checkpoint.size,
         needs_gateway=spec.payload is not None,

@@ -52,12 +52,13 @@ class Admission:
         self._check_service = check_service
 
     def check(
-        self, project: str, spec: TaskSpec, count: int, *, must_match: bool
+        self, project: str, user: str, spec: TaskSpec, count: int, *, must_match: bool
     ) -> IntertieError | None:
         """Return why a submission is rejected, or None. This changes no state.
 
         Args:
             project: The project that submits.
+            user: The member who owns the tasks.
             spec: A valid spec.
             count: The number of tasks to create.
             must_match: Whether to reject a spec that no current region could ever run.
@@ -71,7 +72,7 @@ class Admission:
             or (self._check_service(project, spec) if spec.service else None)
             or self._workspaces.name_error(project, spec)
             or (self._links.admission_error(project, spec) if spec.connect else None)
-            or self._quotas.submit_error(project, spec, count)
+            or self._quotas.submit_error(project, user, spec, count)
         )
         if rejection is not None:
             return rejection
@@ -95,7 +96,7 @@ class Admission:
 
     def check_reopen(self, task: Task, count: int = 1) -> None:
         """Raise an `IntertieError` unless `count` FAILED tasks like this may be live again."""
-        if rejection := self.check(task.project, spec_of(task), count, must_match=False):
+        if rejection := self.check(task.project, task.user, spec_of(task), count, must_match=False):
             raise rejection
         if is_past_deadline(task, self._effects.now.utc_ms):
             raise invalid(
@@ -110,7 +111,7 @@ class Admission:
         project = workspace.project
         rejection = self._projects.entitlement_error(project, spec)
         rejection = rejection or self._untrusted_error(project, spec)
-        if rejection := rejection or self._quotas.submit_error(project, spec, 0):
+        if rejection := rejection or self._quotas.submit_error(project, workspace.user, spec, 0):
             raise rejection
 
     def check_update(self, task: Task, settings: UpdateSettings) -> None:
@@ -120,7 +121,9 @@ class Admission:
             rejection := self._projects.entitlement_error(task.project, spec)
         ):
             raise rejection
-        if settings.resources and (rejection := self._quotas.devices_error(task.project, spec)):
+        if settings.resources and (
+            rejection := self._quotas.devices_error(task.project, task.user, spec)
+        ):
             raise rejection
 
     def check_still_matches(self, task: Task, settings: UpdateSettings) -> None:

@@ -45,7 +45,7 @@ ALLOWED_FIELDS: Mapping[str, str] = {
     "Link": "task port local_port max_rtt keep_running",
     "DataItem": "name uri size at data_class mode path",
     "CheckpointSpec": "uri interval settle write_time size portable if_unavailable copies restore "
-    "shards ignore",
+    "shards ignore max_requeues",
     "OutputSpec": "path uri",
     "Residency": "within not_within data_class transfer_basis allow_relay",
     "Tolerance": "interruptible on_disconnect move_after max_attempts retry_on_exit_codes deadline "

@@ -9,6 +9,7 @@ from federation.domain.regions.unreachable import reschedule_at_ns
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from federation.domain.routing.conclusion import past_conclusion, with_parts, with_scores
 from federation.domain.routing.decisions import changed_inputs, replay_differences
+from federation.domain.routing.lending import run_time_warnings
 from federation.domain.routing.move_time import with_move_pause
 from federation.domain.routing.moves import Moves, expected_wait_ms, waits_in_region
 from federation.domain.routing.reclaims import has_lost_too_much
@@ -218,6 +219,7 @@ class Explainer:
             warnings=(
                 *unknown_region_warnings(spec_of(task), self._registry.records),
                 *checkpoint_warnings(spec_of(task)),
+                *run_time_warnings(scheduling_class, verdicts, self._fleet.members),
                 *(price_warnings(verdicts) if task.state is not TaskState.RUNNING else ()),
             ),
         )

@@ -4,7 +4,7 @@
 task's last run is its current run, which determines its state and region.
 """
 
-from federation.domain.tasks import held_tasks, torn_checkpoints
+from federation.domain.tasks import held_tasks, requeues, torn_checkpoints
 from federation.domain.tasks.move_costs import with_move_cost
 from intertie.base.values import changed
 from intertie.model.disconnect import disconnect_policy, is_autonomous
@@ -441,8 +441,14 @@ def _after_end(
     assert attempts >= 0, "negative number of attempts"
     changes["attempts"] = attempts
     if outcome is Outcome.TIMED_OUT:
-        changes["failure_class"] = FailureClass.TIME_LIMIT
-        return transition(task, TaskState.FAILED, now_ms, **changes)
+        is_requeued, decision = requeues.may_requeue(changed(task, **changes), now_ms)
+        changes["message"] = "; ".join(filter(None, (str(changes["message"]), decision)))
+        if not is_requeued:
+            changes["failure_class"] = FailureClass.TIME_LIMIT
+            return transition(task, TaskState.FAILED, now_ms, **changes)
+        attempts = max(0, attempts - 1)
+        changes |= {"attempts": attempts, "requeues": task.requeues + 1, "failure_class": None}
+        outcome = Outcome.EVICTED  # From here on, it is an interruption like any other.
     ended = changed(task, **changes)
     if ended.checkpoint is not None and has_failed_trial(_current_run(ended)):
         return _go_back(task, changes, now_ms)
@@ -542,6 +548,7 @@ def retry(task: Task, now_ms: int) -> Task:
         failure_class=None,
         attempts=0,
         free_attempts=0,
+        requeues=0,
         backoff=0,
         retried_run=task.epoch.n,
     )

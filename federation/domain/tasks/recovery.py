@@ -112,6 +112,8 @@ def explain_fallback(task: Task, run: Run, update: RunUpdate) -> str:
 
 def explain_end(run: Run, update: RunUpdate, recovery: Recovery, after: Task) -> str:
     """Explain why a run ended and what happens to its task, which is now `after`."""
+    if update.outcome is Outcome.TIMED_OUT:
+        return after.message
     failure = _final_failure(run, update)
     if failure is None or after.state in (TaskState.CANCELLING, TaskState.CANCELLED):
         return update.message

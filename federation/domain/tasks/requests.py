@@ -99,7 +99,7 @@ class TaskRequests:
         event = changed(event, spec=spec)
         try:
             if refusal := self._admission.check(
-                event.project, event.spec, 1, must_match=must_match
+                event.project, _user_of(event), event.spec, 1, must_match=must_match
             ):
                 raise refusal
             self._admission.check_new_payload(spec.payload)
@@ -404,7 +404,7 @@ class TaskRequests:
             members=ArrayStatus(size=size, pending=size) if has_members else None,
             waits_for=upstreams_of(event.spec),
             principal=event.principal,
-            user=event.actor.rpartition("/")[2],  # The name ends a SPIFFE ID.
+            user=_user_of(event),
             relays=event.relays,
             lineage=lineage,
             price_epoch=self._router.prices.epoch,
@@ -428,3 +428,7 @@ def _etag_mismatch(task: Task) -> IntertieError:
         remedy="Read it again, then repeat the request if it still applies.",
         metadata={"etag": str(task.version)},
     )
+
+
+def _user_of(event: CreateTask) -> str:
+    return event.actor.rpartition("/")[2]  # The name ends a SPIFFE ID.

@@ -61,7 +61,7 @@ def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
         after = lifecycle.retry(task, now_ms)
     elif task.state is TaskState.PENDING and has_lost_too_much(task):
         after = lifecycle.clear_exclusions(task, now_ms)
-        after = changed(after, retried_run=task.epoch.n, attempts=0, free_attempts=0)
+        after = changed(after, retried_run=task.epoch.n, attempts=0, free_attempts=0, requeues=0)
     elif task.state is TaskState.PENDING and has_effect:
         after = lifecycle.clear_exclusions(task, now_ms)
     elif event.from_start and event.code is None and is_fetching_checkpoint(task):

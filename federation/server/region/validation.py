@@ -300,7 +300,8 @@ def _check_summary(summary: Summary) -> None:
     if terms is not None:
         left = (terms.left_cpu, terms.left_memory, terms.left_devices, terms.left_share)
         limits = (min(each.cpu, each.memory, each.devices) for each in terms.limits)
-        if min(*left, *limits, terms.closes_in_ms, terms.longest_run_ms, terms.notice_ms) < 0:
+        run_times = (terms.longest_run_ms, terms.longest_home_run_ms, terms.default_run_ms)
+        if min(*left, *limits, *run_times, terms.closes_in_ms, terms.notice_ms) < 0:
             raise _protocol_error("summary.lending: numbers must not be negative")
     for c in summary.classes:
         numbers = (

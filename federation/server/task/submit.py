@@ -519,7 +519,7 @@ class Submissions:
         """Return the task that a `validate_only` request would create, without an ID."""
         check_request_id(request.request_id)
         refusal = self._tasks.core.admission.check(
-            project, spec, 1, must_match=request.fail_if_unmatched
+            project, call.caller().name, spec, 1, must_match=request.fail_if_unmatched
         )
         if refusal is not None:
             raise refusal

@@ -24,8 +24,9 @@ async def _lending(visit: Visit) -> Response:
         "cpu": format_milli(policy.floor.cpu) if policy.floor.cpu else "",
         "memory": format_bytes(policy.floor.memory) if policy.floor.memory else "",
         "notice": format_millis(policy.notice),
-        "longest_run": format_millis(policy.longest_run) if policy.longest_run else "",
     }
+    for name in ("default_run", "longest_run", "longest_home_run"):
+        exact[name] = format_millis(getattr(policy, name)) if getattr(policy, name) else ""
     return visit.render("lending.html", policy=policy, exact=exact)
 
 
@@ -48,7 +49,9 @@ async def _lend(visit: Visit, form: Form) -> None:
         kinds=_names(form, "kinds"),
         data_classes=_names(form, "data_classes"),
         notice=duration_of(form, "notice"),
+        default_run=duration_of(form, "default_run"),
         longest_run=duration_of(form, "longest_run"),
+        longest_home_run=duration_of(form, "longest_home_run"),
         allow_exec="allow_exec" in form,
         network="internet" if "network" in form else "none",
     )

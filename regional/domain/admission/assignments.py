@@ -20,6 +20,7 @@ from intertie.model.federation_session import (
 from intertie.model.images import inherited_digest
 from intertie.model.names import TaskName
 from intertie.model.partners import federation_of, federation_of_task
+from intertie.model.pool import ResourceRequest
 from intertie.model.requires import NETWORK_NAMESPACES, SANDBOX
 from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Epoch, Token
@@ -27,7 +28,7 @@ from intertie.model.validate import resource_requests
 from intertie.model.workspaces import SetIdleTimeout
 from intertie.rules.scheduling.order import FIRST_GUEST
 from regional.domain.admission.lending import Lender
-from regional.domain.admission.lending_rules import USER_BANNED, admission_refusal
+from regional.domain.admission.lending_rules import USER_BANNED, admission_refusal, run_limits_of
 from regional.domain.admission.partner_rules import (
     LEAVING,
     partner_assignment,
@@ -228,25 +229,10 @@ class Assignments:
     def _new_run(self, event: Assigned) -> RegionRank:
         assignment, now_ms = event.assignment, self.effects.now.utc_ms
         project = TaskName.parse(assignment.task).project
-        variants = resource_requests(event.spec, project)
-        assert -1 <= assignment.variant < len(variants), "the adapter validates the variant"
         assert assignment.deadline_ms >= 0, "the adapter validates the deadline"
-        resources = variants[max(assignment.variant, 0)]
         partner = federation_of(project)
-        if partner:
-            resources = partner_resources(resources)
         offline = self.lender.policy.network == "none" and not assignment.at_home
-        if offline:
-            resources = changed(
-                resources, requires=(*resources.requires, SANDBOX, NETWORK_NAMESPACES)
-            )
-        if resources.sharing:
-            pool = self.lender.pool
-            resources = changed(resources, max_share=max(0, assignment.max_share))
-            quota = None if assignment.at_home else self.lender.quota()
-            resources = with_lent_share(
-                resources, project, quota, pool.capacity(), pool.available()
-            )
+        resources = self._resources(event, project, offline=offline)
         return RegionRank(
             task=assignment.task,
             project=project,
@@ -282,6 +268,9 @@ class Assignments:
                 default_on_disconnect=assignment.default_on_disconnect,
                 reclaimable=bool(assignment.reclaimable) and not assignment.at_home,
                 partner_region=self.sessions.region_id(partner) if partner else "",
+                run_limits=run_limits_of(
+                    self.lender.policy, event.spec, at_home=assignment.at_home
+                ),
             ),
             checkpoint=assignment.checkpoint,
             image_digest=mask_image_digest(
@@ -299,6 +288,26 @@ class Assignments:
                 price_minutes=event.price_minutes,
             ),
         )
+
+    def _resources(self, event: Assigned, project: str, *, offline: bool) -> ResourceRequest:
+        assignment = event.assignment
+        variants = resource_requests(event.spec, project)
+        assert -1 <= assignment.variant < len(variants), "the adapter validates the variant"
+        resources = variants[max(assignment.variant, 0)]
+        if federation_of(project):
+            resources = partner_resources(resources)
+        if offline:
+            resources = changed(
+                resources, requires=(*resources.requires, SANDBOX, NETWORK_NAMESPACES)
+            )
+        if resources.sharing:
+            pool = self.lender.pool
+            resources = changed(resources, max_share=max(0, assignment.max_share))
+            quota = None if assignment.at_home else self.lender.quota()
+            resources = with_lent_share(
+                resources, project, quota, pool.capacity(), pool.available()
+            )
+        return resources
 
     def _check(self, event: Assigned, run: RegionRank) -> tuple[str, str] | None:
         """Return the reason code and the message if the region must reject the assignment."""

@@ -7,6 +7,7 @@ from intertie.model.inputs import items_of
 from intertie.model.lending import Hours, Lending, Quantity
 from intertie.model.partners import federation_of, unqualified_project
 from intertie.model.pool import WHOLE, LendingLimit, LendingTerms, NodeClass, ResourceRequest
+from intertie.model.run_limits import RunLimits
 from intertie.model.spec import TaskSpec
 from intertie.model.units import (
     DAY_MS,
@@ -119,8 +120,10 @@ def admission_refusal(
     policy: Lending, spec: TaskSpec, project: str, *, at_home: bool, reclaimable: bool | None
 ) -> str:
     """Return why the policy does not admit a run on the terms of its `Assignment`, or ""."""
+    if at_home and project not in policy.home_projects:
+        return f"the region is not the home of {project}"
     if at_home:
-        return "" if project in policy.home_projects else f"the region is not the home of {project}"
+        return run_time_refusal(policy, spec, at_home=True)
     if policy.reclaims_for_home and reclaimable is False:
         return "the region takes machines back for its own people, which the run has not accepted"
     return rejection_reason(policy, spec, project)
@@ -144,14 +147,28 @@ def rejection_reason(policy: Lending, spec: TaskSpec, project: str) -> str:
     is_gang = spec.gang is not None and spec.gang.nodes > 1
     if policy.network == "none" and (is_gang or spec.run.network == "internet"):
         return "the region gives guests no network"
-    if policy.longest_run and not 0 < spec.run.timeout <= policy.longest_run:
-        bound = policy.longest_run // 1000
-        return f"the region lends for {bound} s at most: set run.timeout to that or less"
+    if refusal := run_time_refusal(policy, spec, at_home=False):
+        return refusal
     write_ms = spec.checkpoint.write_time if spec.checkpoint is not None else 0
     if policy.revision and write_ms > policy.notice:
         notice, needed = format_millis(policy.notice), format_millis(write_ms)
         return f"the region gives notice of {notice}, and writing a checkpoint takes {needed}"
     return ""
+
+
+def run_limits_of(policy: Lending, spec: TaskSpec, *, at_home: bool) -> RunLimits:
+    """Return the default and the longest run time of a task."""
+    is_endless = spec.service is not None or spec.workspace is not None
+    return policy.run_limits(at_home=at_home, is_endless=is_endless)
+
+
+def run_time_refusal(policy: Lending, spec: TaskSpec, *, at_home: bool) -> str:
+    """Return why a task may not run for as long as it asks, or an empty string."""
+    limits = run_limits_of(policy, spec, at_home=at_home)
+    if limits.admits(spec.run.timeout):
+        return ""
+    longest = format_millis(limits.longest_ms)
+    return f"the region's longest run is {longest}: set run.timeout to that or less"
 
 
 def restrict_to_lent_models(policy: Lending, request: ResourceRequest) -> ResourceRequest | None:
@@ -205,6 +222,8 @@ class Quota(Value, frozen=True):
             data_classes=policy.data_classes,
             models=policy.models,
             longest_run_ms=policy.longest_run,
+            longest_home_run_ms=policy.longest_home_run,
+            default_run_ms=policy.default_run,
             closes_in_ms=max(0, open_ms(policy.hours, utc_ms)),
             left_cpu=left.cpu,
             left_memory=left.memory,

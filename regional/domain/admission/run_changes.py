@@ -11,11 +11,18 @@ from dataclasses import dataclass
 from intertie.base.values import changed
 from intertie.model.agent_session import SetTimeLimit, TimeLimitSet
 from intertie.model.federation_session import ChangeRun
+from intertie.model.lending import Lending
+from intertie.model.states import Outcome, Party
 from intertie.model.task_updates import UpdateSettings
 from intertie.model.units import format_millis
 from intertie.model.validate.limits import MAX_DURATION_MS
 from regional.domain.admission.lending import Lender
-from regional.domain.admission.lending_rules import open_ms, rejection_reason
+from regional.domain.admission.lending_rules import (
+    open_ms,
+    rejection_reason,
+    run_limits_of,
+    run_time_refusal,
+)
 from regional.domain.admission.partner_rules import partner_queue_info
 from regional.domain.effects import EffectBuffer
 from regional.domain.federations import FederationSessions
@@ -23,7 +30,7 @@ from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.budgets import used_time_ms
 from regional.domain.runs.commands import time_limit
 from regional.domain.runs.deadlines import DeadlineTimers
-from regional.domain.runs.run import RegionRank, key_of
+from regional.domain.runs.run import RegionRank, RunStopper, StopIntent, key_of
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.jobs import RunningJob, job_of
 from regional.domain.scheduler.loop import SchedulingLoop
@@ -31,7 +38,7 @@ from regional.domain.scheduler.loop import SchedulingLoop
 
 @dataclass(eq=False)
 class RunChanges:
-    """Answers `ChangeRun`. `notice_ms` is the region's default grace period."""
+    """Answers `ChangeRun`, and applies new run limits. `notice_ms` is the default grace period."""
 
     notice_ms: int
     effects: EffectBuffer
@@ -41,6 +48,7 @@ class RunChanges:
     lender: Lender
     loop: SchedulingLoop
     deadlines: DeadlineTimers
+    stop_run: RunStopper
 
     def on_request(self, request: ChangeRun) -> None:
         """Decide a request once. A repetition gets the same answer."""
@@ -60,9 +68,10 @@ class RunChanges:
         if not self._can_decide(live):
             return
         now_ms = self.effects.now.utc_ms
-        refusal = self._refusal(live, _with_change(live[0], request, now_ms), request)
+        policy = self.lender.policy
+        refusal = self._refusal(live, _with_change(live[0], request, policy, now_ms), request)
         for rank in ranks:
-            after = rank if refusal else _with_change(rank, request, now_ms)
+            after = rank if refusal else _with_change(rank, request, policy, now_ms)
             answer = changed(rank.update, number=request.number, refusal=refusal)
             if _has_new_limit(rank, after):
                 answer = changed(answer, unconfirmed=rank.token)
@@ -72,6 +81,25 @@ class RunChanges:
             self._send_limit(after)
         self.loop.replace_job(job_of(self.runs.ranks(run), self.notice_ms))
         self.sessions.report(run)
+
+    def on_policy_change(self) -> None:
+        """Apply the region's run limits to the runs that have not been placed yet.
+
+        One that now asks for too much returns to the federation, which may know another region.
+        """
+        policy = self.lender.policy
+        for run in list(self.runs.values()):
+            if run.native or run.rank or run.attempts.count or not run.is_live:
+                continue
+            if _with_run_limits(run, policy).request.run_limits == run.request.run_limits:
+                continue
+            if reason := run_time_refusal(policy, run.spec, at_home=run.request.at_home):
+                stop = StopIntent(outcome=Outcome.EVICTED, reason=reason, cause=Party.OWNER)
+                self.stop_run(run, stop)
+                continue
+            for rank in self.runs.ranks(run):
+                self.runs.save(rank, _with_run_limits(rank, policy).revised())
+            self.loop.replace_job(job_of(self.runs.ranks(run), self.notice_ms))
 
     def on_heartbeat(self, node_id: str) -> None:
         """Repeat the time limits that a node has not confirmed."""
@@ -107,16 +135,18 @@ class RunChanges:
         if not all(0 <= each <= MAX_DURATION_MS for each in times):
             return "a time is out of range"
         used_ms = used_time_ms(old, self.effects.now) if old.has_started else old.run_ms
-        if _is_longer(old.spec.run.timeout, request.timeout_ms) and request.timeout_ms <= used_ms:
+        if _is_longer(old.timeout_ms, new.timeout_ms) and new.timeout_ms <= used_ms:
             return f"it has already run for {_duration(used_ms)}"
         is_first_budget = request.budget_ms and not old.billing.budget_ms
         if is_first_budget and request.budget_ms <= used_ms + self.notice_ms:
             return f"budget.total does not cover the {_duration(used_ms)} so far and a stop"
         running = self.loop.running.by_key.get(key_of(old.task, old.token.epoch))
-        is_longer = _is_longer(request.timeout_ms, old.spec.run.timeout)
-        not_lent = rejection_reason(self.lender.policy, new.variant_spec, new.project)
-        if is_longer and old.is_guest and not_lent:
-            return not_lent
+        if old.is_guest:
+            not_allowed = rejection_reason(self.lender.policy, new.variant_spec, new.project)
+        else:
+            not_allowed = run_time_refusal(self.lender.policy, new.spec, at_home=True)
+        if not_allowed and _is_longer(new.timeout_ms, old.timeout_ms):
+            return not_allowed
         if running is None or not old.node:
             return ""
         return self._outlasted(running, old, new) or self._delayed_reservation(running, new)
@@ -162,7 +192,14 @@ class RunChanges:
         return ""
 
 
-def _with_change(rank: RegionRank, change: ChangeRun, now_ms: int) -> RegionRank:
+def _with_run_limits(rank: RegionRank, policy: Lending) -> RegionRank:
+    limits = run_limits_of(policy, rank.spec, at_home=rank.request.at_home)
+    return changed(rank, request=changed(rank.request, run_limits=limits))
+
+
+def _with_change(rank: RegionRank, change: ChangeRun, policy: Lending, now_ms: int) -> RegionRank:
+    if change.timeout_ms != rank.spec.run.timeout:
+        rank = _with_run_limits(rank, policy)
     request = rank.request
     priority = change.queue.priority
     queue = changed(request.queue, priority=priority)

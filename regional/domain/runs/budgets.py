@@ -3,7 +3,8 @@
 A run with a budget needs renewals, and is stopped before its grant is used up. The federation then
 decides whether the task continues or has exhausted its budget (ADR 12). The node enforces the
 timeout by itself, but it knows nothing of billed staging, and it ignores the timeout during a grace
-period. The region covers these two cases.
+period. The region covers these two cases. It also stops a task with `checkpoint.max_requeues`
+shortly before its node would, so that the task gets the time to save that an evicted one gets.
 """
 
 import heapq
@@ -14,11 +15,14 @@ from intertie.base.values import changed
 from intertie.model.federation_session import GrantRequest
 from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.units import format_millis
+from regional.domain.runs.classify import timeout_reason
 from regional.domain.runs.commands import save_grace_ms, stop_command
 from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import RegionRank, StopIntent
 
 _MIN_RETRY_MS = 500
+_AHEAD_OF_NODE_MS = 2_000
+"""A stop command must reach the node before the node's own timeout fires."""
 _RENEW_WITHIN_MS = 60_000
 """A staging run asks for a renewal when its grant has less than this left."""
 
@@ -91,9 +95,20 @@ class BudgetTimers:
             lead_ms = self._default_grace_ms if is_stopping else self._lead_ms(run)
             limits[FailureClass.BUDGET] = run.billing.budget_ms - lead_ms
         is_node_late = is_stopping or run.placement.overhead_ms
-        if run.spec.run.timeout and is_node_late and not run.placement.usage_complete:
-            limits[FailureClass.TIME_LIMIT] = run.billing.earlier_run_ms + run.spec.run.timeout
+        early_ms = 0 if is_stopping else self._requeue_lead_ms(run)
+        if run.timeout_ms and (is_node_late or early_ms) and not run.placement.usage_complete:
+            limits[FailureClass.TIME_LIMIT] = run.billing.earlier_run_ms + run.timeout_ms - early_ms
         return limits
+
+    def _requeue_lead_ms(self, run: RegionRank) -> int:
+        """How long before its time limit a task that continues later gets SIGTERM, or 0.
+
+        Only the default grace period may follow the limit, so the rest of a longer one precedes it.
+        """
+        if not run.spec.max_requeues:
+            return 0
+        needed_ms = max(self._grace_ms(run) - self._default_grace_ms, _AHEAD_OF_NODE_MS)
+        return min(needed_ms, run.timeout_ms // 2)
 
     def _has_long_grace(self, run: RegionRank) -> bool:
         """Return whether a stop can exceed the default grace period, as a replica's drain does."""
@@ -110,7 +125,8 @@ class BudgetTimers:
         if run.stop is not None:
             return changed(run.stop, notice_ms=self._default_grace_ms)
         if FailureClass.TIME_LIMIT in reached:
-            reason = "it exceeded run.timeout, which includes the time that is billed for staging"
+            has_billed_staging = run.placement.overhead_ms > 0 or not run.has_started
+            reason = timeout_reason(run, includes_staging=has_billed_staging)
             return StopIntent(outcome=Outcome.TIMED_OUT, reason=reason, cause=Party.TASK)
         return StopIntent(
             outcome=Outcome.PREEMPTED,

@@ -133,11 +133,33 @@ def with_idle_time(cause: Cause, run: RegionRank) -> Cause:
     return changed(cause, summary=f"it was idle for {duration} (workspace.idle_timeout)")
 
 
-def with_deadline(cause: Cause, run: RegionRank) -> Cause:
-    """Name the task's deadline if that, and not its timeout, was the node's time limit."""
-    if cause != _EVIDENCE_CAUSES[Evidence.TIMEOUT] or time_limit(run) == run.spec.run.timeout:
+def with_time_limit(cause: Cause, run: RegionRank) -> Cause:
+    """Name the limit at which a node has stopped a run: a timeout, or the task's deadline."""
+    if cause != _EVIDENCE_CAUSES[Evidence.TIMEOUT]:
         return cause
-    return changed(cause, summary="it exceeded tolerance.deadline")
+    if time_limit(run) != run.timeout_ms:
+        return changed(cause, summary="it exceeded tolerance.deadline")
+    return changed(cause, summary=timeout_reason(run, includes_staging=False))
+
+
+def timeout_reason(run: RegionRank, *, includes_staging: bool) -> str:
+    """Say whose time limit a run has reached. For the region's, add the remedy."""
+    longest_ms = run.request.run_limits.longest_ms
+    limit = format_millis(run.timeout_ms)
+    staging = ", which includes the time that is billed for staging" if includes_staging else ""
+    if run.timeout_ms == longest_ms:
+        reason = f"it reached the region's longest run time of {limit}{staging}"
+        remedy = "use a region that allows more"
+    elif not run.spec.run.timeout:
+        reason = f"it reached the region's default run time of {limit}{staging}"
+        remedy = "set run.timeout" + (f" (up to {format_millis(longest_ms)})" if longest_ms else "")
+    else:
+        return f"it exceeded run.timeout{staging}"
+    if run.spec.max_requeues:
+        return reason
+    if run.checkpoint is not None:
+        remedy = f"continue with `intertie task retry`, {remedy}"
+    return f"{reason}; {remedy}, or let it save and continue with checkpoint.max_requeues"
 
 
 def with_output_warning(cause: Cause, update: AgentRunUpdate) -> Cause:

@@ -16,7 +16,7 @@ from intertie.model.run_record import GIT_COMMIT_VARIABLE, git_commit
 from intertie.model.runtimes import ANY_RUNTIME
 from intertie.model.sharing import sharing_of
 from intertie.model.spec import CheckpointSpec, DataItem, IfUnavailable, Kind, RunSpec
-from intertie.model.states import Outcome
+from intertie.model.states import Outcome, Party
 from intertie.model.validate.defaults import (
     CHECKPOINT_INTERVAL_MS,
     CHECKPOINT_SETTLE_MS,
@@ -148,15 +148,19 @@ def stop_command(run: RegionRank, notice_ms: int) -> StopRun:
     stop = run.stop
     assert stop is not None, "the run has no stop request"
     assert run.node, "the run is not placed"
+    outcome = stop.outcome
+    is_at_limit = outcome is Outcome.TIMED_OUT and stop.cause is Party.TASK and run.has_started
+    if is_at_limit and run.spec.max_requeues:
+        outcome = Outcome.EVICTED  # The node then waits for a save, and keeps the disk whole.
     if stop.notice_ms >= 0:
         notice_ms = stop.notice_ms
-    elif stop.outcome in (Outcome.EVICTED, Outcome.PREEMPTED):
+    elif outcome in (Outcome.EVICTED, Outcome.PREEMPTED):
         notice_ms = save_grace_ms(run, notice_ms)
     assert notice_ms >= 0, "the notice is not negative"
     return StopRun(
         task=run.task,
         token=run.token,
-        outcome=stop.outcome,
+        outcome=outcome,
         reason=stop.reason,
         notice_ms=notice_ms,
     )
@@ -181,8 +185,8 @@ def grace_ms(write_ms: int, notice_ms: int) -> int:
 
 
 def time_limit(run: RegionRank) -> int:
-    """Return the shorter of the task's timeout and the time until its deadline, or 0 for none."""
-    limit = run.spec.run.timeout
+    """Return the shorter of the run's timeout and the time until its deadline, or 0 for none."""
+    limit = run.timeout_ms
     if not run.request.deadline_ms:
         return limit
     assert run.placement.created_ms > 0, "the run is not placed"

@@ -35,9 +35,9 @@ from regional.domain.runs.classify import (
     Cause,
     classify,
     stop_cause,
-    with_deadline,
     with_idle_time,
     with_output_warning,
+    with_time_limit,
 )
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.credits import (
@@ -72,8 +72,6 @@ _NO_QUARANTINE = frozenset(
 _UNCLEAR_CLASSES = frozenset({FailureClass.INTERNAL, FailureClass.ENVIRONMENT})
 """The node may have caused these failures, even where the task pays for them."""
 _LOCAL_ACTIONS = frozenset({Action.OTHER_NODES, Action.EXCLUDE_HARDWARE})
-_FINAL_OUTCOMES = frozenset({Outcome.CANCELLED, Outcome.TIMED_OUT})
-"""Outcomes after which the task is not retried, so leftover processes cannot be duplicated."""
 
 
 @dataclass(eq=False)
@@ -103,7 +101,7 @@ class RunCompletion:
         had_outage = self._lacked_federation(run, min(update.ended_ms, now.utc_ms))
         cause = classify(update, run.stop, federation_was_down=had_outage)
         cause = with_idle_time(cause, run)
-        cause = with_deadline(cause, run)
+        cause = with_time_limit(cause, run)
         cause = blame_unreachable_rank(ranks, cause, self.pool.unreachable)
         run_ms = update.boot_ms + run.placement.overhead_ms
         run_ms = min(run_ms, usage.max_run_ms(run, now, self.timing))
@@ -394,7 +392,11 @@ def _may_abandon(run: RegionRank) -> bool:
     This is allowed for `move` runs, which rely on their lease, and for tasks that will not be
     retried. The placement then counts as unfenced.
     """
-    return run.is_move or (run.stop is not None and run.stop.outcome in _FINAL_OUTCOMES)
+    outcome = run.stop.outcome if run.stop is not None else None
+    is_final = outcome is Outcome.CANCELLED or (
+        outcome is Outcome.TIMED_OUT and not run.spec.max_requeues
+    )
+    return run.is_move or is_final
 
 
 def _failure(run: RegionRank, cause: Cause, update: AgentRunUpdate | None) -> Failure | None:

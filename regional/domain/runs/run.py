@@ -33,6 +33,7 @@ from intertie.model.run_conditions import (
     StagingProgress,
     with_conditions,
 )
+from intertie.model.run_limits import NO_RUN_LIMITS, RunLimits
 from intertie.model.run_record import RecordedRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, Party, RunState
@@ -141,6 +142,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     """Whether it is a guest that has accepted to be stopped for the work of a home project."""
     partner_region: str = ""
     """For the run of a partner, the ID that this region has there."""
+    run_limits: RunLimits = NO_RUN_LIMITS
+    """The region's limits as of the run's first placement, or of the last change of its timeout."""
 
     @property
     def cache_owner(self) -> str:
@@ -421,6 +424,11 @@ class RegionRank(Value, frozen=True, kw_only=True):
     def variant_spec(self) -> TaskSpec:
         """The specification with the run's variant applied."""
         return with_variant(self.request.spec, self.request.variant)
+
+    @property
+    def timeout_ms(self) -> int:
+        """The time limit of each placement: `run.timeout` or the region's default. 0 for none."""
+        return self.spec.run.timeout or self.request.run_limits.default_ms
 
     @property
     def resources(self) -> ResourceRequest:

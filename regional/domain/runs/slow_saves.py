@@ -61,7 +61,8 @@ class SlowSaveWarnings:
             is_limited_by_lease = lease_ms < max(declared_ms, self.timing.notice_ms)
             remedy = "save regularly" if is_limited_by_lease else "raise checkpoint.write_time"
             yield f"a network outage leaves {_seconds(lease_ms)} ({remedy})"
-        if save_ms > self.timing.notice_ms and (run.spec.run.timeout or run.request.deadline_ms):
+        is_cut_short = (run.timeout_ms and not run.spec.max_requeues) or run.request.deadline_ms
+        if save_ms > self.timing.notice_ms and is_cut_short:
             yield "its time limit leaves only the default grace period (save before it)"
 
 

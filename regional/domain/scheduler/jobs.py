@@ -48,6 +48,7 @@ class Job(Value, frozen=True, kw_only=True):
         excluded: Nodes on which it must not run.
         reclaimable: Whether it is a guest that was admitted under the term that home comes first.
         timeout_ms: The enforced limit on its run time, or 0.
+        is_timeout_default: Whether that is the region's default, which says nothing of its length.
         grace_ms: The time that it has to exit after SIGTERM.
         estimate_ms: Its remaining run time as the user estimates it, or 0. Nothing enforces this,
             so only start estimates use it.
@@ -66,6 +67,7 @@ class Job(Value, frozen=True, kw_only=True):
     interruptible: bool = False
     reclaimable: bool = False
     timeout_ms: int = 0
+    is_timeout_default: bool = False
     grace_ms: int = 0
     estimate_ms: int = 0
     checkpoint_ms: int = 0
@@ -196,7 +198,8 @@ def job_of(ranks: Sequence[RegionRank], notice_ms: int) -> Job:
         excluded=excluded_nodes(ranks),
         interruptible=spec.tolerance.interruptible,
         reclaimable=run.request.reclaimable,
-        timeout_ms=spec.run.timeout,
+        timeout_ms=run.timeout_ms,
+        is_timeout_default=run.timeout_ms != spec.run.timeout,
         grace_ms=save_grace_ms(run, notice_ms),
         estimate_ms=spec.estimate.duration if spec.estimate else 0,
         checkpoint_ms=spec.checkpoint.interval if spec.checkpoint else 0,

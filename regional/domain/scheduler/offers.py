@@ -266,6 +266,8 @@ class Offers:
         return max(waits) if all(waits) else 0
 
     def _job(self, request: OfferRequest, resources: ResourceRequest) -> Job:
+        is_endless = request.queue.interactive
+        limits = self.lender.policy.run_limits(at_home=request.at_home, is_endless=is_endless)
         return Job(
             key="",
             project=request.queue.project,
@@ -274,7 +276,8 @@ class Offers:
             queued_ms=self.effects.now.utc_ms,
             info=changed(request.queue, weight=max(1, request.queue.weight)),
             interruptible=request.interruptible,
-            timeout_ms=request.timeout_ms,
+            timeout_ms=request.timeout_ms or limits.default_ms,
+            is_timeout_default=bool(limits.default_ms and not request.timeout_ms),
             grace_ms=grace_ms(request.write_ms, self.loop.timing.notice_ms),
         )
 

@@ -6,6 +6,8 @@ from regional.domain.scheduler.jobs import Job
 
 def pilot_time_ms(job: Job) -> int:
     """Return how long a job must run to finish or to reach a checkpoint, or 0 if unknown."""
+    if job.is_timeout_default and not (job.estimate_ms or job.checkpoint_ms):
+        return 0
     return min(filter(None, (job.timeout_ms, job.estimate_ms, job.checkpoint_ms)), default=0)
 
 

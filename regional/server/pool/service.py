@@ -229,6 +229,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         for name in ("resume_from", "connect", "allow_submit"):
             if getattr(spec, name):
                 raise invalid(f"spec.{name}", "works only for tasks submitted to the federation")
+        if spec.max_requeues:
+            problem = "works only for tasks submitted to the federation"
+            raise invalid("spec.checkpoint.max_requeues", problem)
         if upstreams_of(spec):
             raise invalid("spec.depends_on", "works only for tasks submitted to the federation")
         if spec.array or spec.indexes or spec.matrix:

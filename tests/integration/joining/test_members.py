@@ -23,6 +23,12 @@ def test_a_manager_can_neither_become_somebody_else_nor_raise_limits(harness: Jo
     assert (
         "up to 2" in run(harness, "mia", "project update demo --max-user-devices 2 -o wide").stdout
     )
+    raise_limit = "project member update ann --max-devices 8 --until"
+    run(harness, "ann", f"{raise_limit} 7d", Reason.PERMISSION_DENIED)
+    run(harness, "mia", f"{raise_limit} 2020-01-01", Reason.INVALID_FIELD)
+    run(harness, "mia", "project member update anne --max-devices 8", Reason.INVALID_FIELD)
+    run(harness, "mia", f"{raise_limit} 7d")
+    assert "up to 2; ann: 8 until 20" in run(harness, "ann", "project show").stdout
     for _ in range(2):  # The second secret rotates the first.
         run(harness, "mia", "auth credential create ci --role project/demo")
     assert "demo/ann" not in run(harness, "mia", "auth credential list").stdout

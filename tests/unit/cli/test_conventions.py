@@ -99,7 +99,7 @@ def prints_json(path: str, command: Any) -> Iterator[str]:
         yield "needs -o, or an entry in WITHOUT_RESULT, but not both"
 
 
-def uses_the_usual_flags(_: str, command: Any) -> Iterator[str]:
+def uses_the_usual_flags(path: str, command: Any) -> Iterator[str]:
     found = options(command)
     for flag, param in found.items():
         expected = [short for short, long in SHORT_FLAGS.items() if long == flag]
@@ -107,7 +107,8 @@ def uses_the_usual_flags(_: str, command: Any) -> Iterator[str]:
             yield f"{flag} must have the short flags {expected}"
         if flag in SYNONYMS:
             yield f"{flag} is called {SYNONYMS[flag]} elsewhere"
-    if "--until" in found and "--since" not in found:
+    starts_now = path == "project member update"
+    if "--until" in found and "--since" not in found and not starts_now:
         yield "--until ends a time range; a duration is --for"
 
 

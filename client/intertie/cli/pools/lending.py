@@ -1,6 +1,7 @@
 """`intertie pool lending|lend|reclaim|give-back`: lend and reclaim capacity."""
 
 import asyncio
+from collections.abc import Container
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, TypeVar
@@ -91,6 +92,16 @@ def _format_term(policy: Lending) -> str:
     return format_guest_term(reclaims_for_home=not policy.protect_guests, notice_ms=policy.notice)
 
 
+def _format_longest_run(policy: Lending) -> str:
+    guests = format_duration(policy.longest_run) or "no limit"
+    home = format_duration(policy.longest_home_run) or "no limit"
+    return guests if guests == home else f"{guests} for guests, {home} at home"
+
+
+def _run_time_option(text: str) -> object:
+    return typer.Option(metavar="DURATION", help=f"{text}, or 'none'.")
+
+
 LENDING: View[Lending] = View(
     "policies",
     (
@@ -106,7 +117,8 @@ LENDING: View[Lending] = View(
         Column("DATA", lambda policy: ", ".join(policy.data_classes) or "all"),
         Column("HOURS", lambda policy: _format_hours(policy.hours)),
         Column("NETWORK", lambda policy: policy.network or "internet", wide=True),
-        Column("MAX RUN TIME", lambda policy: format_duration(policy.longest_run) or "no limit"),
+        Column("DEFAULT RUN", lambda policy: format_duration(policy.default_run)),
+        Column("LONGEST RUN", _format_longest_run),
         Column("NOTICE", lambda policy: format_duration(policy.notice) or "none"),
         Column("EXEC", lambda policy: "yes" if policy.allow_exec else "no"),
         Column("BANNED USERS", lambda policy: ", ".join(policy.banned_users)),
@@ -184,6 +196,9 @@ def lend(
     remove_home: Annotated[
         str, typer.Option(metavar="PROJECT", help="Stop being this project's home.")
     ] = "",
+    default_run: Annotated[str, _run_time_option("Time limit of tasks without run.timeout")] = "",
+    longest_run: Annotated[str, _run_time_option("Longest run of guests and home projects")] = "",
+    longest_home_run: Annotated[str, _run_time_option("Longest run of home projects")] = "",
     etag: Annotated[
         str, typer.Option("--etag", help="Fail unless the policy is at this revision.")
     ] = "",
@@ -200,9 +215,16 @@ def lend(
     Example: intertie pool lend lending.yaml --reason "lend at night"
 
     Example: intertie pool lend --add-home vision --reason "they bought the machines"
+
+    Example: intertie pool lend --default-run 4h --longest-run 3d --reason "take turns"
     """
-    if not (file or add_home or remove_home):
-        raise invalid("FILE", "is required without --add-home or --remove-home")
+    run_times = _parse_run_times(
+        default_run=default_run,
+        longest_run=longest_run,
+        longest_home_run=longest_home_run or longest_run,
+    )
+    if not (file or add_home or remove_home or run_times):
+        raise invalid("FILE", "is required without an option that changes the policy")
     gated = GatedChange(ctx, output, rehearse, force, dry_run, region=True)
     view = _with_region_column(ctx, LENDING)
 
@@ -211,14 +233,9 @@ def lend(
             current = await client.get_lending_policy()
             check_complete(type(current))  # A file would replace a setting that was never shown.
             policy = load_lending(file, home_projects=current.home_projects) if file else current
-            policy = _with_homes(policy, add_home, remove_home)
-            nodes = [node.capability async for node in client.list_nodes()]
-            models = tuple({device.model for node in nodes if node for device in node.devices})
-            for model in policy.models:
-                if model not in models:
-                    print_notice(
-                        f"warning: models: no node has {model!r}{suggestion(model, models)}"
-                    )
+            policy = changed(_with_homes(policy, add_home, remove_home), **run_times)
+            _warn_of_run_times(current, policy, given=run_times)
+            await _warn_of_unknown_models(client, policy)
             if current.projects and not policy.projects:
                 print_notice(
                     "warning: this policy lends to all projects. To keep the current limit, add "
@@ -235,6 +252,36 @@ def lend(
     gated.view(view).print_one(result, output)
     if result.home_projects:
         _notify_of_missing_consent(ctx, result)
+
+
+async def _warn_of_unknown_models(client: PoolClient, policy: Lending) -> None:
+    nodes = [node.capability async for node in client.list_nodes()]
+    models = tuple({device.model for node in nodes if node for device in node.devices})
+    for model in policy.models:
+        if model not in models:
+            print_notice(f"warning: models: no node has {model!r}{suggestion(model, models)}")
+
+
+def _parse_run_times(**texts: str) -> dict[str, int]:
+    """Return the values of the options that are given, by their field in the policy."""
+    return {
+        name: 0 if text == "none" else parse_millis(text, f"--{name.replace('_', '-')}")
+        for name, text in texts.items()
+        if text
+    }
+
+
+def _warn_of_run_times(current: Lending, new: Lending, given: Container[str]) -> None:
+    """Say what a file changes without naming it."""
+    for name in ("default_run", "longest_run", "longest_home_run"):
+        if getattr(current, name) and not getattr(new, name) and name not in given:
+            before = format_duration(getattr(current, name))
+            print_notice(f"warning: this policy removes `{name}: {before}`.")
+    if new.longest_home_run and not current.longest_home_run and "longest_home_run" not in given:
+        print_notice(
+            f"notice: runs of home projects are now limited to "
+            f"{format_duration(new.longest_home_run)}. To exempt them: `longest_home_run: 0s`."
+        )
 
 
 def _with_homes(policy: Lending, add: str, remove: str) -> Lending:

@@ -83,6 +83,14 @@ WithCheckpoint = Annotated[
         "--checkpoint", help="Restore all its files after an interruption, like `checkpoint: {}`."
     ),
 ]
+MaxRequeues = Annotated[
+    str,
+    typer.Option(
+        "--max-requeues",
+        metavar="N",
+        help="At its time limit, save and queue again, up to N times. Implies --checkpoint.",
+    ),
+]
 Count = Annotated[
     int, typer.Option("--count", min=1, max=100_000, help="Number of copies to submit.")
 ]
@@ -140,6 +148,7 @@ def submit(
     allow_submit: inline.AllowSubmit = False,
     name: Annotated[str, typer.Option("--name", help="Override the display name.")] = "",
     checkpoint: WithCheckpoint = False,
+    max_requeues: MaxRequeues = "",
     resume_from: ResumeFrom = "",
     from_step: FromStep = "",
     project: Project = "",
@@ -169,6 +178,7 @@ def submit(
     fields = {"resources.accelerators": gpus, "resources.cpu": cpu, "resources.memory": memory}
     fields |= {"resources.disk": disk, "gang.nodes": nodes, "run.image": image, "name": name}
     fields |= {"allow_submit": "true" if allow_submit else "", "run.python.file": requirements}
+    fields |= {"checkpoint.max_requeues": max_requeues}
     options = inline.inline_changes(ctx, file, fields, env or (), workdir)
     tasks, base = read_tasks(file, [*options, *(changes or ())])
     specs = _select(ctx, tasks, base, from_step, changes, resume_from, checkpoint=checkpoint)
@@ -190,7 +200,13 @@ def submit(
         len(tasks) > 1,
         secrets,
     )
-    call = _submit_with(open_client(ctx, project), submission, output)
+    _submit_and_exit(open_client(ctx, project), submission, output, propagate=propagate)
+
+
+def _submit_and_exit(
+    client: Client, submission: Submission, output: Format, *, propagate: bool
+) -> None:
+    call = _submit_with(client, submission, output)
     ended = run(call, lambda: interrupted_message(submission.names))
     raise typer.Exit(combined_exit_code(ended, propagate=propagate))
 

@@ -211,6 +211,7 @@ TASK: View[Task] = View(
         Column("relayed through", lambda task: ", ".join(task.relays)),
         Column("exit code", lambda task: format_number(task.exit_code)),
         Column("attempts", lambda task: str(task.attempts)),
+        Column("requeues", lambda task: format_number(task.requeues or None)),
         Column("free attempts", lambda task: format_number(task.free_attempts or None)),
         Column("on disconnect", _on_disconnect),
         Column("excluded", lambda task: ", ".join(task.excluded)),

@@ -6,6 +6,7 @@ from intertie.errors import invalid
 from intertie.model.lending import FULL_SHARE, MINUTES_PER_DAY, Hours, Lending, ProjectCap, Quantity
 from intertie.model.names import PROJECT, QUALIFIED_PROJECT
 from intertie.model.spec import Kind
+from intertie.model.units import format_millis
 
 MAX_DURATION_MS = 366 * 86_400_000
 _MAX_LIST = 1_000
@@ -39,9 +40,17 @@ def check_policy(policy: Lending) -> None:
         raise invalid("policy.hours", f"has more than {_MAX_WINDOWS} windows")
     for i, hours in enumerate(policy.hours):
         _check_hours(f"policy.hours[{i}]", hours)
-    for name, value in (("longest_run", policy.longest_run), ("notice", policy.notice)):
-        if not 0 <= value <= MAX_DURATION_MS:
+    for name in ("longest_run", "longest_home_run", "default_run", "notice"):
+        if not 0 <= getattr(policy, name) <= MAX_DURATION_MS:
             raise invalid(f"policy.{name}", "is not between 0 and 366 days")
+    longest = (policy.longest_run, policy.longest_home_run)
+    if all(longest) and policy.default_run > max(longest):
+        raise invalid(
+            "policy.default_run",
+            f"{format_millis(policy.default_run)} is longer than the longest run "
+            f"({format_millis(max(longest))})",
+            remedy="Lower the default, or allow longer runs.",
+        )
 
 
 def _check_home_projects(projects: tuple[str, ...]) -> None:

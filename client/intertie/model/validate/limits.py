@@ -64,5 +64,6 @@ MIN_BYTES, MAX_BYTES = 1 << 20, 1 << 50
 """Memory and disk. A value below 1 MiB usually means that the unit is missing."""
 
 MAX_DEVICES = 1024
+MAX_REQUEUES = 1_000
 MAX_GANG = 64
 """Number of nodes in a gang."""

@@ -44,13 +44,18 @@ def check_task(spec: TaskSpec, violations: Violations) -> None:
         _check_tolerance(spec.tolerance, violations)
         _check_max_memory(spec, violations)
     _check_checkpoint(spec, violations)
+    if not 0 <= spec.max_requeues <= limits.MAX_REQUEUES:
+        violations.add(
+            "checkpoint.max_requeues",
+            f"{spec.max_requeues} is not between 0 and {limits.MAX_REQUEUES}",
+        )
     _check_budget(spec, violations)
     if spec.submit_limit is not None and not spec.allow_submit:
         violations.contradiction("submit_limit", "requires allow_submit: true, or --allow-submit")
     if spec.submit_limit is not None and spec.submit_limit.total_nanos < 0:
         violations.add("submit_limit", f"{spec.submit_limit} is negative")
     if spec.estimate is not None:
-        _check_estimate(spec.estimate, spec.run.timeout, violations)
+        _check_estimate(spec, spec.estimate, violations)
 
 
 def check_duration(field: str, ms: int, violations: Violations) -> None:
@@ -61,11 +66,13 @@ def check_duration(field: str, ms: int, violations: Violations) -> None:
         violations.add(field, "is longer than 366 days")
 
 
-def _check_estimate(estimate: Estimate, timeout: int, violations: Violations) -> None:
+def _check_estimate(spec: TaskSpec, estimate: Estimate, violations: Violations) -> None:
     """An estimate for one device model may exceed the timeout, since others may be faster."""
     check_duration("estimate.duration", estimate.duration, violations)
-    if 0 < timeout < estimate.duration and not estimate.on:
-        duration, limit = format_millis(estimate.duration), format_millis(timeout)
+    if 0 < spec.total_timeout < estimate.duration and not estimate.on:
+        duration, limit = format_millis(estimate.duration), format_millis(spec.run.timeout)
+        if spec.max_requeues:
+            limit += f" in each of {spec.max_requeues + 1} runs"
         violations.contradiction(
             "estimate.duration",
             (

@@ -55,7 +55,7 @@ def _max_disk(resources: Resources) -> int:
 
 
 def _check_timeout(field: str, resolved: TaskSpec, violations: Violations) -> None:
-    if resolved.estimate is not None and 0 < resolved.run.timeout < resolved.estimate.duration:
+    if resolved.estimate is not None and 0 < resolved.total_timeout < resolved.estimate.duration:
         violations.contradiction(
             field,
             f"a run would take {format_millis(resolved.estimate.duration)}, but run.timeout is "

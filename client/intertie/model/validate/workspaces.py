@@ -37,6 +37,7 @@ def check_workspace(spec: TaskSpec, violations: Violations) -> None:
         "outputs": spec.outputs,
         "checkpoint.uri": checkpoint.uri,
         "checkpoint.settle": checkpoint.settle,
+        "checkpoint.max_requeues": checkpoint.max_requeues,
         "checkpoint.ignore": checkpoint.ignore,
         "checkpoint.if_unavailable": checkpoint.if_unavailable is IfUnavailable.RESTART,
         "run.variants": spec.run.variants,  # They would override the resources of each start.

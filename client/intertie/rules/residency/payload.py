@@ -86,7 +86,7 @@ METADATA: Mapping[type, Sequence[str]] = {
     DataItem: ("name", "size", "at", "data_class", "mode"),
     CheckpointSpec: (
         *("interval", "settle", "write_time", "size", "portable"),
-        *("if_unavailable", "copies", "restore"),
+        *("if_unavailable", "copies", "restore", "max_requeues"),
     ),
     PayloadRef: ("sha256", "regions", "features"),
 }

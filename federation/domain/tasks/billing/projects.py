@@ -127,6 +127,24 @@ class Projects:
         """Return the quotas that apply to a project."""
         return self._quotas.get(name, self._default_quotas)
 
+    def user_device_millis(self, name: str, user: str) -> int | None:
+        """Return a user's device limit: their own, or else the project's for each user."""
+        for limit in self.records[name].user_limits if name in self.records else ():
+            if limit.user == user:
+                return limit.device_millis
+        return self.quotas(name).user_device_millis
+
+    def remove_expired_limits(self) -> list[str]:
+        """Remove the limits of single users that have ended, and return their projects."""
+        now_ms = self._effects.now.utc_ms
+        names = []
+        for project in list(self.records.values()):
+            kept = tuple(each for each in project.user_limits if not 0 < each.until_ms <= now_ms)
+            if kept != project.user_limits:
+                self._save(changed(project, user_limits=kept))
+                names.append(project.id)
+        return names
+
     def set(self, event: SetProject, accounts: Accounts) -> Project:
         """Create or update a project. Raises an `IntertieError` before it changes anything."""
         project, settings = self.get(event.id), event.settings

@@ -24,15 +24,18 @@ _QUEUED = frozenset({TaskState.PENDING, TaskState.ASSIGNED, TaskState.HELD})
 class QuotaTracker:
     """Counts by project. `limits` returns the quotas that apply to a project.
 
+    `user_limit` takes a project and a user, and returns that user's device limit.
     `on_release` gets a project when a part of its device quotas becomes free.
     """
 
     def __init__(
         self,
         limits: Callable[[str], Quotas],
+        user_limit: Callable[[str, str], int | None],
         on_release: Callable[[str], None],
     ) -> None:
         self.limits = limits
+        self._user_limit = user_limit
         self._on_release = on_release
         self._device_millis: Counter[str] = Counter()
         self._user_millis: Counter[tuple[str, str]] = Counter()
@@ -68,7 +71,9 @@ class QuotaTracker:
         """Return how many more tasks a project may queue. It can be negative."""
         return (self.limits(project).queued_tasks or 0) - self._queued[project]
 
-    def submit_error(self, project: str, spec: TaskSpec, count: int) -> IntertieError | None:
+    def submit_error(
+        self, project: str, user: str, spec: TaskSpec, count: int
+    ) -> IntertieError | None:
         """Return an error if a project may not queue `count` more tasks that share a spec."""
         limits, used = self.limits(project), self._spec_bytes[project]
         if self.queue_space(project) < count:
@@ -77,9 +82,9 @@ class QuotaTracker:
         if used + (size := spec_size(spec)) > (limit := limits.spec_bytes or 0):
             detail = _too_many_bytes("unfinished specs", used, size, limit)
             return _exceeded(project, detail, "Move long texts into files, or wait", "spec-bytes")
-        return self.devices_error(project, spec)
+        return self.devices_error(project, user, spec)
 
-    def devices_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
+    def devices_error(self, project: str, user: str, spec: TaskSpec) -> IntertieError | None:
         """Return an error if a spec needs more devices than a quota would ever allow."""
         limits = self.limits(project)
         if (devices := limits.device_millis) is not None:
@@ -87,13 +92,18 @@ class QuotaTracker:
             if needed > devices:
                 detail = f"may use {format_milli(devices)} devices, not {format_milli(needed)}"
                 return _exceeded(project, detail, "Request fewer", "devices")
-        if (devices := limits.user_device_millis) is not None:
+        if (devices := self._user_limit(project, user)) is not None:
             needed = min(map(min_device_millis, resource_requests(spec)))
             if needed > devices:
-                detail = (
-                    f"allows {format_milli(devices)} devices per user, not {format_milli(needed)}"
+                who = "per user" if devices == limits.user_device_millis else f"for {user}"
+                return error(
+                    Reason.QUOTA_EXCEEDED,
+                    f"The project {project} allows {format_milli(devices)} devices {who}, "
+                    f"not {format_milli(needed)}.",
+                    remedy="Request fewer, or ask its manager to raise your limit: "
+                    f"intertie project member update {user} --max-devices LIMIT --until DATE",
+                    metadata={"resource": f"projects/{project}", "quota": "user-devices"},
                 )
-                return _exceeded(project, detail, "Request fewer", "user-devices", "its manager")
         return None
 
     def check_upload(self, project: str, size: int, stored: int, pending: int) -> None:
@@ -112,7 +122,7 @@ class QuotaTracker:
 
     def limited_user(self, task: Task) -> str:
         """Return a task's user if they have their own limit, which must not block the others."""
-        return "" if self.limits(task.project).user_device_millis is None else task.user
+        return "" if self._user_limit(task.project, task.user) is None else task.user
 
     def device_quota(self, project: str, user: str) -> tuple[int | None, int]:
         """Return the lowest limit, if any, and how much of it is not free, in thousandths."""
@@ -138,7 +148,7 @@ class QuotaTracker:
         quotas = []
         if (limit := limits.device_millis) is not None:
             quotas.append((f"the project {project}", limit, self._device_millis[project]))
-        if (limit := limits.user_device_millis) is not None:
+        if (limit := self._user_limit(project, user)) is not None:
             quotas.append((f"the user account {user}", limit, self._user_millis[project, user]))
         return quotas
 
@@ -184,13 +194,11 @@ def _too_many_bytes(what: str, used: int, size: int, limit: int) -> str:
     )
 
 
-def _exceeded(
-    project: str, detail: str, remedy: str, quota: str, who: str = "an administrator"
-) -> IntertieError:
+def _exceeded(project: str, detail: str, remedy: str, quota: str) -> IntertieError:
     return error(
         Reason.QUOTA_EXCEEDED,
         f"The project {project} {detail}.",
-        remedy=f"{remedy}, or ask {who} to raise the quota: "
+        remedy=f"{remedy}, or ask an administrator to raise the quota: "
         f"intertie project update {project} --max-{quota} LIMIT",
         metadata={"resource": f"projects/{project}", "quota": quota},
     )

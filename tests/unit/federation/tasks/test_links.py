@@ -240,7 +240,9 @@ def test_a_tenant_earns_no_credit_by_stopping_its_hub() -> None:
 
 def test_links_that_can_never_work_are_refused(fleet: ThreeRegions) -> None:
     def refusal(spec: TaskSpec, project: str = PROJECT) -> str:
-        return present(fleet.core.admission.check(project, spec, 1, must_match=False)).message
+        return present(
+            fleet.core.admission.check(project, "ann", spec, 1, must_match=False)
+        ).message
 
     hub = fleet.start(make_spec(residency=Residency(within=("DE", "FR"))), "eu")
     assert "not the ID of a task of other" in refusal(worker_of(hub), "other")

@@ -5,7 +5,7 @@ import pytest
 from federation.domain.events import SetProject
 from intertie.base.values import changed
 from intertie.errors import Reason
-from intertie.model.project import ProjectSettings, Quotas
+from intertie.model.project import ProjectSettings, Quotas, UserLimit
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec
 from intertie.model.states import RunState, WaitReason
 from serverlib.runtime.effects import Fail
@@ -83,7 +83,7 @@ def test_a_user_at_their_device_limit_does_not_block_a_colleague() -> None:
     settings = ProjectSettings(quotas=Quotas(user_device_millis=1_000))
     harness.handle(SetProject(correlation_id=0, id=PROJECT, create=False, settings=settings))
     harness.connect(classes=(make_gpu_class(),))
-    assert "--max-user-devices" in refusal(harness.create(with_devices(2)))
+    assert "--max-devices LIMIT --until" in refusal(harness.create(with_devices(2)))
     assert {assignment.task.id for assignment in harness.place()} == {tasks[0].id, tasks[3].id}
     harness.restart()
     harness.connect(classes=(make_gpu_class(),))
@@ -91,6 +91,40 @@ def test_a_user_at_their_device_limit_does_not_block_a_colleague() -> None:
     harness.end(tasks[0])
     harness.advance(1)
     assert [assignment.task.id for assignment in harness.place()] == [tasks[1].id]
+
+
+def give_limit(harness: CoreHarness, user: str, devices: int, for_s: int) -> None:
+    until_ms = harness.clock.now().utc_ms + for_s * 1_000
+    limit = UserLimit(user=user, device_millis=devices * 1_000, until_ms=until_ms)
+    settings = ProjectSettings(user_limit=limit)
+    harness.handle(SetProject(correlation_id=0, id=PROJECT, create=False, settings=settings))
+
+
+def test_a_higher_limit_applies_to_one_user_until_it_expires() -> None:
+    harness = limited(user_device_millis=1_000)
+    harness.connect(classes=(make_gpu_class(),))
+    tasks = [harness.submit(with_devices(1), actor=user) for user in ("ann", "ann", "bob", "bob")]
+    assert len(harness.place()) == 2
+    give_limit(harness, "ann", 2, for_s=5)
+    harness.advance(1)
+    assert [assignment.task.id for assignment in harness.place()] == [tasks[1].id]
+    harness.submit(with_devices(2), actor="ann")
+    assert refusal(harness.create(with_devices(2), actor="bob"))
+    harness.advance(5)
+    assert refusal(harness.create(with_devices(2), actor="ann"))
+
+
+def test_waiting_tasks_start_when_a_lower_limit_expires_after_a_restart() -> None:
+    harness = limited()
+    task = harness.submit(with_devices(1), actor="ann")
+    give_limit(harness, "ann", 0, for_s=5)
+    harness.restart()
+    harness.connect(classes=(make_gpu_class(),))
+    harness.advance(4)
+    assert not harness.place()
+    harness.advance(1)
+    assert [assignment.task.id for assignment in harness.place()] == [task.id]
+    assert not harness.core.projects.get(PROJECT).user_limits
 
 
 def test_distinct_unplaceable_tasks_delay_no_other_task() -> None:

@@ -213,8 +213,8 @@ def test_resource_that_a_cap_omits_is_unlimited(
             task(residency=Residency(data_class="patients")),
             "not accept data of class patients",
         ),
-        ({"longest_run": HOUR}, task(timeout=2 * HOUR), "for 3600 s at most"),
-        ({"longest_run": HOUR}, task(), "for 3600 s at most"),
+        ({"longest_run": HOUR}, task(timeout=2 * HOUR), "longest run is 1h"),
+        ({"longest_run": HOUR}, task(), "longest run is 1h"),
     ],
 )
 def test_task_outside_the_policy_is_rejected_with_the_reason(

@@ -70,7 +70,7 @@ def test_a_longer_run_may_not_delay_a_reservation(pool: Region) -> None:
 @pytest.mark.parametrize(
     ("policy", "problem"),
     [
-        (Lending(longest_run=HOUR), "lends for 3600 s at most"),
+        (Lending(longest_run=HOUR), "longest run is 1h"),
         (
             Lending(hours=(Hours(start_minute=NOW_MINUTE, end_minute=NOW_MINUTE + 90),)),
             "stops lending",

@@ -379,7 +379,7 @@ class LendingLimit(_message.Message):
     def __init__(self, project: _Optional[str] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., devices: _Optional[int] = ...) -> None: ...
 
 class LendingTerms(_message.Message):
-    __slots__ = ("open", "projects", "kinds", "data_classes", "models", "longest_run", "closes_in", "left_cpu_millis", "left_memory_bytes", "left_devices", "notice", "network", "forbids_exec", "left_share", "banned_users", "home_projects", "reclaims_for_home", "limits")
+    __slots__ = ("open", "projects", "kinds", "data_classes", "models", "longest_run", "closes_in", "left_cpu_millis", "left_memory_bytes", "left_devices", "notice", "network", "forbids_exec", "left_share", "banned_users", "home_projects", "reclaims_for_home", "limits", "default_run", "longest_home_run")
     OPEN_FIELD_NUMBER: _ClassVar[int]
     PROJECTS_FIELD_NUMBER: _ClassVar[int]
     KINDS_FIELD_NUMBER: _ClassVar[int]
@@ -398,6 +398,8 @@ class LendingTerms(_message.Message):
     HOME_PROJECTS_FIELD_NUMBER: _ClassVar[int]
     RECLAIMS_FOR_HOME_FIELD_NUMBER: _ClassVar[int]
     LIMITS_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_RUN_FIELD_NUMBER: _ClassVar[int]
+    LONGEST_HOME_RUN_FIELD_NUMBER: _ClassVar[int]
     open: bool
     projects: _containers.RepeatedScalarFieldContainer[str]
     kinds: _containers.RepeatedScalarFieldContainer[str]
@@ -416,4 +418,6 @@ class LendingTerms(_message.Message):
     home_projects: _containers.RepeatedScalarFieldContainer[str]
     reclaims_for_home: bool
     limits: _containers.RepeatedCompositeFieldContainer[LendingLimit]
-    def __init__(self, open: bool = ..., projects: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., models: _Optional[_Iterable[str]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., closes_in: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., left_cpu_millis: _Optional[int] = ..., left_memory_bytes: _Optional[int] = ..., left_devices: _Optional[int] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., forbids_exec: bool = ..., left_share: _Optional[int] = ..., banned_users: _Optional[_Iterable[str]] = ..., home_projects: _Optional[_Iterable[str]] = ..., reclaims_for_home: bool = ..., limits: _Optional[_Iterable[_Union[LendingLimit, _Mapping]]] = ...) -> None: ...
+    default_run: _duration_pb2.Duration
+    longest_home_run: _duration_pb2.Duration
+    def __init__(self, open: bool = ..., projects: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., models: _Optional[_Iterable[str]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., closes_in: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., left_cpu_millis: _Optional[int] = ..., left_memory_bytes: _Optional[int] = ..., left_devices: _Optional[int] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., forbids_exec: bool = ..., left_share: _Optional[int] = ..., banned_users: _Optional[_Iterable[str]] = ..., home_projects: _Optional[_Iterable[str]] = ..., reclaims_for_home: bool = ..., limits: _Optional[_Iterable[_Union[LendingLimit, _Mapping]]] = ..., default_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., longest_home_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...

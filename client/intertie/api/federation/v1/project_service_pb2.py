@@ -28,7 +28,7 @@ from intertie.api.federation.v1 import states_pb2 as intertie_dot_api_dot_federa
 from intertie.api.federation.v1 import task_spec_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__spec__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n0intertie/api/federation/v1/project_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17google/type/money.proto\x1a\'intertie/api/federation/v1/states.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\xba\x04\n\x07Project\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12/\n\x0b\x63reate_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08usage_ms\x18\x05 \x01(\x03\x12/\n\x0bupdate_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05payer\x18\x07 \x01(\t\x12*\n\x0emonthly_budget\x18\x08 \x01(\x0b\x32\x12.google.type.Money\x12\x32\n\x06quotas\x18\t \x01(\x0b\x32\".intertie.api.federation.v1.Quotas\x12\x37\n\x05trust\x18\x14 \x01(\x0b\x32(.intertie.api.federation.v1.ProjectTrust\x12\x37\n\x0bquota_usage\x18\n \x01(\x0b\x32\".intertie.api.federation.v1.Quotas\x12!\n\x05spent\x18\x0b \x01(\x0b\x32\x12.google.type.Money\x12\x10\n\x08location\x18\x0c \x01(\t\x12\x0c\n\x04home\x18\x15 \x01(\t\x12?\n\ron_disconnect\x18\x16 \x01(\x0e\x32(.intertie.api.federation.v1.OnDisconnect\"\xa8\x02\n\x06Quotas\x12\x1a\n\rdevice_millis\x18\x01 \x01(\x03H\x00\x88\x01\x01\x12\x19\n\x0cqueued_tasks\x18\x02 \x01(\x03H\x01\x88\x01\x01\x12\x17\n\nspec_bytes\x18\x03 \x01(\x03H\x02\x88\x01\x01\x12\x19\n\x0cstored_bytes\x18\x04 \x01(\x03H\x03\x88\x01\x01\x12 \n\x13requests_per_second\x18\x05 \x01(\x03H\x04\x88\x01\x01\x12\x1f\n\x12user_device_millis\x18\x06 \x01(\x03H\x05\x88\x01\x01\x42\x10\n\x0e_device_millisB\x0f\n\r_queued_tasksB\r\n\x0b_spec_bytesB\x0f\n\r_stored_bytesB\x16\n\x14_requests_per_secondB\x15\n\x13_user_device_millis\"\xed\x01\n\x0fProjectSettings\x12\r\n\x05payer\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12*\n\x0emonthly_budget\x18\x04 \x01(\x0b\x32\x12.google.type.Money\x12\x32\n\x06quotas\x18\x05 \x01(\x0b\x32\".intertie.api.federation.v1.Quotas\x12\r\n\x05reset\x18\x06 \x03(\t\x12\x10\n\x08location\x18\x07 \x01(\t\"X\n\x0cProjectTrust\x12\x0f\n\x07regions\x18\x01 \x03(\t\x12\x0e\n\x06within\x18\x02 \x03(\t\x12\x12\n\nnot_within\x18\x03 \x03(\t\x12\x13\n\x0b\x61llow_relay\x18\x04 \x01(\x08\"&\n\x16GetProjectTrustRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x82\x01\n\x16SetProjectTrustRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x37\n\x05trust\x18\x02 \x01(\x0b\x32(.intertie.api.federation.v1.ProjectTrust\x12\x11\n\tstop_runs\x18\x03 \x01(\x08\x12\x0e\n\x06reason\x18\x04 \x01(\t\"\x84\x01\n\x15SetProjectHomeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04home\x18\x02 \x01(\t\x12?\n\ron_disconnect\x18\x03 \x01(\x0e\x32(.intertie.api.federation.v1.OnDisconnect\x12\x0e\n\x06reason\x18\x04 \x01(\t\"!\n\x11GetProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"<\n\x13ListProjectsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"f\n\x14ListProjectsResponse\x12\x35\n\x08projects\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.Project\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"s\n\x14\x43reateProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12=\n\x08settings\x18\x02 \x01(\x0b\x32+.intertie.api.federation.v1.ProjectSettings\x12\x0e\n\x06reason\x18\x03 \x01(\t\"s\n\x14UpdateProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12=\n\x08settings\x18\x02 \x01(\x0b\x32+.intertie.api.federation.v1.ProjectSettings\x12\x0e\n\x06reason\x18\x03 \x01(\t\"\"\n\x12GetActivityRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"r\n\x08\x41\x63tivity\x12\x35\n\x06\x63ounts\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.TaskCount\x12/\n\x05moves\x18\x02 \x03(\x0b\x32 .intertie.api.federation.v1.Move\"`\n\tTaskCount\x12\x34\n\x05state\x18\x01 \x01(\x0e\x32%.intertie.api.federation.v1.TaskState\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\r\n\x05\x63ount\x18\x03 \x01(\x03\"\xb0\x01\n\x04Move\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x14\n\x0c\x64isplay_name\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x0e\n\x06target\x18\x04 \x01(\t\x12\x34\n\x07outcome\x18\x05 \x01(\x0e\x32#.intertie.api.federation.v1.Outcome\x12.\n\nevent_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xe6\x06\n\x0eProjectService\x12`\n\nGetProject\x12-.intertie.api.federation.v1.GetProjectRequest\x1a#.intertie.api.federation.v1.Project\x12o\n\x0fGetProjectTrust\x12\x32.intertie.api.federation.v1.GetProjectTrustRequest\x1a(.intertie.api.federation.v1.ProjectTrust\x12o\n\x0fSetProjectTrust\x12\x32.intertie.api.federation.v1.SetProjectTrustRequest\x1a(.intertie.api.federation.v1.ProjectTrust\x12h\n\x0eSetProjectHome\x12\x31.intertie.api.federation.v1.SetProjectHomeRequest\x1a#.intertie.api.federation.v1.Project\x12q\n\x0cListProjects\x12/.intertie.api.federation.v1.ListProjectsRequest\x1a\x30.intertie.api.federation.v1.ListProjectsResponse\x12\x63\n\x0bGetActivity\x12..intertie.api.federation.v1.GetActivityRequest\x1a$.intertie.api.federation.v1.Activity\x12\x66\n\rCreateProject\x12\x30.intertie.api.federation.v1.CreateProjectRequest\x1a#.intertie.api.federation.v1.Project\x12\x66\n\rUpdateProject\x12\x30.intertie.api.federation.v1.UpdateProjectRequest\x1a#.intertie.api.federation.v1.Projectb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n0intertie/api/federation/v1/project_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x17google/type/money.proto\x1a\'intertie/api/federation/v1/states.proto\x1a*intertie/api/federation/v1/task_spec.proto\"\xf6\x04\n\x07Project\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12/\n\x0b\x63reate_time\x18\x04 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08usage_ms\x18\x05 \x01(\x03\x12/\n\x0bupdate_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05payer\x18\x07 \x01(\t\x12*\n\x0emonthly_budget\x18\x08 \x01(\x0b\x32\x12.google.type.Money\x12\x32\n\x06quotas\x18\t \x01(\x0b\x32\".intertie.api.federation.v1.Quotas\x12\x37\n\x05trust\x18\x14 \x01(\x0b\x32(.intertie.api.federation.v1.ProjectTrust\x12\x37\n\x0bquota_usage\x18\n \x01(\x0b\x32\".intertie.api.federation.v1.Quotas\x12!\n\x05spent\x18\x0b \x01(\x0b\x32\x12.google.type.Money\x12\x10\n\x08location\x18\x0c \x01(\t\x12\x0c\n\x04home\x18\x15 \x01(\t\x12?\n\ron_disconnect\x18\x16 \x01(\x0e\x32(.intertie.api.federation.v1.OnDisconnect\x12:\n\x0buser_limits\x18\x17 \x03(\x0b\x32%.intertie.api.federation.v1.UserLimit\"w\n\tUserLimit\x12\x0c\n\x04user\x18\x01 \x01(\t\x12\x1a\n\rdevice_millis\x18\x02 \x01(\x03H\x00\x88\x01\x01\x12.\n\nuntil_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.TimestampB\x10\n\x0e_device_millis\"\xa8\x02\n\x06Quotas\x12\x1a\n\rdevice_millis\x18\x01 \x01(\x03H\x00\x88\x01\x01\x12\x19\n\x0cqueued_tasks\x18\x02 \x01(\x03H\x01\x88\x01\x01\x12\x17\n\nspec_bytes\x18\x03 \x01(\x03H\x02\x88\x01\x01\x12\x19\n\x0cstored_bytes\x18\x04 \x01(\x03H\x03\x88\x01\x01\x12 \n\x13requests_per_second\x18\x05 \x01(\x03H\x04\x88\x01\x01\x12\x1f\n\x12user_device_millis\x18\x06 \x01(\x03H\x05\x88\x01\x01\x42\x10\n\x0e_device_millisB\x0f\n\r_queued_tasksB\r\n\x0b_spec_bytesB\x0f\n\r_stored_bytesB\x16\n\x14_requests_per_secondB\x15\n\x13_user_device_millis\"\xa8\x02\n\x0fProjectSettings\x12\r\n\x05payer\x18\x01 \x01(\t\x12\x0e\n\x06weight\x18\x02 \x01(\x05\x12:\n\x0cmax_priority\x18\x03 \x01(\x0e\x32$.intertie.api.federation.v1.Priority\x12*\n\x0emonthly_budget\x18\x04 \x01(\x0b\x32\x12.google.type.Money\x12\x32\n\x06quotas\x18\x05 \x01(\x0b\x32\".intertie.api.federation.v1.Quotas\x12\r\n\x05reset\x18\x06 \x03(\t\x12\x10\n\x08location\x18\x07 \x01(\t\x12\x39\n\nuser_limit\x18\x08 \x01(\x0b\x32%.intertie.api.federation.v1.UserLimit\"X\n\x0cProjectTrust\x12\x0f\n\x07regions\x18\x01 \x03(\t\x12\x0e\n\x06within\x18\x02 \x03(\t\x12\x12\n\nnot_within\x18\x03 \x03(\t\x12\x13\n\x0b\x61llow_relay\x18\x04 \x01(\x08\"&\n\x16GetProjectTrustRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x82\x01\n\x16SetProjectTrustRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x37\n\x05trust\x18\x02 \x01(\x0b\x32(.intertie.api.federation.v1.ProjectTrust\x12\x11\n\tstop_runs\x18\x03 \x01(\x08\x12\x0e\n\x06reason\x18\x04 \x01(\t\"\x84\x01\n\x15SetProjectHomeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04home\x18\x02 \x01(\t\x12?\n\ron_disconnect\x18\x03 \x01(\x0e\x32(.intertie.api.federation.v1.OnDisconnect\x12\x0e\n\x06reason\x18\x04 \x01(\t\"!\n\x11GetProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"<\n\x13ListProjectsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"f\n\x14ListProjectsResponse\x12\x35\n\x08projects\x18\x01 \x03(\x0b\x32#.intertie.api.federation.v1.Project\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"s\n\x14\x43reateProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12=\n\x08settings\x18\x02 \x01(\x0b\x32+.intertie.api.federation.v1.ProjectSettings\x12\x0e\n\x06reason\x18\x03 \x01(\t\"s\n\x14UpdateProjectRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12=\n\x08settings\x18\x02 \x01(\x0b\x32+.intertie.api.federation.v1.ProjectSettings\x12\x0e\n\x06reason\x18\x03 \x01(\t\"\"\n\x12GetActivityRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"r\n\x08\x41\x63tivity\x12\x35\n\x06\x63ounts\x18\x01 \x03(\x0b\x32%.intertie.api.federation.v1.TaskCount\x12/\n\x05moves\x18\x02 \x03(\x0b\x32 .intertie.api.federation.v1.Move\"`\n\tTaskCount\x12\x34\n\x05state\x18\x01 \x01(\x0e\x32%.intertie.api.federation.v1.TaskState\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\r\n\x05\x63ount\x18\x03 \x01(\x03\"\xb0\x01\n\x04Move\x12\x0c\n\x04task\x18\x01 \x01(\t\x12\x14\n\x0c\x64isplay_name\x18\x02 \x01(\t\x12\x0e\n\x06source\x18\x03 \x01(\t\x12\x0e\n\x06target\x18\x04 \x01(\t\x12\x34\n\x07outcome\x18\x05 \x01(\x0e\x32#.intertie.api.federation.v1.Outcome\x12.\n\nevent_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp2\xe6\x06\n\x0eProjectService\x12`\n\nGetProject\x12-.intertie.api.federation.v1.GetProjectRequest\x1a#.intertie.api.federation.v1.Project\x12o\n\x0fGetProjectTrust\x12\x32.intertie.api.federation.v1.GetProjectTrustRequest\x1a(.intertie.api.federation.v1.ProjectTrust\x12o\n\x0fSetProjectTrust\x12\x32.intertie.api.federation.v1.SetProjectTrustRequest\x1a(.intertie.api.federation.v1.ProjectTrust\x12h\n\x0eSetProjectHome\x12\x31.intertie.api.federation.v1.SetProjectHomeRequest\x1a#.intertie.api.federation.v1.Project\x12q\n\x0cListProjects\x12/.intertie.api.federation.v1.ListProjectsRequest\x1a\x30.intertie.api.federation.v1.ListProjectsResponse\x12\x63\n\x0bGetActivity\x12..intertie.api.federation.v1.GetActivityRequest\x1a$.intertie.api.federation.v1.Activity\x12\x66\n\rCreateProject\x12\x30.intertie.api.federation.v1.CreateProjectRequest\x1a#.intertie.api.federation.v1.Project\x12\x66\n\rUpdateProject\x12\x30.intertie.api.federation.v1.UpdateProjectRequest\x1a#.intertie.api.federation.v1.Projectb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,37 +36,39 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_PROJECT']._serialized_start=224
-  _globals['_PROJECT']._serialized_end=794
-  _globals['_QUOTAS']._serialized_start=797
-  _globals['_QUOTAS']._serialized_end=1093
-  _globals['_PROJECTSETTINGS']._serialized_start=1096
-  _globals['_PROJECTSETTINGS']._serialized_end=1333
-  _globals['_PROJECTTRUST']._serialized_start=1335
-  _globals['_PROJECTTRUST']._serialized_end=1423
-  _globals['_GETPROJECTTRUSTREQUEST']._serialized_start=1425
-  _globals['_GETPROJECTTRUSTREQUEST']._serialized_end=1463
-  _globals['_SETPROJECTTRUSTREQUEST']._serialized_start=1466
-  _globals['_SETPROJECTTRUSTREQUEST']._serialized_end=1596
-  _globals['_SETPROJECTHOMEREQUEST']._serialized_start=1599
-  _globals['_SETPROJECTHOMEREQUEST']._serialized_end=1731
-  _globals['_GETPROJECTREQUEST']._serialized_start=1733
-  _globals['_GETPROJECTREQUEST']._serialized_end=1766
-  _globals['_LISTPROJECTSREQUEST']._serialized_start=1768
-  _globals['_LISTPROJECTSREQUEST']._serialized_end=1828
-  _globals['_LISTPROJECTSRESPONSE']._serialized_start=1830
-  _globals['_LISTPROJECTSRESPONSE']._serialized_end=1932
-  _globals['_CREATEPROJECTREQUEST']._serialized_start=1934
-  _globals['_CREATEPROJECTREQUEST']._serialized_end=2049
-  _globals['_UPDATEPROJECTREQUEST']._serialized_start=2051
-  _globals['_UPDATEPROJECTREQUEST']._serialized_end=2166
-  _globals['_GETACTIVITYREQUEST']._serialized_start=2168
-  _globals['_GETACTIVITYREQUEST']._serialized_end=2202
-  _globals['_ACTIVITY']._serialized_start=2204
-  _globals['_ACTIVITY']._serialized_end=2318
-  _globals['_TASKCOUNT']._serialized_start=2320
-  _globals['_TASKCOUNT']._serialized_end=2416
-  _globals['_MOVE']._serialized_start=2419
-  _globals['_MOVE']._serialized_end=2595
-  _globals['_PROJECTSERVICE']._serialized_start=2598
-  _globals['_PROJECTSERVICE']._serialized_end=3468
+  _globals['_PROJECT']._serialized_end=854
+  _globals['_USERLIMIT']._serialized_start=856
+  _globals['_USERLIMIT']._serialized_end=975
+  _globals['_QUOTAS']._serialized_start=978
+  _globals['_QUOTAS']._serialized_end=1274
+  _globals['_PROJECTSETTINGS']._serialized_start=1277
+  _globals['_PROJECTSETTINGS']._serialized_end=1573
+  _globals['_PROJECTTRUST']._serialized_start=1575
+  _globals['_PROJECTTRUST']._serialized_end=1663
+  _globals['_GETPROJECTTRUSTREQUEST']._serialized_start=1665
+  _globals['_GETPROJECTTRUSTREQUEST']._serialized_end=1703
+  _globals['_SETPROJECTTRUSTREQUEST']._serialized_start=1706
+  _globals['_SETPROJECTTRUSTREQUEST']._serialized_end=1836
+  _globals['_SETPROJECTHOMEREQUEST']._serialized_start=1839
+  _globals['_SETPROJECTHOMEREQUEST']._serialized_end=1971
+  _globals['_GETPROJECTREQUEST']._serialized_start=1973
+  _globals['_GETPROJECTREQUEST']._serialized_end=2006
+  _globals['_LISTPROJECTSREQUEST']._serialized_start=2008
+  _globals['_LISTPROJECTSREQUEST']._serialized_end=2068
+  _globals['_LISTPROJECTSRESPONSE']._serialized_start=2070
+  _globals['_LISTPROJECTSRESPONSE']._serialized_end=2172
+  _globals['_CREATEPROJECTREQUEST']._serialized_start=2174
+  _globals['_CREATEPROJECTREQUEST']._serialized_end=2289
+  _globals['_UPDATEPROJECTREQUEST']._serialized_start=2291
+  _globals['_UPDATEPROJECTREQUEST']._serialized_end=2406
+  _globals['_GETACTIVITYREQUEST']._serialized_start=2408
+  _globals['_GETACTIVITYREQUEST']._serialized_end=2442
+  _globals['_ACTIVITY']._serialized_start=2444
+  _globals['_ACTIVITY']._serialized_end=2558
+  _globals['_TASKCOUNT']._serialized_start=2560
+  _globals['_TASKCOUNT']._serialized_end=2656
+  _globals['_MOVE']._serialized_start=2659
+  _globals['_MOVE']._serialized_end=2835
+  _globals['_PROJECTSERVICE']._serialized_start=2838
+  _globals['_PROJECTSERVICE']._serialized_end=3708
 # @@protoc_insertion_point(module_scope)

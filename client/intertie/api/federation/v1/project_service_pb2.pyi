@@ -13,7 +13,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Project(_message.Message):
-    __slots__ = ("id", "weight", "max_priority", "create_time", "usage_ms", "update_time", "payer", "monthly_budget", "quotas", "trust", "quota_usage", "spent", "location", "home", "on_disconnect")
+    __slots__ = ("id", "weight", "max_priority", "create_time", "usage_ms", "update_time", "payer", "monthly_budget", "quotas", "trust", "quota_usage", "spent", "location", "home", "on_disconnect", "user_limits")
     ID_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
     MAX_PRIORITY_FIELD_NUMBER: _ClassVar[int]
@@ -29,6 +29,7 @@ class Project(_message.Message):
     LOCATION_FIELD_NUMBER: _ClassVar[int]
     HOME_FIELD_NUMBER: _ClassVar[int]
     ON_DISCONNECT_FIELD_NUMBER: _ClassVar[int]
+    USER_LIMITS_FIELD_NUMBER: _ClassVar[int]
     id: str
     weight: int
     max_priority: _task_spec_pb2.Priority
@@ -44,7 +45,18 @@ class Project(_message.Message):
     location: str
     home: str
     on_disconnect: _states_pb2.OnDisconnect
-    def __init__(self, id: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., usage_ms: _Optional[int] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., payer: _Optional[str] = ..., monthly_budget: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., trust: _Optional[_Union[ProjectTrust, _Mapping]] = ..., quota_usage: _Optional[_Union[Quotas, _Mapping]] = ..., spent: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., location: _Optional[str] = ..., home: _Optional[str] = ..., on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ...) -> None: ...
+    user_limits: _containers.RepeatedCompositeFieldContainer[UserLimit]
+    def __init__(self, id: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., usage_ms: _Optional[int] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., payer: _Optional[str] = ..., monthly_budget: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., trust: _Optional[_Union[ProjectTrust, _Mapping]] = ..., quota_usage: _Optional[_Union[Quotas, _Mapping]] = ..., spent: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., location: _Optional[str] = ..., home: _Optional[str] = ..., on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., user_limits: _Optional[_Iterable[_Union[UserLimit, _Mapping]]] = ...) -> None: ...
+
+class UserLimit(_message.Message):
+    __slots__ = ("user", "device_millis", "until_time")
+    USER_FIELD_NUMBER: _ClassVar[int]
+    DEVICE_MILLIS_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_TIME_FIELD_NUMBER: _ClassVar[int]
+    user: str
+    device_millis: int
+    until_time: _timestamp_pb2.Timestamp
+    def __init__(self, user: _Optional[str] = ..., device_millis: _Optional[int] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class Quotas(_message.Message):
     __slots__ = ("device_millis", "queued_tasks", "spec_bytes", "stored_bytes", "requests_per_second", "user_device_millis")
@@ -63,7 +75,7 @@ class Quotas(_message.Message):
     def __init__(self, device_millis: _Optional[int] = ..., queued_tasks: _Optional[int] = ..., spec_bytes: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., requests_per_second: _Optional[int] = ..., user_device_millis: _Optional[int] = ...) -> None: ...
 
 class ProjectSettings(_message.Message):
-    __slots__ = ("payer", "weight", "max_priority", "monthly_budget", "quotas", "reset", "location")
+    __slots__ = ("payer", "weight", "max_priority", "monthly_budget", "quotas", "reset", "location", "user_limit")
     PAYER_FIELD_NUMBER: _ClassVar[int]
     WEIGHT_FIELD_NUMBER: _ClassVar[int]
     MAX_PRIORITY_FIELD_NUMBER: _ClassVar[int]
@@ -71,6 +83,7 @@ class ProjectSettings(_message.Message):
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
     RESET_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
+    USER_LIMIT_FIELD_NUMBER: _ClassVar[int]
     payer: str
     weight: int
     max_priority: _task_spec_pb2.Priority
@@ -78,7 +91,8 @@ class ProjectSettings(_message.Message):
     quotas: Quotas
     reset: _containers.RepeatedScalarFieldContainer[str]
     location: str
-    def __init__(self, payer: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., monthly_budget: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., reset: _Optional[_Iterable[str]] = ..., location: _Optional[str] = ...) -> None: ...
+    user_limit: UserLimit
+    def __init__(self, payer: _Optional[str] = ..., weight: _Optional[int] = ..., max_priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., monthly_budget: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., quotas: _Optional[_Union[Quotas, _Mapping]] = ..., reset: _Optional[_Iterable[str]] = ..., location: _Optional[str] = ..., user_limit: _Optional[_Union[UserLimit, _Mapping]] = ...) -> None: ...
 
 class ProjectTrust(_message.Message):
     __slots__ = ("regions", "within", "not_within", "allow_relay")

@@ -484,7 +484,7 @@ class DataItem(_message.Message):
     def __init__(self, name: _Optional[str] = ..., uri: _Optional[str] = ..., size_bytes: _Optional[int] = ..., at: _Optional[_Iterable[str]] = ..., data_class: _Optional[str] = ..., mode: _Optional[str] = ..., path: _Optional[str] = ...) -> None: ...
 
 class CheckpointSpec(_message.Message):
-    __slots__ = ("uri", "interval", "write_time", "size_bytes", "settle", "portable", "if_unavailable", "copies", "restore", "shards", "ignore")
+    __slots__ = ("uri", "interval", "write_time", "size_bytes", "settle", "portable", "if_unavailable", "copies", "restore", "shards", "ignore", "max_requeues")
     URI_FIELD_NUMBER: _ClassVar[int]
     INTERVAL_FIELD_NUMBER: _ClassVar[int]
     WRITE_TIME_FIELD_NUMBER: _ClassVar[int]
@@ -496,6 +496,7 @@ class CheckpointSpec(_message.Message):
     RESTORE_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     IGNORE_FIELD_NUMBER: _ClassVar[int]
+    MAX_REQUEUES_FIELD_NUMBER: _ClassVar[int]
     uri: str
     interval: _duration_pb2.Duration
     write_time: _duration_pb2.Duration
@@ -507,7 +508,8 @@ class CheckpointSpec(_message.Message):
     restore: RestoreScope
     shards: _containers.RepeatedScalarFieldContainer[str]
     ignore: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, uri: _Optional[str] = ..., interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., write_time: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., size_bytes: _Optional[int] = ..., settle: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., portable: bool = ..., if_unavailable: _Optional[_Union[IfUnavailable, str]] = ..., copies: _Optional[int] = ..., restore: _Optional[_Union[RestoreScope, str]] = ..., shards: _Optional[_Iterable[str]] = ..., ignore: _Optional[_Iterable[str]] = ...) -> None: ...
+    max_requeues: int
+    def __init__(self, uri: _Optional[str] = ..., interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., write_time: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., size_bytes: _Optional[int] = ..., settle: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., portable: bool = ..., if_unavailable: _Optional[_Union[IfUnavailable, str]] = ..., copies: _Optional[int] = ..., restore: _Optional[_Union[RestoreScope, str]] = ..., shards: _Optional[_Iterable[str]] = ..., ignore: _Optional[_Iterable[str]] = ..., max_requeues: _Optional[int] = ...) -> None: ...
 
 class OutputSpec(_message.Message):
     __slots__ = ("path", "uri")

@@ -51,7 +51,7 @@ class ProjectCap(_message.Message):
     def __init__(self, project: _Optional[str] = ..., limit: _Optional[_Union[Quantity, _Mapping]] = ...) -> None: ...
 
 class Lending(_message.Message):
-    __slots__ = ("lends", "share_millis", "floor", "models", "projects", "caps", "kinds", "data_classes", "hours", "longest_run", "network", "notice", "revision", "allow_exec", "banned_users", "home_projects", "protect_guests")
+    __slots__ = ("lends", "share_millis", "floor", "models", "projects", "caps", "kinds", "data_classes", "hours", "longest_run", "network", "notice", "revision", "allow_exec", "banned_users", "home_projects", "protect_guests", "default_run", "longest_home_run")
     LENDS_FIELD_NUMBER: _ClassVar[int]
     SHARE_MILLIS_FIELD_NUMBER: _ClassVar[int]
     FLOOR_FIELD_NUMBER: _ClassVar[int]
@@ -69,6 +69,8 @@ class Lending(_message.Message):
     BANNED_USERS_FIELD_NUMBER: _ClassVar[int]
     HOME_PROJECTS_FIELD_NUMBER: _ClassVar[int]
     PROTECT_GUESTS_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_RUN_FIELD_NUMBER: _ClassVar[int]
+    LONGEST_HOME_RUN_FIELD_NUMBER: _ClassVar[int]
     lends: bool
     share_millis: int
     floor: Quantity
@@ -86,7 +88,9 @@ class Lending(_message.Message):
     banned_users: _containers.RepeatedScalarFieldContainer[str]
     home_projects: _containers.RepeatedScalarFieldContainer[str]
     protect_guests: bool
-    def __init__(self, lends: bool = ..., share_millis: _Optional[int] = ..., floor: _Optional[_Union[Quantity, _Mapping]] = ..., models: _Optional[_Iterable[str]] = ..., projects: _Optional[_Iterable[str]] = ..., caps: _Optional[_Iterable[_Union[ProjectCap, _Mapping]]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., hours: _Optional[_Iterable[_Union[Hours, _Mapping]]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., revision: _Optional[int] = ..., allow_exec: bool = ..., banned_users: _Optional[_Iterable[str]] = ..., home_projects: _Optional[_Iterable[str]] = ..., protect_guests: bool = ...) -> None: ...
+    default_run: _duration_pb2.Duration
+    longest_home_run: _duration_pb2.Duration
+    def __init__(self, lends: bool = ..., share_millis: _Optional[int] = ..., floor: _Optional[_Union[Quantity, _Mapping]] = ..., models: _Optional[_Iterable[str]] = ..., projects: _Optional[_Iterable[str]] = ..., caps: _Optional[_Iterable[_Union[ProjectCap, _Mapping]]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., hours: _Optional[_Iterable[_Union[Hours, _Mapping]]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., revision: _Optional[int] = ..., allow_exec: bool = ..., banned_users: _Optional[_Iterable[str]] = ..., home_projects: _Optional[_Iterable[str]] = ..., protect_guests: bool = ..., default_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., longest_home_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class Reclaim(_message.Message):
     __slots__ = ("name", "quantity", "deadline", "reason", "state", "create_time", "reclaim_time", "return_time", "until_time", "guests", "guests_left", "uploads")
