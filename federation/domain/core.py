@@ -229,6 +229,7 @@ class FederationCore:
             approval_error=self.members.approval_error,
             forbidden_regions=lambda task: self.checkpoints.forbidden_regions(task),
             link_peers=lambda project, spec, task_id: self._links.peers(project, spec, task_id),
+            is_link_target=lambda task_id: task_id in self._links.sources,
             regions_near_sources=lambda task: self._links.regions_near_sources(task),
             prepared_region=lambda task: self.preparations.destination_of(task),
             spread_region=lambda task: self._spread.region_of(task),

@@ -117,6 +117,9 @@ class ProjectServicer(ProjectServiceServicer):
         if home not in known:
             message = f"there is no region {home[:60]!r}{suggestion(home[:60], tuple(known))}"
             raise invalid("home", message, remedy="See: intertie region list")
+        if core.registry.records[home].only_lends:
+            message = f"{home} belongs to another federation and only lends, so it cannot be a home"
+            raise invalid("home", message, remedy="Tasks borrow there without any setting.")
         if refusal := core.router.refusal(project, home):
             trusted = core.projects.trust(project).regions
             option = f"--add {home}" if trusted and home not in trusted else "--within AREAS"

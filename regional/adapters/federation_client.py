@@ -218,7 +218,8 @@ class FederationClient:
         metadata = clock_metadata(self._deps.clock)
         call = preserve_status(FederationSessionServiceStub(channel).Attach(metadata=metadata))
         try:
-            await call.write(pb.AttachRequest(messages=[region_message_to_pb(self._deps.hello())]))
+            ours = changed(self._deps.hello(), only_lends=self._deps.federation != OWN_FEDERATION)
+            await call.write(pb.AttachRequest(messages=[region_message_to_pb(ours)]))
             async with asyncio.timeout(self._hello_timeout_s):
                 first = await _read(call)
             hello = self._check_hello(first)

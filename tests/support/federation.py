@@ -123,6 +123,8 @@ class CoreHarness:
     public_regions: tuple[str, ...] = ()
     copy_bytes: int | None = None
     max_project_bytes: int = 0
+    lending_regions: tuple[str, ...] = ()
+    """The regions that belong to another federation."""
     is_clock_confirmed: bool = True
     rows: dict[tuple[str, str], object] = field(default_factory=dict)
     listing: dict[tuple[str, str], tuple[str, str]] = field(default_factory=dict)
@@ -306,6 +308,7 @@ class CoreHarness:
             protocol_max=PROTOCOL_MAX,
             max_project_bytes=self.max_project_bytes,
             copy_bytes=self.copy_bytes,
+            only_lends=region in self.lending_regions,
             gateway=Gateway(
                 address=f"{region}:1",
                 trust_pem="-",

@@ -24,6 +24,7 @@ UNRESTRICTED = RoutingLookups(
     approval_error=lambda _: None,
     forbidden_regions=lambda _: (),
     link_peers=lambda *_: (),
+    is_link_target=lambda _: False,
     regions_near_sources=lambda _: (),
     prepared_region=lambda _: "",
     spread_region=lambda _: "",

@@ -53,7 +53,7 @@ class RegionHello(Value, frozen=True, kw_only=True):
 
     `high_water` is the latest mark received from the federation, unmodified. `coordinates` is
     `latitude,longitude`. With `gates_drains`, the federation must rehearse the drains that the
-    region's operator starts.
+    region's operator starts. With `only_lends`, the region belongs to another federation (ADR 74).
     """
 
     region: str
@@ -75,6 +75,7 @@ class RegionHello(Value, frozen=True, kw_only=True):
     """Both are always set, because a federation of 0.6.1 reads them. Add no flags (ADR 71)."""
     max_project_bytes: int = 0
     features: tuple[str, ...] = ()
+    only_lends: bool = False
 
 
 class LeaseRenew(Value, frozen=True, kw_only=True):

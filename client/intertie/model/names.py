@@ -114,6 +114,11 @@ class TaskName(Value, frozen=True, order=True):
             raise invalid(field, f"{text[:120]!r} is not projects/PROJECT/tasks/ID")
         return cls(match[1], match[2])
 
+    def check_unqualified(self, field: str = "name") -> None:
+        """Raise INVALID_FIELD for the name of a partner's task, which only regions use."""
+        if "." in self.project:
+            raise invalid(field, f"{str(self)[:120]!r} is not projects/PROJECT/tasks/ID")
+
     @property
     def shard(self) -> int:
         """The shard that owns the task."""

@@ -722,6 +722,7 @@ class CheckReason(StrEnum):
     UNTRUSTED = "UNTRUSTED"
     UNUSUAL_PRICE = "UNUSUAL_PRICE"
     STORAGE = "STORAGE"
+    ONLY_LENDS = "ONLY_LENDS"
 
 
 class Check(Value, frozen=True):

@@ -38,7 +38,7 @@ class Region(Value, frozen=True, kw_only=True):
     """A region as the federation sees it. `summary` is None until the region reports one.
 
     `bandwidth` is in bytes per second from the federation; 0 means unknown. `bandwidth_age_ms` is
-    -1 if it was not measured.
+    -1 if it was not measured. With `only_lends`, it belongs to another federation.
     """
 
     name: str
@@ -58,6 +58,7 @@ class Region(Value, frozen=True, kw_only=True):
     bandwidth_age_ms: int = -1
     coordinates: str = ""
     homes: tuple[HomeAgreement, ...] = ()
+    only_lends: bool = False
 
     @property
     def id(self) -> str:

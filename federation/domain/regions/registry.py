@@ -34,6 +34,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
         coordinates: The `latitude,longitude` that it last declared, if any.
         reported_state_ms: Equals `state_ms` once every task whose data it took along has an event.
         restored_ms: When it resynced after a restore, or 0 once the catalog has accounted for that.
+        only_lends: Whether it belongs to another federation, according to its last hello.
     """
 
     id: str
@@ -57,6 +58,7 @@ class RegionRecord(Value, frozen=True, kw_only=True):
     reported_state_ms: int = 0
     restored_ms: int = 0
     log_key_rotations: tuple[str, ...] = ()
+    only_lends: bool = False
 
 
 RegionWatcher = Callable[[RegionRecord | None, RegionRecord], None]
@@ -159,6 +161,7 @@ def record_after_hello(
         gateway=hello.gateway,
         coordinates=hello.coordinates,
         gates_drains=hello.gates_drains,
+        only_lends=hello.only_lends,
     )
 
 

@@ -18,6 +18,7 @@ from federation.domain.routing.fitting import (
 from federation.domain.routing.latency import Estimated, round_trip
 from federation.domain.routing.lending import is_home, lending_rejection
 from federation.domain.routing.links import failed_latency, failed_residency
+from federation.domain.routing.partner_regions import only_lends_check
 from federation.domain.routing.quote import Quote, quote, typical_nanos
 from federation.domain.routing.scheduling_class import SchedulingClass, unavailable_inputs
 from federation.domain.routing.speeds import stated_run_ms
@@ -142,7 +143,9 @@ def link_residency(
     return failed_residency(scheduling_class.links, own, region, facts.policy, day)
 
 
-def _lending(s: FilterInput) -> tuple[str, str, bool]:
+def _lending(s: FilterInput) -> tuple[str, str, bool] | Check:
+    if s.member.hello.only_lends and s.scheduling_class.own_region_need:
+        return only_lends_check(s.scheduling_class.own_region_need)
     terms = s.member.terms
     need = f"an owner that lends to {s.scheduling_class.kind} tasks" + (
         f" of project {s.scheduling_class.project}" if s.scheduling_class.project else ""

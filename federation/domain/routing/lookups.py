@@ -27,6 +27,7 @@ class RoutingLookups:
         approval_error: Returns an error if a task needs approval because its user was removed.
         forbidden_regions: Returns the regions that a task's checkpoint may not enter.
         link_peers: Returns the peers of a task, given its project, spec and ID.
+        is_link_target: Returns whether any task connects to the task with an ID.
         regions_near_sources: Returns the regions near the tasks that connect to a task.
         prepared_region: Returns the region that has prepared a task's next run, or "".
         spread_region: Returns the region that a task of a spread group should use, or "".
@@ -42,6 +43,7 @@ class RoutingLookups:
     approval_error: Callable[[Task], IntertieError | None]
     forbidden_regions: Callable[[Task], tuple[str, ...]]
     link_peers: Callable[[str, TaskSpec, str], tuple[LinkPeer, ...]]
+    is_link_target: Callable[[str], bool]
     regions_near_sources: Callable[[Task], tuple[str, ...]]
     prepared_region: Callable[[Task], str]
     spread_region: Callable[[Task], str]

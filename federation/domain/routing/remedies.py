@@ -21,6 +21,7 @@ from federation.domain.routing.lending import (
 )
 from federation.domain.routing.links import link_remedy
 from federation.domain.routing.mismatch import capability_remedy
+from federation.domain.routing.partner_regions import only_lends_remedy
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.model.features import format_features, missing_features
 from intertie.model.pool import NodeClass, ResourceRequest
@@ -78,6 +79,8 @@ def remedy_for(
     member = members[best.region]
     if member.state in _GONE:
         return f"{best.region} is no longer a member, and no other region may run the task."
+    if _only_lends(best):  # No other change would help there.
+        return only_lends_remedy(best.region, scheduling_class.own_region_need)
     if "reachable" in failed and not classes:
         failed.pop("capability", None)  # Its nodes are unknown.
     sentences = [
@@ -92,7 +95,12 @@ def _difficulty(v: Verdict, member: FleetMember) -> tuple[float, ...]:
     cost = 0.0
     if "budget" in failed:
         cost = math.inf if v.cost is None else v.cost.total_nanos
-    return "residency" in failed, member.state in _GONE, "placement" in failed, len(failed), cost
+    is_gone = member.state in _GONE
+    return "residency" in failed, is_gone, "placement" in failed, _only_lends(v), len(failed), cost
+
+
+def _only_lends(v: Verdict) -> bool:
+    return any(check.reason is CheckReason.ONLY_LENDS for check in v.checks)
 
 
 def _residency(scheduling_class: SchedulingClass, check: Check) -> str:

@@ -14,6 +14,7 @@ from itertools import takewhile
 from federation.domain.routing.history import RunHistory, counts_against
 from federation.domain.routing.links import LinkPeer
 from federation.domain.routing.lookups import RoutingLookups
+from federation.domain.routing.partner_regions import own_region_need
 from federation.domain.routing.reclaims import has_lost_too_much, is_reclaimable
 from intertie.base.values import Value, changed
 from intertie.model.caches import BoundedCache, bounded_cache
@@ -168,6 +169,8 @@ class SchedulingClass:
     priority: Priority = Priority.NORMAL
     level: int = 0
     needs_gateway: bool = False
+    own_region_need: str = ""
+    """What keeps its tasks from the regions that only lend. See `partner_regions`."""
     stored_bytes: int = 0
     """The space for its snapshots in a region: the two that it keeps, and the next one."""
     price_epoch: int | None = None
@@ -405,7 +408,9 @@ class SchedulingClasses:
         inputs = self._inputs_of(spec, project, source_digests)
         residency = constraints_of(spec, self._places)
         links = self._lookups.link_peers(project, spec, task_id)
+        need = own_region_need(spec, is_link_target=self._lookups.is_link_target(task_id))
         key = (
+            need,
             self.trust_of(project),
             self.home_of(project),
             _spec_key(spec),
@@ -437,7 +442,8 @@ class SchedulingClasses:
                 price_epoch,
                 pinned,
             )
-            scheduling_class = self._with_project(replace(scheduling_class, links=links))
+            scheduling_class = replace(scheduling_class, links=links, own_region_need=need)
+            scheduling_class = self._with_project(scheduling_class)
             self._interned.put(key, scheduling_class)
             self.created += 1
         self._last = key, scheduling_class

@@ -70,8 +70,10 @@ class LinkController:
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Note the changes that affect a task's peers. `reconcile` acts on them."""
         spec = spec_of(after)
-        if spec.connect and not after.group and constraints_of(spec).is_restricted:
-            self._stale |= dict.fromkeys(targets_of(spec))
+        if spec.connect and not after.group:
+            comes_or_goes = before is None or after.is_final
+            if comes_or_goes or constraints_of(spec).is_restricted:
+                self._stale |= dict.fromkeys(targets_of(spec))
         sources = self._links.sources.get(after.id)
         if sources is None:
             return
@@ -121,6 +123,9 @@ class LinkController:
             # A region connects two of its own runs without asking the federation.
             reason = f"{target.user} no longer shares {name_of(target)}, which it connects to"
             self._cancel(source.id, reason, False)
+        elif self._links.is_borrowing(target):
+            # It was assigned there just before its first source was submitted.
+            self._evict(target, f"a task connects to it, and {target.region} only lends")
         elif not is_up(target):
             if age_s >= MAX_ABSENCE_S and not keeps_running:
                 self._evict(source, f"{name_of(target)}, which it connects to, is not running")
@@ -175,10 +180,10 @@ class LinkController:
             return f"{subject} was cancelled"
         return f"{subject} failed. To continue both: intertie task retry {target_id}"
 
-    def _evict(self, source: Task, reason: str) -> None:
-        if (run := source.live_run) is not None:
+    def _evict(self, task: Task, reason: str) -> None:
+        if (run := task.live_run) is not None:
             request = CancelRun(
-                task=str(source.name),
+                task=str(task.name),
                 epoch=run.token.epoch,
                 reason=reason,
                 evict=True,

@@ -87,7 +87,19 @@ class TaskLinks:
             problem = target_error(field, spec_of(target), is_member=bool(target.group))
             if problem := problem or self._residency_error(field, spec, target):
                 return problem
+            if target.state is TaskState.RUNNING and self.is_borrowing(target):
+                return error(
+                    Reason.WRONG_STATE,
+                    f"{field}: {name_of(target)} runs in {target.region}, which belongs to another "
+                    "federation and only lends, so no task can connect to it.",
+                    remedy=f"Submit the target again, with {target.region} in `placement.never`.",
+                )
         return None
+
+    def is_borrowing(self, task: Task) -> bool:
+        """Return whether a task is in a region that only lends, which carries no links."""
+        record = self._registry.records.get(task.region)
+        return record is not None and record.only_lends
 
     def _residency_error(self, field: str, spec: TaskSpec, target: Task) -> IntertieError | None:
         policy = self._router.policy
@@ -110,7 +122,8 @@ class TaskLinks:
             target = self.target(task.project, link.task)
             if target is None and link.keep_running and has_run(task):
                 continue
-            if target is None or not is_up(target) or not self.may_connect(task, target):
+            is_ready = target is not None and is_up(target) and not self.is_borrowing(target)
+            if target is None or not is_ready or not self.may_connect(task, target):
                 named = f"{name_of(target)} ({target.state})" if target else f"{link.task} (ended)"
                 return Wait(
                     reason=WaitReason.DEPENDENCY,

@@ -130,6 +130,8 @@ def _summary_conditions(
 
 def _absent_listeners(subject: str, hello: RegionHello) -> Iterator[Condition]:
     """Say what a region does not get. These conditions pass, because its operator may choose so."""
+    if hello.only_lends:  # It cannot open them for this federation.
+        return
     if hello.gateway is None:
         have = "none, so it gets no task whose data must bypass the federation"
         need = "optional: intertie join --dir DIR --gateway"

@@ -154,6 +154,7 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
             jurisdiction=record.jurisdiction,
             software=record.software,
             coordinates=record.coordinates,
+            only_lends=record.only_lends,
             assigned_runs=len(core.tasks.at_region.get(record.id, ())),
             homes=map(HOME_AGREEMENT.to_pb, home_agreements(core, record.id, caller())),
         )

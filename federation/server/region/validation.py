@@ -152,14 +152,14 @@ def check_message(message: FromRegion, hello: RegionHello) -> None:  # noqa: C90
                 _check_update(run.update)
         case AssignAck() | GrantRequest():
             kind = "assign_ack" if isinstance(message, AssignAck) else "grant_request"
-            TaskName.parse(message.task, f"{kind}.task")
+            _check_task(message.task, f"{kind}.task")
         case PreparationRequest() | PreparationEnded():
-            TaskName.parse(message.task, "preparation.task")
+            _check_task(message.task, "preparation.task")
             if isinstance(message, PreparationRequest) and message.snapshot is not None:
                 _check_checkpoint(message.snapshot)
         case RunInventory():
             for entry in message.entries:
-                TaskName.parse(entry.task, "run_inventory.entries.task")
+                _check_task(entry.task, "run_inventory.entries.task")
                 _check_token(entry.token)
         case Summary():
             _check_location(message, hello)
@@ -205,7 +205,7 @@ def _check_failures(update: RunUpdate) -> None:
 
 
 def _check_update(update: RunUpdate) -> None:
-    TaskName.parse(update.task, "run_update.task")
+    _check_task(update.task, "run_update.task")
     _check_token(update.token)
     # These are stored in the task. A value that the API cannot encode would fail every listing.
     for field in _TIME_FIELDS:
@@ -386,3 +386,7 @@ def _check_token(token: Token) -> None:
 
 def _protocol_error(what: str) -> IntertieError:
     return PeerError(Reason.INVALID_FIELD, what, remedy="Update the region's software.")
+
+
+def _check_task(text: str, field: str) -> None:
+    TaskName.parse(text, field).check_unqualified(field)

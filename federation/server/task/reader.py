@@ -68,6 +68,7 @@ class TaskReader:
 
     async def get(self, name: TaskName) -> Task:
         """Return the committed state of a task. Raises NOT_FOUND."""
+        name.check_unqualified()
         task = await self._stored(name.id)
         if task is None and (array := await self._stored(array_id_of(name.id))) is not None:
             # The member may have been created between the reads.

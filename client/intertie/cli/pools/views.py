@@ -73,12 +73,11 @@ def _kinds(region: Region) -> str:
 
 
 def _state(region: Region) -> str:
-    """Format the region's state and, if it is temporary, the time remaining."""
-    return (
-        f"{region.state} for {format_time_left(region.until_ms)}"
-        if region.until_ms
-        else region.state
-    )
+    """Format the region's state, the time remaining if it is temporary, and if it only lends."""
+    state = str(region.state)
+    if region.until_ms:
+        state += f" for {format_time_left(region.until_ms)}"
+    return f"{state} (only lends)" if region.only_lends else state
 
 
 def _bandwidth(region: Region) -> str:

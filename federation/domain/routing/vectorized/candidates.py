@@ -232,6 +232,8 @@ class Candidates:
             by_name("residency", lambda r: self._may_link(scheduling_class, r, facts))
         if any(not item.has_uri for item in scheduling_class.inputs):
             by_name("data", lambda r: not unavailable_inputs(scheduling_class.inputs, r))
+        if scheduling_class.own_region_need:
+            by_name("lending", lambda r: not columns.hellos[r].only_lends)
         if scheduling_class.needs_gateway:
             by_name("data", lambda r: columns.hellos[r].gateway is not None)
         if needed := scheduling_class.stored_bytes:

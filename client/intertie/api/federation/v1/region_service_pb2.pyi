@@ -43,7 +43,7 @@ DRAIN_STATE_DONE: DrainState
 DRAIN_STATE_CANCELLED: DrainState
 
 class Region(_message.Message):
-    __slots__ = ("name", "state", "reachability", "jurisdiction", "seen_time", "software", "summary", "assigned_runs", "state_reason", "state_actor", "until_time", "beacon", "bandwidth", "bandwidth_age_ms", "gateway", "coordinates", "homes")
+    __slots__ = ("name", "state", "reachability", "jurisdiction", "seen_time", "software", "summary", "assigned_runs", "state_reason", "state_actor", "until_time", "beacon", "bandwidth", "bandwidth_age_ms", "gateway", "coordinates", "homes", "only_lends")
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     REACHABILITY_FIELD_NUMBER: _ClassVar[int]
@@ -61,6 +61,7 @@ class Region(_message.Message):
     GATEWAY_FIELD_NUMBER: _ClassVar[int]
     COORDINATES_FIELD_NUMBER: _ClassVar[int]
     HOMES_FIELD_NUMBER: _ClassVar[int]
+    ONLY_LENDS_FIELD_NUMBER: _ClassVar[int]
     name: str
     state: _states_pb2.RegionState
     reachability: _states_pb2.Reachability
@@ -78,7 +79,8 @@ class Region(_message.Message):
     gateway: str
     coordinates: str
     homes: _containers.RepeatedCompositeFieldContainer[HomeAgreement]
-    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RegionState, str]] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., jurisdiction: _Optional[str] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., software: _Optional[str] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., assigned_runs: _Optional[int] = ..., state_reason: _Optional[str] = ..., state_actor: _Optional[str] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., beacon: _Optional[str] = ..., bandwidth: _Optional[int] = ..., bandwidth_age_ms: _Optional[int] = ..., gateway: _Optional[str] = ..., coordinates: _Optional[str] = ..., homes: _Optional[_Iterable[_Union[HomeAgreement, _Mapping]]] = ...) -> None: ...
+    only_lends: bool
+    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RegionState, str]] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., jurisdiction: _Optional[str] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., software: _Optional[str] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., assigned_runs: _Optional[int] = ..., state_reason: _Optional[str] = ..., state_actor: _Optional[str] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., beacon: _Optional[str] = ..., bandwidth: _Optional[int] = ..., bandwidth_age_ms: _Optional[int] = ..., gateway: _Optional[str] = ..., coordinates: _Optional[str] = ..., homes: _Optional[_Iterable[_Union[HomeAgreement, _Mapping]]] = ..., only_lends: bool = ...) -> None: ...
 
 class HomeAgreement(_message.Message):
     __slots__ = ("project", "region", "state")

@@ -112,7 +112,7 @@ class FederationMessage(_message.Message):
     def __init__(self, hello: _Optional[_Union[FederationHello, _Mapping]] = ..., lease_grant: _Optional[_Union[LeaseGrant, _Mapping]] = ..., offer_request: _Optional[_Union[OfferRequest, _Mapping]] = ..., offer_release: _Optional[_Union[OfferRelease, _Mapping]] = ..., assign: _Optional[_Union[Assign, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., run_closed: _Optional[_Union[RunClosed, _Mapping]] = ..., inventory_request: _Optional[_Union[InventoryRequest, _Mapping]] = ..., read_bytes: _Optional[_Union[ReadBytes, _Mapping]] = ..., policy_update: _Optional[_Union[PolicyUpdate, _Mapping]] = ..., beacons: _Optional[_Union[Beacons, _Mapping]] = ..., ban_list: _Optional[_Union[BanList, _Mapping]] = ..., resync_request: _Optional[_Union[ResyncRequest, _Mapping]] = ..., resync_done: _Optional[_Union[ResyncDone, _Mapping]] = ..., grant_renewal: _Optional[_Union[GrantRenewal, _Mapping]] = ..., dial_back: _Optional[_Union[_debug_service_pb2.DialBack, _Mapping]] = ..., delete_data: _Optional[_Union[DeleteData, _Mapping]] = ..., service_routes: _Optional[_Union[_service_routes_pb2.ServiceRoutes, _Mapping]] = ..., copy_request: _Optional[_Union[CopyRequest, _Mapping]] = ..., release_copy: _Optional[_Union[ReleaseCopy, _Mapping]] = ..., start_move: _Optional[_Union[StartMove, _Mapping]] = ..., stop_preparation: _Optional[_Union[StopPreparation, _Mapping]] = ..., set_idle_timeout: _Optional[_Union[_task_pb2.SetIdleTimeout, _Mapping]] = ..., change_run: _Optional[_Union[ChangeRun, _Mapping]] = ..., keep_snapshots: _Optional[_Union[_task_pb2.KeepSnapshots, _Mapping]] = ...) -> None: ...
 
 class RegionHello(_message.Message):
-    __slots__ = ("region", "incarnation", "jurisdiction", "software", "protocol_min", "protocol_max", "log_vkey", "beacon", "high_water", "coordinates", "gateway", "log_key_rotations", "copy_bytes", "gates_drains", "max_project_bytes", "takes_last_disks", "changes_runs", "features")
+    __slots__ = ("region", "incarnation", "jurisdiction", "software", "protocol_min", "protocol_max", "log_vkey", "beacon", "high_water", "coordinates", "gateway", "log_key_rotations", "copy_bytes", "gates_drains", "max_project_bytes", "takes_last_disks", "changes_runs", "features", "only_lends")
     REGION_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     JURISDICTION_FIELD_NUMBER: _ClassVar[int]
@@ -131,6 +131,7 @@ class RegionHello(_message.Message):
     TAKES_LAST_DISKS_FIELD_NUMBER: _ClassVar[int]
     CHANGES_RUNS_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
+    ONLY_LENDS_FIELD_NUMBER: _ClassVar[int]
     region: str
     incarnation: str
     jurisdiction: str
@@ -149,7 +150,8 @@ class RegionHello(_message.Message):
     takes_last_disks: bool
     changes_runs: bool
     features: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., log_vkey: _Optional[str] = ..., beacon: _Optional[str] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., coordinates: _Optional[str] = ..., gateway: _Optional[_Union[_gateway_pb2.Gateway, _Mapping]] = ..., log_key_rotations: _Optional[_Iterable[str]] = ..., copy_bytes: _Optional[int] = ..., gates_drains: bool = ..., max_project_bytes: _Optional[int] = ..., takes_last_disks: bool = ..., changes_runs: bool = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
+    only_lends: bool
+    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., log_vkey: _Optional[str] = ..., beacon: _Optional[str] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., coordinates: _Optional[str] = ..., gateway: _Optional[_Union[_gateway_pb2.Gateway, _Mapping]] = ..., log_key_rotations: _Optional[_Iterable[str]] = ..., copy_bytes: _Optional[int] = ..., gates_drains: bool = ..., max_project_bytes: _Optional[int] = ..., takes_last_disks: bool = ..., changes_runs: bool = ..., features: _Optional[_Iterable[str]] = ..., only_lends: bool = ...) -> None: ...
 
 class HighWater(_message.Message):
     __slots__ = ("generation", "mark_ms", "proof")

@@ -30,6 +30,7 @@ class CheckReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CHECK_REASON_UNTRUSTED: _ClassVar[CheckReason]
     CHECK_REASON_UNUSUAL_PRICE: _ClassVar[CheckReason]
     CHECK_REASON_STORAGE: _ClassVar[CheckReason]
+    CHECK_REASON_ONLY_LENDS: _ClassVar[CheckReason]
 CHECK_REASON_UNSPECIFIED: CheckReason
 CHECK_REASON_ASSUMED_DOWN: CheckReason
 CHECK_REASON_ESTIMATED: CheckReason
@@ -38,6 +39,7 @@ CHECK_REASON_LINK_UNMEASURED: CheckReason
 CHECK_REASON_UNTRUSTED: CheckReason
 CHECK_REASON_UNUSUAL_PRICE: CheckReason
 CHECK_REASON_STORAGE: CheckReason
+CHECK_REASON_ONLY_LENDS: CheckReason
 
 class Task(_message.Message):
     __slots__ = ("name", "etag", "spec", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "free_attempts", "requeues", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "held", "retried_run", "relays", "resumed_from", "inherited_writers", "members", "waits_for", "producers", "queue_time", "pinned_region", "copies", "user", "shared_with", "approved_by", "next_start", "ends_with_target", "failed_upstream", "lineage", "moved_payload", "items", "update", "results_revision", "code_changed_run", "spec_ref", "price_epoch", "asked_for_payload")
