@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
+from federation.domain.regions.registry import RegionRecord
+from federation.domain.rows import REGION
 from federation.server.billing.metering.billing import Billing
 from federation.server.enrollment.credentials import CredentialKind, CredentialStore
 from federation.server.etcd_conditions import members
@@ -50,6 +52,15 @@ def add_status(
         extra_sources: Conditions of the etcd session, other replicas and the enrollment listener.
     """
     id_ = deps.replica
+    regions = RegionConditions(
+        deps.commit_loop,
+        deps.tasks,
+        deps.sessions,
+        deps.logs,
+        deps.probes,
+        deps.latencies,
+        deps.trust_domain,
+    )
     all_sources: Sequence[Source] = (
         sources.store(id_, deps.commit_loop),
         sources.disk(id_, backups.config.state_dir),
@@ -63,16 +74,8 @@ def add_status(
         sources.backup(id_, backups, deps.commit_loop.store),
         sources.circuit_breaker(id_, lambda: deps.tasks.core.circuit_breaker.status()),
         sources.alarms(id_, metrics),
-        RegionConditions(
-            deps.commit_loop,
-            deps.tasks,
-            deps.sessions,
-            deps.logs,
-            deps.probes,
-            deps.latencies,
-            deps.trust_domain,
-        ),
-        _billing(deps.billing),
+        _warn_of_partners(regions, deps.commit_loop),
+        _warn_of_partners(_billing(deps.billing), deps.commit_loop),
     )
     metrics.on_scrape(partial(storage_samples, deps.blob_access.references))
     metrics.on_scrape(deps.blob_access.scrubber.samples)
@@ -80,6 +83,21 @@ def add_status(
     overview = partial(home_overview, deps.tasks, deps.relay)
     servicer = StatusServicer("federation", id_, deps.clock, all_sources, storage, overview)
     add_StatusServiceServicer_to_server(servicer, server)
+
+
+def _warn_of_partners(source: Source, commit_loop: CommitLoop) -> Source:
+    """A region that only lends belongs to another federation, so it cannot fail this one."""
+
+    async def check(now: Now) -> Iterable[Condition]:
+        conditions = await source(now)
+        partners = {
+            f"regions/{record.id}"
+            for record in commit_loop.runtime.view.values(REGION)
+            if isinstance(record, RegionRecord) and record.only_lends
+        }
+        return [each.as_warning() if each.subject in partners else each for each in conditions]
+
+    return check
 
 
 def _billing(billing: Billing) -> Source:

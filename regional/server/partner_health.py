@@ -60,10 +60,7 @@ class PartnerHealth:
 
 
 def _as_warning(check: Condition) -> Condition:
-    subject = f"partners/{check.subject}"
-    return changed(
-        check, subject=subject, passed=True, is_warning=not check.passed, runbook=_RUNBOOK
-    )
+    return changed(check.as_warning(), subject=f"partners/{check.subject}", runbook=_RUNBOOK)
 
 
 def _session(name: str, core: RegionCore, membership: Membership | None) -> Condition:

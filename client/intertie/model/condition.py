@@ -1,6 +1,6 @@
 """Health conditions that a service reports."""
 
-from intertie.base.values import Value
+from intertie.base.values import Value, changed
 
 
 class Condition(Value, frozen=True, kw_only=True):
@@ -24,6 +24,10 @@ class Condition(Value, frozen=True, kw_only=True):
     def needs_attention(self) -> bool:
         """Whether the check has failed, or is a warning."""
         return self.is_warning or not self.passed
+
+    def as_warning(self) -> "Condition":
+        """Return the check with a warning in place of a failure."""
+        return changed(self, passed=True, is_warning=self.needs_attention)
 
 
 class ServiceStatus(Value, frozen=True, kw_only=True):

@@ -8,7 +8,7 @@ from decimal import Decimal
 from federation.domain.regions.registry import region_not_found
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.logs import LogCatalog
-from federation.server.billing.reports.homes import check_days, home_rows, sums_for
+from federation.server.billing.reports.homes import check_days, home_rows, read_lent, sums_for
 from federation.server.billing.reports.reconcile import Reconciler
 from federation.server.billing.reports.settlement import credit_rows, read_payback, read_period
 from federation.server.billing.reports.usage import (
@@ -147,9 +147,11 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         if request.payer:
             raise invalid("payer", "does not apply to usage by home", remedy="Omit it.")
         since, until = self._days(request, month)
+        sums = sums_for(caller(), self._tasks.core)
+        notice = await read_lent(self._tasks.core, self._relay, sums, since, until)
         async with self._billing.snapshot():  # It subtracts one query from another.
-            rows = await home_rows(self._store, sums_for(caller(), self._tasks.core), since, until)
-        yield Page(BY_HOME, rows)
+            rows = await home_rows(self._store, sums, since, until)
+        yield Page(BY_HOME, rows, notice)
 
     async def _users(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
         since, until = self._days(request, month)
