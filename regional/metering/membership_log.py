@@ -109,11 +109,6 @@ class MembershipLog:
             await self.publisher.stop()
         await self._sequencer.stop()
 
-    async def discard(self) -> None:
-        """Stop, and delete a partner's log with the usage that it has not received. Idempotent."""
-        await self.stop()
-        await self.store.erase()
-
     def wake(self) -> None:
         """Signal that there is pending usage."""
         self._sequencer.wake()
