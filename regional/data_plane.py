@@ -1,8 +1,13 @@
 """Create the components that move task data: payloads, results and blobs from other regions."""
 
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
+from intertie.model.partners import OWN_FEDERATION, federation_of, federation_of_task, qualified_project, tenant_of
+from regional.adapters.federation_sweeper import FederationSweeper
+from regional.domain.rows import federation_key
+from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStatus
 from intertie.api.agent.v1.input_service_pb2_grpc import add_InputServiceServicer_to_server
 from intertie.api.agent.v1.log_service_pb2_grpc import add_LogServiceServicer_to_server
 from intertie.api.agent.v1.site_cache_service_pb2_grpc import add_SiteCacheServiceServicer_to_server
@@ -86,20 +91,18 @@ class DataPlane:
         self._commit_loop = commit_loop
         store, keep_ms = commit_loop.store, config.blob.retention
         self._egress = RegionEgress(commit_loop, config.jurisdiction, clock)
-        self.peers = memberships.own.peers
-        stubs = memberships.own.stubs
+        self._memberships = memberships
         self.link_traffic = LinkTraffic(commit_loop.post)
         self.references = References(store, lambda: commit_loop.heads[SHARD].epoch, blobs, clock)
         self.references.may_collect = self._knows_its_runs
         self.tasks = TaskData(commit_loop, self.references, config.retention.runs, keep_ms)
-        self._review = DataReview(config.region, self.tasks, self.peers.check_runs, keep_ms)
+        self._review = DataReview(config.region, self.tasks, self._check_runs, keep_ms)
         self._max_project_bytes = config.max_project_bytes()
         self.scrubber = Scrubber(
             self.references, config.blob.scrub_interval, config.blob.scrub_rate
         )
-        self._losses = LossReports(
-            config.region, self.references, self.scrubber, self.peers.check_runs, self._generation
-        )
+        self._losses: dict[str, LossReports] = {}
+        self.losses_of(OWN_FEDERATION)
         self.space = StoreSpace(
             self.references,
             config.retention.max_bytes,
@@ -107,17 +110,16 @@ class DataPlane:
             self._review.droppable,
             self._review.announce_drop,
             self._is_home,
-            self._losses.drop,
+            lambda reference: self.losses_of(federation_of(reference.project)).drop(reference),
         )
         self._older = OlderSnapshots(commit_loop, self.tasks, self._review.review)
         self.direct = direct
         self.references.on_dropped.append(lambda lease: direct.discard_uploads(lease.key))
         self._puller = Puller(self.space, direct, self._report_rate)
         self.uploads = ClientUploads(self.space, partial(check_upload, config))
-        self.payloads = PayloadStore(config, self.uploads, clock, self.peers.claimed_payloads)
-        self.loader = PayloadLoader(config.region, self.payloads, self.peers)
-        self.source = BlobSource(self._puller, stubs.blobs, self.peers, keep_ms, on_transfer)
-        self.checkpoints = CheckpointImport(commit_loop, self.tasks, self._puller, self.peers)
+        self.payloads = PayloadStore(config, self.uploads, clock, self._claimed_payloads)
+        self.source = BlobSource(self._puller, lambda project: memberships.of(project).stubs.blobs(), self._peers, keep_ms, on_transfer)
+        self.checkpoints = CheckpointImport(commit_loop, self.tasks, self._puller, self._peers)
         self.node_blobs = NodeBlobs(
             config.region,
             commit_loop,
@@ -134,6 +136,40 @@ class DataPlane:
         self.ciphertexts = CiphertextFiles(config.state_dir / "secrets")
         self.copies = self._make_copies()
         self._make_sweepers(clock)
+
+    def _peers(self, project: str) -> Peers:
+        return self._memberships.of(project).peers
+
+    async def _check_runs(self, runs: Sequence[StoredRun]) -> Sequence[StoredRunStatus]:
+        federations = {federation_of_task(run.task) for run in runs}
+        assert len(federations) == 1, "a federation would let another one's checkpoints expire"
+        return await self._memberships.require(federations.pop()).peers.check_runs(runs)
+
+    async def _claimed_payloads(self, federation: str, digests: Sequence[str]) -> Collection[str]:
+        return await self._memberships.require(federation).peers.claimed_payloads(digests)
+
+    def losses_of(self, federation: str) -> LossReports:
+        """Return the outbox for the lost data of a federation."""
+        if federation not in self._losses:
+            self._losses[federation] = LossReports(
+                self._config.region,
+                self.references,
+                self.scrubber,
+                self._check_runs,
+                partial(self._generation, federation),
+                federation,
+            )
+        return self._losses[federation]
+
+    def stored_bytes(self, federation: str) -> int:
+        """Return the size of all data of a federation."""
+        usage = self.references.usage.items()
+        return sum(used.total() for project, used in usage if federation_of(project) == federation)
+
+    def _federations(self) -> set[str]:
+        """Return those with a membership or with data. A restore can leave only the data."""
+        with_data = map(federation_of, self.references.usage)
+        return {membership.federation for membership in self._memberships}.union(with_data)
 
     def _report_rate(self, project: str, source: str, bytes_per_s: int) -> None:
         event = ImportMeasured(project=project, source=source, bytes_per_s=bytes_per_s)
@@ -154,31 +190,31 @@ class DataPlane:
             self.uploads,
             self.source,
             self._puller,
-            self.peers,
+            self._peers,
             proofs,
             self._config.blob.retention,
         )
         return CopyReceiver(
-            self.tasks, self._puller, self.peers, self._egress, proofs, handover, self._older
+            self.tasks, self._puller, self._peers, self._egress, proofs, handover, self._older
         )
 
     def _make_sweepers(self, clock: Clock) -> None:
         config, commit_loop = self._config, self._commit_loop
         interval_s = config.blob.gc_interval / 1000
-        expire = partial(self.references.expire, self._review_due)
+        for_each = partial(FederationSweeper, federations=self._federations)
         runs = RunRetention(commit_loop, clock, config.retention.runs, self.tasks, self.logs)
         self.sweepers = (
-            Sweeper("expired references", expire, min(interval_s, EXPIRE_S)),
+            for_each("expired references", self._expire, interval_s=min(interval_s, EXPIRE_S)),
             Sweeper("unfinished uploads", self.references.sweep_root, interval_s),
-            Sweeper("payloads", self.payloads.expire, interval_s),
+            for_each("payloads", self.payloads.expire, interval_s=interval_s),
             Sweeper("ended runs", runs.sweep),
         )
         self.collectors = (
             Sweeper("leases", self._sync, SYNC_S),
-            Sweeper("logs", self._seal_logs, SYNC_S),
+            Sweeper("logs", self.logs.seal_ended, SYNC_S),
             Sweeper("blobs", self._collect, SYNC_S),
-            Sweeper("superseded snapshots", self._review.drop_superseded, SYNC_S),
-            Sweeper("reports of lost data", self._losses.send, POLL_S),
+            for_each("superseded snapshots", self._review.drop_superseded, interval_s=SYNC_S),
+            for_each("reports of lost data", self._send_losses, interval_s=POLL_S),
             *self.scrubber.sweepers,
         )
         """Unlike `sweepers`, these do not depend on the clock."""
@@ -194,7 +230,7 @@ class DataPlane:
         config, access = self._config, self.node_blobs
         add_LogServiceServicer_to_server(LogServicer(self.logs, access.is_attached), server)
         inputs = InputServicer(
-            config.region, ranks, self.reader, self.peers, self._puller, access.grant
+            config.region, ranks, self.reader, self._peers, self._puller, access.grant
         )
         add_InputServiceServicer_to_server(inputs, server)
         clock, keep_ms = self.references.clock, config.blob.retention
@@ -212,7 +248,7 @@ class DataPlane:
         add_PayloadServiceServicer_to_server(payloads, gateway)
         blobs = BlobServicer(payloads.authorize, payloads.check_residency)
         add_BlobServiceServicer_to_server(blobs, gateway)
-        results = ResultServicer(self.reader.stream, self.peers.locate_runs, self._sign)
+        results = ResultServicer(self.reader.stream, self._memberships.own.peers.locate_runs, self._sign)
         add_TaskServiceServicer_to_server(results, gateway)
 
     async def _sign(self, request: ReadBytes, batch: Sequence[str]) -> dict[str, BatchedBlob]:
@@ -229,32 +265,40 @@ class DataPlane:
     def _is_home(self, project: str) -> bool:
         core = self._commit_loop.runtime.core
         homes = core.lender.policy.home_projects if isinstance(core, RegionCore) else ()
-        return project == self._config.region or project in homes
+        return project == self._config.region or (project in homes and not federation_of(project))
 
-    def _knows_its_runs(self) -> bool:
-        """A region that was restored from a backup first learns of its newer runs."""
-        marker = self._commit_loop.runtime.view.get(RESTORED, SINGLETON_KEY)
+    def _knows_its_runs(self, project: str) -> bool:
+        """A region that was restored from a backup first learns of a federation's newer runs."""
+        key = federation_key(federation_of(project))
+        marker = self._commit_loop.runtime.view.get(RESTORED, key)
         return self._commit_loop.is_loaded and marker is None
 
-    def _generation(self) -> int:
-        leader = self._commit_loop.runtime.view.get(LEADER, SINGLETON_KEY)
+    def _generation(self, federation: str) -> int:
+        leader = self._commit_loop.runtime.view.get(LEADER, federation_key(federation))
         return leader.generation if isinstance(leader, Leader) else 0
 
     async def _sync(self) -> int:
-        if self._knows_its_runs():
-            await self.tasks.sync_changed()
+        await self.tasks.sync_changed()
         return 0
 
-    async def _seal_logs(self) -> int:
-        return await self.logs.seal_ended() if self._knows_its_runs() else 0
+    async def _send_losses(self, federation: str) -> int:
+        return await self.losses_of(federation).send()
+
+    async def _expire(self, federation: str) -> int:
+        return await self.references.expire(
+            self._review_due, lambda project: federation_of(project) == federation
+        )
 
     async def _collect(self) -> int:
+        results = Counter[str]()
+        for project, usage in self.references.usage.items():
+            results[tenant_of(project)] += usage[StorageClass.RESULT]
         refusals = {
             project: f"project {project} keeps {format_size(used)} of finished tasks there, and "
             f"`retention.max_project_bytes` is {format_size(self._max_project_bytes)}; "
             "`intertie task delete` frees space"
-            for project, usage in self.references.usage.items()
-            if (used := usage[StorageClass.RESULT]) >= self._max_project_bytes
+            for project, used in results.items()
+            if used >= self._max_project_bytes
         }
         core = self._commit_loop.runtime.core
         if isinstance(core, RegionCore) and core.runs.storage_refusals != refusals:
@@ -263,7 +307,7 @@ class DataPlane:
 
     async def _review_due(self, due: Sequence[Reference]) -> None:
         if any(each.storage_class is StorageClass.UPLOAD for each in due):
-            await self.payloads.expire()
+            await self.payloads.expire(federation_of(due[0].project))
             runs = staged_ranks(self._commit_loop.runtime.view.values)
             await self.uploads.review(
                 due, {each for run in runs for each in uploaded_digests(run.spec)}

@@ -210,12 +210,11 @@ class Memberships:
         return self._by_name.get(federation)
 
     def of(self, project: str) -> Membership:
-        """Return the membership in the federation of a project.
+        """Return the membership in the federation of a project. Raises as `require`."""
+        return self.require(federation_of(project))
 
-        Raises:
-            IntertieError: UNREACHABLE if that partner is being removed, or its keys are missing.
-        """
-        federation = federation_of(project)
+    def require(self, federation: str) -> Membership:
+        """Like `get`. Raises UNREACHABLE if the partner is gone, or its keys are missing."""
         if (membership := self.get(federation)) is None:
             raise error(Reason.UNREACHABLE, f"The region has no connection to {federation}.")
         return membership

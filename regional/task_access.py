@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from regional.membership import Membership
 from intertie.api.federation.v1.debug_service_pb2_grpc import add_DebugServiceServicer_to_server
 from intertie.api.federation.v1.secret_service_pb2_grpc import add_SecretServiceServicer_to_server
 from intertie.base.codec import decoder
@@ -45,13 +46,13 @@ class TaskAccess:
         clock: Clock,
     ) -> None:
         self._commit_loop = commit_loop
-        stubs = memberships.own.stubs
+        own = memberships.own
         ciphertexts = data.ciphertexts
-        source = SecretSource(config.region, ciphertexts, stubs.secrets, data.peers.gateways)
+        source = SecretSource(ciphertexts, memberships)
         self._secrets = SecretServicer(self.staged_ranks, source.values, ciphertexts)
         egress = RegionEgress(commit_loop, config.jurisdiction, clock)
         tunnels = Tunnels(nodes.send_now, Reason.NODE_UNREACHABLE)
-        self._routes = LinkRoutes(stubs.debug, data.peers.gateways)
+        self._routes = LinkRoutes(own.stubs.debug, own.peers.gateways)
         links = LinkForwarder(
             config.region,
             self._ranks_of,
@@ -63,11 +64,10 @@ class TaskAccess:
             data.link_traffic,
             commit_loop.post,
         )
-        run_calls = RunCallForwarder(config, self.ranks, tunnels, stubs.debug, data.peers.gateways)
+        run_calls = RunCallForwarder(config, self.ranks, tunnels, memberships)
         self._debug = DebugServicer(
             self.ranks, self._lending, egress.check_reader, tunnels, trail, links, run_calls
         )
-        self.dial_backs = DialBacks(stubs.debug, self._debug.serve_relayed)
         self.deleter = Deleter(
             config.region,
             config.store_url,
@@ -85,9 +85,14 @@ class TaskAccess:
         add_SecretServiceServicer_to_server(self._secrets, server)
         add_DebugServiceServicer_to_server(self._debug, server)
 
+    def dial_backs(self, membership: Membership) -> DialBacks:
+        """Return the server of the debug sessions that a federation relays. The caller stops it."""
+        # Links stay within the own federation.
+        serve = self._debug.serve if membership.federation else self._debug.serve_relayed
+        return DialBacks(membership.stubs.debug, serve)
+
     async def stop(self) -> None:
-        """End the debug sessions that the federation relays."""
-        await self.dial_backs.stop()
+        """Close the routes of links."""
         await self._routes.stop()
 
     def ranks(self, task: str, n: int) -> Iterable[RegionRank]:

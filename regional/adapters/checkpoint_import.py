@@ -28,7 +28,7 @@ from regional.domain.events import ImportEnded, ImportProgressed
 from regional.domain.rows import PREPARATION, RUN
 from regional.domain.runs.imports import may_import
 from regional.domain.runs.run import RegionRank
-from regional.storage.peers import Peers
+from regional.storage.peers import PeersOf
 from regional.storage.pull import Puller, ReadBlob, TransferProgress
 from regional.storage.task_data import (
     IMPORT,
@@ -77,7 +77,7 @@ class CheckpointImport:
     """Handles `ImportCheckpoint` effects. `commit_loop` receives the progress and the result."""
 
     def __init__(
-        self, commit_loop: CommitLoop, data: TaskData, puller: Puller, peers: Peers
+        self, commit_loop: CommitLoop, data: TaskData, puller: Puller, peers: PeersOf
     ) -> None:
         self._commit_loop = commit_loop
         self._data = data
@@ -180,7 +180,8 @@ class CheckpointImport:
         """Pull a snapshot. Raise only the errors that another attempt would repeat."""
         origin = run.request.checkpoint_origin
         assert origin is not None, "only a checkpoint with an origin is imported"
-        source = self._peers.source(origin, run.task, constraints_of(run.spec), results=False)
+        peers = self._peers(run.project)
+        source = peers.source(origin, run.task, constraints_of(run.spec), results=False)
         source = replace(
             source,
             read=partial(_read_until_done, source.read, status, origin.region),

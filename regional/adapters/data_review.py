@@ -3,11 +3,21 @@
 Only the federation knows whether a task has moved on, so nothing expires while it is unreachable.
 A snapshot that another region has superseded becomes spare. It is deleted when the space is needed,
 or when this region has two newer ones.
+
+A federation answers "not needed" for a task that it does not know, so each question goes only to
+the task's own federation. A partner cannot keep space by being silent: its expired data becomes
+spare, and its copies and last disks may be dropped without its consent.
 """
 
+import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
+from intertie.model.partners import OWN_FEDERATION, federation_of, federation_of_task
+from intertie.base.timeouts import scaled
+from intertie.errors import Reason, error
+from intertie.base.interfaces import NS_PER_MS
 from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStatus
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.values import changed
@@ -29,9 +39,13 @@ from serverlib.blobs.references import LEASE_MS, Reference, StorageClass
 
 REVIEW_MS = 600_000
 DAY_MS = 86_400_000
+PARTNER_ANSWER_S = scaled(2.0)
+"""How long a writer that needs space waits for a partner's answer."""
+PARTNER_SILENT_MS = 60_000
+"""How long writers do not ask a partner again after it has failed to answer."""
 
 CheckRuns = Callable[[Sequence[StoredRun]], Awaitable[Sequence[StoredRunStatus]]]
-"""Asks the federation. Raises IntertieError."""
+"""Asks the federation of some runs, which all have the same one. Raises IntertieError."""
 
 
 def reviewed(
@@ -76,9 +90,10 @@ class DataReview:
         self._references = data.references
         self._check_runs = check_runs
         self._spare_ms = spare_ms
+        self._silent_until_ns: dict[str, int] = {}
 
     async def review(self, due: Sequence[Reference]) -> None:
-        """Renew or downgrade references. Raises IntertieError if the federation is unreachable."""
+        """Renew or downgrade references of one federation. Raises IntertieError if it is silent."""
         now_ms, asked = self._references.clock.now().utc_ms, []
         for reference in due:
             if reference.storage_class is StorageClass.UNKNOWN:
@@ -87,12 +102,25 @@ class DataReview:
                 await self._review_lease(reference, now_ms)
             elif reference.storage_class is not StorageClass.CACHE:
                 asked.append(reference)
-        for before, status in zip(asked, await self._statuses(asked), strict=True):
+        try:
+            statuses = await self._statuses(asked, self._check_runs)
+        except IntertieError:
+            await self._spare_expired([each for each in asked if federation_of(each.project)])
+            raise
+        for before, status in zip(asked, statuses, strict=True):
             after = reviewed(before, status, now_ms, self._spare_ms)
             fields = ("storage_class", "expires_ms", "review_ms")
             await self._references.update(
                 before, only_if=before.__eq__, **{name: getattr(after, name) for name in fields}
             )
+
+    async def _spare_expired(self, references: Sequence[Reference]) -> None:
+        now_ms = self._references.clock.now().utc_ms
+        for each in references:
+            if each.expires_ms <= now_ms and each.storage_class is not StorageClass.SPARE:
+                await self._references.update(
+                    each, only_if=each.__eq__, storage_class=StorageClass.SPARE
+                )
 
     async def _review_lease(self, lease: Reference, now_ms: int) -> None:
         if lease.name.startswith(UPLOAD):
@@ -107,11 +135,12 @@ class DataReview:
                 lease, storage_class=StorageClass.CACHE, expires_ms=expires_ms
             )
 
-    async def drop_superseded(self) -> int:
-        """Delete the superseded snapshots of tasks that have two newer ones here."""
+    async def drop_superseded(self, federation: str = OWN_FEDERATION) -> int:
+        """Delete the superseded snapshots of a federation's tasks that have two newer ones here."""
         count = 0
-        while self._data.changed_tasks:
-            task = self._data.changed_tasks.pop()
+        changed_tasks = self._data.changed_tasks
+        for task in [each for each in changed_tasks if federation_of_task(each) == federation]:
+            changed_tasks.discard(task)
             older = _older(await self._data.owned(task))
             with suppress(IntertieError):  # The task's next snapshot tries again.
                 await self.review([each for each in older if not each.name.startswith(READER)])
@@ -123,16 +152,23 @@ class DataReview:
         """Return those of some copies and last disks that may be dropped for space.
 
         These are copies of snapshots that another region has, and disks from which no task can
-        resume. While the federation does not answer, only the disks of native tasks qualify.
+        resume. While the own federation is silent, only the disks of native tasks qualify.
+        While a partner does not answer, all of its copies and last disks do.
         """
+        groups = await asyncio.gather(*map(self._droppable, _by_federation(references)))
+        return [each for group in groups for each in group]
+
+    async def _droppable(self, references: Sequence[Reference]) -> list[Reference]:
         disks = [each for each in references if each.storage_class is StorageClass.LAST_DISK]
         copies = [each for each in references if each.storage_class is StorageClass.COPY]
         copies = [each for each in copies if each.name == copy_name(0) and each.run]
         of_runs = [each for each in disks if each.name.startswith(OF_RUN)]
         try:
-            copy_statuses = zip(copies, await self._statuses(copies), strict=True)
-            disk_statuses = zip(of_runs, await self._statuses(of_runs), strict=True)
+            copy_statuses = zip(copies, await self._statuses(copies, self._ask_briefly), strict=True)
+            disk_statuses = zip(of_runs, await self._statuses(of_runs, self._ask_briefly), strict=True)
         except IntertieError:
+            if federation_of(references[0].project):
+                return list(references)
             return [each for each in disks if each.project == self._region]
         # If a run's success came too late, its task may yet resume from its disk.
         needed = {
@@ -145,22 +181,44 @@ class DataReview:
 
     async def announce_drop(self, disks: Sequence[Reference]) -> bool:
         """Give tasks the event that their last disk is dropped. Return False to keep the disks."""
-        stored = [
-            StoredRun(task=task_of(disk), run=disk.run, drops_last_disk=True)
-            for disk in disks
-            if disk.project != self._region
-        ]
-        with suppress(IntertieError):
-            return not stored or bool(await self._check_runs(stored))
-        return False
+        guests = [disk for disk in disks if disk.project != self._region]
+        return all(await asyncio.gather(*map(self._announce, _by_federation(guests))))
 
-    async def _statuses(self, references: Sequence[Reference]) -> list[StoredRunStatus]:
+    async def _announce(self, disks: Sequence[Reference]) -> bool:
+        stored = [StoredRun(task=task_of(d), run=d.run, drops_last_disk=True) for d in disks]
+        with suppress(IntertieError):
+            return bool(await self._ask_briefly(stored))
+        return bool(federation_of(disks[0].project))  # A partner gets a loss report later.
+
+    async def _ask_briefly(self, runs: Sequence[StoredRun]) -> Sequence[StoredRunStatus]:
+        """Ask on behalf of a writer, whom a partner must not hold up."""
+        partner = federation_of_task(runs[0].task)
+        if partner == OWN_FEDERATION:
+            return await self._check_runs(runs)
+        now_ns = self._references.clock.now().boot_ns
+        if now_ns >= self._silent_until_ns.get(partner, 0):
+            with suppress(IntertieError, TimeoutError):
+                async with asyncio.timeout(PARTNER_ANSWER_S):
+                    return await self._check_runs(runs)
+            self._silent_until_ns[partner] = now_ns + PARTNER_SILENT_MS * NS_PER_MS
+        raise error(Reason.UNREACHABLE, f"{partner} does not answer.")
+
+    async def _statuses(
+        self, references: Sequence[Reference], check_runs: CheckRuns
+    ) -> list[StoredRunStatus]:
         guests = [_stored_run(each) for each in references if each.project != self._region]
-        answers = iter(await self._check_runs(guests) if guests else ())
+        answers = iter(await check_runs(guests) if guests else ())
         return [
             next(answers) if each.project != self._region else _native_status(each)
             for each in references
         ]
+
+
+def _by_federation(references: Sequence[Reference]) -> list[list[Reference]]:
+    groups = defaultdict[str, list[Reference]](list)
+    for reference in references:
+        groups[federation_of(reference.project)].append(reference)
+    return list(groups.values())
 
 
 def _stored_run(reference: Reference) -> StoredRun:

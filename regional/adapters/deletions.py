@@ -4,8 +4,14 @@ Blobs go first and rows last, so an interrupted deletion can be repeated. The me
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 
+from intertie.model.partners import federation_of_task
+from intertie.base.codec import decoder
+from regional.domain.rows import SHARD
+from serverlib.blobs.references import BATCH
+from intertie.model.partners import federation_of
 from intertie.model.agent_session import PurgeCache
 from intertie.model.dependencies import input_tasks
 from intertie.model.federation_session import DeleteData
@@ -28,6 +34,8 @@ from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.open import scrub
 
 _MAX_TASKS = 10_000
+
+_decode = decoder(RegionRank)
 
 
 class Deleter:
@@ -66,21 +74,47 @@ class Deleter:
         self._ciphertexts = ciphertexts
         self._copies = copies
         self._send = send
-        self._lock = asyncio.Lock()
-        self._active: set[str] = set()
+        self._locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
+        self._active: set[tuple[str, str]] = set()
 
     async def delete(self, request: DeleteData) -> bool:
         """Return whether everything in the request is gone."""
-        if request.id in self._active:
+        federation = federation_of(request.project)
+        key = (federation, request.id)
+        if key in self._active:
             return False
-        self._active.add(request.id)
+        self._active.add(key)
         try:
             for version in request.secret_versions:
                 await asyncio.to_thread(self._ciphertexts.delete, request.project, version)
-            async with self._lock:
+            async with self._locks[federation]:
                 return not request.tasks or await self._delete_tasks(request)
         finally:
-            self._active.remove(request.id)
+            self._active.remove(key)
+
+    async def delete_partner(self, partner: str) -> None:
+        """Delete all runs and data of a partner that the core no longer has. Idempotent."""
+        references = self._data.references
+        async with self._locks[partner]:
+            for kind in (DONE, PREPARED):
+                rows = self._commit_loop.store.scan(SHARD, kind)
+                keys = [row.key async for row in rows if federation_of_task(row.key) == partner]
+                for start in range(0, len(keys), BATCH):
+                    await self._delete_runs(kind, keys[start : start + BATCH])
+            await self._payloads.delete_partner(partner)
+            await asyncio.to_thread(self._ciphertexts.delete_partner, partner)
+            await references.adopt_unknown()
+            for project in [each for each in references.usage if federation_of(each) == partner]:
+                await references.delete_project(project)
+        await asyncio.to_thread(scrub, self._store_url)
+
+    async def _delete_runs(self, kind: str, keys: Sequence[str]) -> None:
+        bodies = await self._commit_loop.store.get_many(SHARD, kind, keys)
+        runs = tuple(map(_decode, bodies.values()))
+        for rank in runs:
+            await self._logs.delete(rank.key)
+        self._purge_nodes(runs)
+        await self._commit_loop.call(lambda id_: PurgeRuns(correlation_id=id_, runs=runs))
 
     async def _delete_tasks(self, request: DeleteData) -> bool:
         names, store = set(request.tasks), self._commit_loop.store
@@ -88,7 +122,7 @@ class Deleter:
             return False  # The federation stops and closes such a run at the next inventory.
         await self._copies.stop_transfers(names)
         references, project = self._data.references, request.project
-        if project == self._region or not references.may_collect():
+        if project == self._region or not references.may_collect(project):
             return project == self._region  # Native tasks belong to the operator.
         runs: list[RegionRank] = []
         for name in names:

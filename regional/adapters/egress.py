@@ -7,6 +7,7 @@ data of a restricted run is not sent.
 from collections.abc import Sequence
 from hashlib import sha256
 
+from intertie.model.partners import OWN_FEDERATION, federation_of_task
 from intertie.base.interfaces import Clock
 from intertie.errors import Reason, error, invalid
 from intertie.model.federation_session import PolicyUpdate, ReadBytes
@@ -28,13 +29,13 @@ from intertie.rules.residency.parser import decode_policy
 from intertie.rules.residency.payload import payload_violation
 from regional.domain.admission.residency import KnownPolicy
 from regional.domain.events import PolicyReceived
-from regional.domain.rows import POLICY, SINGLETON_KEY
+from regional.domain.rows import POLICY, federation_key
 from regional.domain.runs.run import RegionRank
 from serverlib.runtime.commit_loop import CommitLoop
 
 
 class RegionEgress:
-    """Checks reads against the residency policy.
+    """Checks reads against the residency policy of the data's federation.
 
     Args:
         commit_loop: Provides the latest policy that the region has received.
@@ -54,22 +55,24 @@ class RegionEgress:
     def check_reader(self, run: RegionRank, reader: str, relay: str | None) -> None:
         """Like `check`, given the jurisdictions. `relay` is None for a reader at the gateway."""
         stops = [*([] if relay is None else [Hop("relay", relay)]), Hop("reader", reader)]
-        self._check(f"Logs and outputs of {run.task}", constraints_of(run.spec), stops)
+        self._check(run.federation, f"Logs and outputs of {run.task}", constraints_of(run.spec), stops)
 
     def check_link(self, run: RegionRank, peer: str, relay: str | None) -> None:
         """Like `check_reader`, for what a run sends to a task in the jurisdiction `peer`."""
         stops = [*([] if relay is None else [Hop("relay", relay)]), Hop("peer", peer)]
-        self._check(f"Data of {run.task}", constraints_of(run.spec), stops)
+        self._check(run.federation, f"Data of {run.task}", constraints_of(run.spec), stops)
 
     def check_copy(self, task: str, constraints: Constraints, request: ReadBytes) -> None:
         """Like `check`, for data that this region holds for another one."""
         relays = [] if request.relay == DIRECT else [Hop("relay", request.relay)]
-        self._check(f"Data of {task}", constraints, [*relays, Hop("reader", request.reader)])
+        stops = [*relays, Hop("reader", request.reader)]
+        self._check(federation_of_task(task), f"Data of {task}", constraints, stops)
 
-    def check_arrival(self, constraints: Constraints, source: str) -> None:
+    def check_arrival(self, task: str, constraints: Constraints, source: str) -> None:
         """Raise RESIDENCY_VIOLATION unless this region may copy data from a jurisdiction."""
         day, here = day_of(self._clock.now().utc_ms), Hop("region", self._jurisdiction)
-        ruling = check_egress(self._policy(), constraints, source, (here,), day)
+        policy = self._policy(federation_of_task(task))
+        ruling = check_egress(policy, constraints, source, (here,), day)
         if not ruling.allowed:
             raise error(Reason.RESIDENCY_VIOLATION, f"{ruling.reason} (rule: {ruling.rule}).")
 
@@ -79,7 +82,7 @@ class RegionEgress:
         if not constraints_of(spec).is_restricted:
             return
         violation = payload_violation(
-            self._policy(),
+            self._policy(OWN_FEDERATION),
             spec,
             replica=self._jurisdiction,
             submitter=submitter,
@@ -98,11 +101,11 @@ class RegionEgress:
         """Like `check`, for a payload or its blob `sha256`, which a gateway sends to `reader`."""
         inputs = [item for _, item in items_of(spec) if sha256 and sha256 == digest_of(item)]
         constraints = build_constraints(spec.residency, inputs)
-        self._check("The task's payload", constraints, (Hop("reader", reader),))
+        self._check(OWN_FEDERATION, "The task's payload", constraints, (Hop("reader", reader),))
 
-    def _check(self, what: str, constraints: Constraints, stops: Sequence[Hop]) -> None:
+    def _check(self, federation: str, what: str, constraints: Constraints, stops: Sequence[Hop]) -> None:
         day = day_of(self._clock.now().utc_ms)
-        ruling = check_egress(self._policy(), constraints, self._jurisdiction, stops, day)
+        ruling = check_egress(self._policy(federation), constraints, self._jurisdiction, stops, day)
         if ruling.allowed:
             return
         raise error(
@@ -113,8 +116,8 @@ class RegionEgress:
             metadata={"rule": ruling.rule},
         )
 
-    def _policy(self) -> Policy:
-        row = self._commit_loop.runtime.view.get(POLICY, SINGLETON_KEY)
+    def _policy(self, federation: str) -> Policy:
+        row = self._commit_loop.runtime.view.get(POLICY, federation_key(federation))
         return decode_policy(row.body) if isinstance(row, KnownPolicy) else EMPTY_POLICY
 
 

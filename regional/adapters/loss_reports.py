@@ -10,6 +10,7 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 
+from intertie.model.partners import OWN_FEDERATION, federation_of, qualified_project
 from intertie.api.federation.v1.task_service_pb2 import StoredRun
 from intertie.base.codec import decoder, encode_body
 from intertie.base.interfaces import Delete, Put, Row
@@ -38,9 +39,10 @@ _log = logger(__name__)
 
 
 class LossReports:
-    """The outbox. `region` is also the project of native tasks, which the federation never sees.
+    """The outbox for one federation.
 
-    `generation` returns the newest generation of the federation that the region has seen.
+    `region` is also the project of native tasks, which no federation sees. `generation` returns the
+    newest generation of the federation that the region has seen.
     """
 
     def __init__(
@@ -50,7 +52,11 @@ class LossReports:
         scrubber: Scrubber,
         check_runs: CheckRuns,
         generation: Callable[[], int],
+        federation: str = OWN_FEDERATION,
     ) -> None:
+        self._federation = federation
+        self._waiting_scope = qualified_project(DROPPED, federation)
+        self._reported_scope = qualified_project(REPORTED, federation)
         self._region = region
         self._references = references
         self._scrubber = scrubber
@@ -71,7 +77,7 @@ class LossReports:
                 self._may_have_drops = True
                 key = f"{self._references.clock.now().utc_ms}/{reference.key}"
                 await self._references.commit(
-                    [Put(DROPPED, key, encode_body(reference), DROPPED, key)]
+                    [Put(DROPPED, key, encode_body(reference), self._waiting_scope, key)]
                 )
             return await self._references.drop(reference, reference.__eq__)
 
@@ -90,6 +96,8 @@ class LossReports:
             self._repeat_ms = now_ms + RETRY_MS
             damaged = []
             for project, digests in self._scrubber.damaged().items():
+                if federation_of(project) != self._federation:
+                    continue
                 items = [item async for item in self._damaged_items(project, digests)]
                 if project != self._region:
                     damaged += items
@@ -98,16 +106,32 @@ class LossReports:
             self._repeat_ms = now_ms + REPEAT_MS
         return count
 
+    async def erase(self) -> None:
+        """Delete all rows, because the partner is gone."""
+        references = self._references
+        for scope in (self._waiting_scope, self._reported_scope):
+            while rows := await references.store.list_rows(DROPPED, scope, limit=BATCH):
+                await references.commit([Delete(DROPPED, row.key) for row in rows])
+        for key in await self._repaired_keys():
+            await references.commit([Delete(REPAIRED, key)])
+
+    def _is_mine(self, blob_key: str) -> bool:
+        return federation_of(blob_key.partition("/")[0]) == self._federation
+
+    async def _repaired_keys(self) -> list[str]:
+        rows = self._references.store.scan(SHARD, REPAIRED)
+        return [row.key async for row in rows if self._is_mine(row.key)]
+
     async def _send_drops(self) -> int:
         async with self._dropping:
-            rows = await self._references.store.list_rows(DROPPED, DROPPED, limit=BATCH)
+            rows = await self._references.store.list_rows(DROPPED, self._waiting_scope, limit=BATCH)
             self._may_have_drops = bool(rows)
         count = await self._report_drops(rows)
         if rows:
             oldest = str(self._references.clock.now().utc_ms - KEEP_REPORTED_MS)
             store = self._references.store
-            expired = await store.list_rows(DROPPED, REPORTED, before=oldest, limit=BATCH)
-            reported = [Put(DROPPED, row.key, row.body, REPORTED, row.key) for row in rows]
+            expired = await store.list_rows(DROPPED, self._reported_scope, before=oldest, limit=BATCH)
+            reported = [Put(DROPPED, row.key, row.body, self._reported_scope, row.key) for row in rows]
             await self._references.commit([*reported, *(Delete(DROPPED, r.key) for r in expired)])
         return count
 
@@ -115,7 +139,7 @@ class LossReports:
         store = self._references.store
         count = 0
         after = ""
-        while rows := await store.list_rows(DROPPED, REPORTED, after=after, limit=BATCH):
+        while rows := await store.list_rows(DROPPED, self._reported_scope, after=after, limit=BATCH):
             count += await self._report_drops(rows)
             after = rows[-1].ord
         return count
@@ -144,13 +168,13 @@ class LossReports:
                 yield item
 
     async def _note_repair(self, key: str) -> None:
-        if not key.startswith(f"{self._region}/"):
+        if self._is_mine(key) and not key.startswith(f"{self._region}/"):
             await self._references.commit([Put(REPAIRED, key, b"1")])
             self._has_new_repairs = True
 
     async def _send_repairs(self, damaged: Iterable[StoredRun]) -> int:
         """Report the items that have got a blob back, unless they still lack another."""
-        keys = [row.key async for row in self._references.store.scan(SHARD, REPAIRED)]
+        keys = await self._repaired_keys()
         skipped = {(item.task, _identity(item)) for item in damaged}
         repaired = []
         for project, digests in by_project(keys).items():

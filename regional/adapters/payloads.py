@@ -16,8 +16,9 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from intertie.model.partners import OWN_FEDERATION, federation_of
 from intertie.base.interfaces import Clock, StoreUnavailableError
-from intertie.errors import FieldViolation, Reason, error
+from intertie.errors import FieldViolation, IntertieError, Reason, error
 from intertie.identity.files import make_private_directory, write_private
 from intertie.model.inputs import uploaded_digests
 from intertie.model.spec import PayloadRef, TaskSpec
@@ -47,7 +48,7 @@ class PayloadStore:
         config: The state directory and retention periods.
         uploads: Keeps the files of payloads, and counts them against the project's limit.
         clock: The time source.
-        check_claims: Asks the federation which payloads tasks use.
+        check_claims: Asks the named federation which of some payloads its tasks use.
     """
 
     def __init__(
@@ -55,7 +56,7 @@ class PayloadStore:
         config: Config,
         uploads: ClientUploads,
         clock: Clock,
-        check_claims: Callable[[Sequence[str]], Awaitable[Collection[str]]],
+        check_claims: Callable[[str, Sequence[str]], Awaitable[Collection[str]]],
     ) -> None:
         self._config = config
         self._directory = config.state_dir / "payloads"
@@ -90,14 +91,17 @@ class PayloadStore:
                 "Other clients than the SDK call BlobService.UploadBlob at this gateway first.",
             )
         sha256 = hashlib.sha256(data).hexdigest()
-        await self._uploads.admit(project, len(data))
-        # The file is not a blob, so that backups have it. This reference only counts its size.
-        counted = self._uploads.reference(project, sha256, UPLOAD_TIMEOUT_MS)
-        await self._uploads.space.references.add(counted, {sha256: len(data)})
+        await self._count(project, sha256, len(data))
         async with self._lock:
             if (project, sha256) not in self._stored:
                 await _in_thread(write_private, self._path(project, sha256, "unclaimed"), data)
                 self._stored[project, sha256] = _Stored(False, self._clock.now().utc_ms)
+
+    async def _count(self, project: str, sha256: str, size: int) -> None:
+        await self._uploads.admit(project, size)
+        # The file is not a blob, so that backups have it. This reference only counts its size.
+        counted = self._uploads.reference(project, sha256, UPLOAD_TIMEOUT_MS)
+        await self._uploads.space.references.add(counted, {sha256: size})
 
     async def get(self, project: str, sha256: str) -> tuple[TaskSpec, frozenset[str]] | None:
         """Return a payload and the digests of its files, or None if it is not stored here."""
@@ -122,6 +126,8 @@ class PayloadStore:
     async def claim(self, project: str, sha256: str, data: bytes | None = None) -> None:
         """Keep a payload for a task. `data` is its verified content if another region sent it."""
         assert is_digest(sha256), "the digest becomes a file name"
+        if federation_of(project) and data and (project, sha256) not in self._stored:
+            await self._count(project, sha256, len(data))  # Its assignments must not fill the disk.
         now_ms, claimed = self._clock.now().utc_ms, self._path(project, sha256, "claimed")
         async with self._lock:
             stored = self._stored.get((project, sha256))
@@ -142,9 +148,9 @@ class PayloadStore:
 
     def is_original(self, project: str, ref: PayloadRef) -> bool:
         """Return whether the federation relies on this region for a payload."""
-        return (
-            self._config.region in ref.regions or self._path(project, ref.sha256, "taken").exists()
-        )
+        # Clients upload only at the gateway, which serves no partner.
+        was_uploaded = not federation_of(project) and self._config.region in ref.regions
+        return was_uploaded or self._path(project, ref.sha256, "taken").exists()
 
     async def delete(self, project: str, sha256: str) -> None:
         """Delete a payload, and its files that no other payload uses."""
@@ -156,25 +162,44 @@ class PayloadStore:
         await self._uploads.release(project, [sha256, *unused])
         await self._unlink(project, sha256)
 
-    async def expire(self) -> int:
-        """Renew the payloads that tasks use, delete the expired ones, and return their number.
+    async def delete_partner(self, partner: str) -> None:
+        """Delete the payloads of a partner. The caller deletes their files."""
+        for key in self._keys_of(partner):
+            await self._unlink(*key)
 
-        Raises IntertieError while the federation is unreachable, because a task may be waiting.
+    async def expire(self, federation: str = OWN_FEDERATION) -> int:
+        """Renew the payloads that a federation's tasks use, and delete the expired ones.
+
+        Returns:
+            The number of deleted payloads.
+
+        Raises:
+            IntertieError: The own federation is unreachable, and a task may be waiting. A partner
+                that does not answer renews nothing.
         """
-        await self._refresh_claims()
+        try:
+            await self._refresh_claims(federation)
+        except IntertieError:
+            if federation == OWN_FEDERATION:
+                raise
         now_ms, count = self._clock.now().utc_ms, 0
         for (project, sha256), stored in list(self._stored.items()):
+            if federation_of(project) != federation:
+                continue
             keep_ms = self._config.retention.runs if stored.is_claimed else UPLOAD_TIMEOUT_MS
             if stored.used_ms + keep_ms < now_ms:
                 await self._unlink(project, sha256)
                 count += 1
         return count
 
-    async def _refresh_claims(self) -> None:
-        keys = list(self._stored)
+    def _keys_of(self, federation: str) -> list[tuple[str, str]]:
+        return [key for key in self._stored if federation_of(key[0]) == federation]
+
+    async def _refresh_claims(self, federation: str) -> None:
+        keys = self._keys_of(federation)
         for start in range(0, len(keys), _CHECK_BATCH):
             batch = keys[start : start + _CHECK_BATCH]
-            claimed = set(await self._check_claims([sha256 for _, sha256 in batch]))
+            claimed = set(await self._check_claims(federation, [sha256 for _, sha256 in batch]))
             for key in batch:
                 if key[1] in claimed:
                     await self.claim(*key)

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import grpc.aio
 
+from intertie.base.removal import delete_tree
+from regional.membership import Memberships
 from intertie.api.federation.v1 import secret_service_pb2 as pb
 from intertie.api.federation.v1.secret_service_pb2_grpc import SecretServiceStub
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -56,6 +58,11 @@ class CiphertextFiles:
         """Delete a ciphertext. Idempotent."""
         self._path(project, version).unlink(missing_ok=True)
 
+    def delete_partner(self, partner: str) -> None:
+        """Delete the ciphertexts of all projects of a partner. Idempotent."""
+        for directory in self._directory.glob(f"*.{partner}"):
+            delete_tree(directory)
+
     def _path(self, project: str, version: str) -> Path:
         if not (QUALIFIED_PROJECT.fullmatch(project) and OPAQUE_ID.fullmatch(version)):
             raise invalid("version", "must be 32 hex digits, in a valid project")
@@ -65,25 +72,18 @@ class CiphertextFiles:
 class SecretSource:
     """Obtains the values of a run's secrets from the federation and, if needed, other regions."""
 
-    def __init__(
-        self,
-        region: str,
-        ciphertexts: CiphertextFiles,
-        stub: Callable[[], SecretServiceStub],
-        gateways: Gateways,
-    ) -> None:
-        self._region = region
+    def __init__(self, ciphertexts: CiphertextFiles, memberships: Memberships) -> None:
         self._ciphertexts = ciphertexts
-        self._stub = stub
-        self._gateways = gateways
+        self._memberships = memberships
 
     async def values(self, run: RegionRank) -> dict[str, bytes]:
         """Return the values by name. Raises an infrastructure error if a retry may help."""
         request = pb.GetRunSecretsRequest(
             task=run.task, run=run.token.epoch.n, for_preparation=bool(run.preparation)
         )
+        stub = self._memberships.of(run.project).stubs.secrets()
         try:
-            response = await self._stub().GetRunSecrets(request, timeout=TIMEOUT_S)
+            response = await stub.GetRunSecrets(request, timeout=TIMEOUT_S)
         except grpc.aio.AioRpcError as failure:
             raise error_from_rpc(failure) from None
         return {
@@ -93,7 +93,8 @@ class SecretSource:
 
     async def _decrypt(self, run: RegionRank, secret: pb.RunSecret) -> bytes:
         unreachable = list(secret.regions)
-        for region in sorted(secret.regions, key=lambda id_: id_ != self._region):
+        here = self._memberships.of(run.project).region
+        for region in sorted(secret.regions, key=lambda id_: id_ != here):
             with suppress(IntertieError):
                 ciphertext = await self._ciphertext(run, region, secret.version)
                 unreachable.remove(region)
@@ -107,9 +108,11 @@ class SecretSource:
         )
 
     async def _ciphertext(self, run: RegionRank, region: str, version: str) -> bytes:
-        if region == self._region:
+        membership = self._memberships.of(run.project)
+        if region == membership.region:
             return await asyncio.to_thread(self._ciphertexts.get, run.project, version)
-        return await fetch_ciphertext(self._gateways, region, run.project, version, run.task)
+        gateways = membership.peers.gateways
+        return await fetch_ciphertext(gateways, region, run.project, version, run.task)
 
 
 async def fetch_ciphertext(

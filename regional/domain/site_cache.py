@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Mapping
 
+from intertie.model.partners import tenant_of
 from intertie.base.values import Value, changed
 
 STALL_MS = 60_000
@@ -93,17 +94,18 @@ class SiteCacheState:
         used = Counter[str]()
         # A new version replaces the old one, and usually shares most of its blobs.
         for each in (self.entries | {each.id: each for each in reserved}).values():
-            used[each.project] += self._cost(each)
+            used[tenant_of(each.project)] += self._cost(each)
         disk_excess = 2 * sum(each.size for each in reserved) - free_bytes
         claimed = {each.id for each in reserved}
-        candidates: dict[str, list[CachedInput]] = {wanted.project: []}
+        candidates: dict[str, list[CachedInput]] = {tenant_of(wanted.project): []}
         for entry in sorted(self.entries.values(), key=lambda entry: -entry.used_ms):
             if entry.id not in claimed:
-                candidates.setdefault(entry.project, []).append(entry)
+                candidates.setdefault(tenant_of(entry.project), []).append(entry)
         evicted = []
         while used.total() > self._max_bytes or disk_excess > 0:
             projects = [name for name, left in candidates.items() if left]
-            project = max([*projects, wanted.project], key=lambda p: (not is_home(p), used[p]))
+            projects.append(tenant_of(wanted.project))
+            project = max(projects, key=lambda p: (not is_home(p), used[p]))
             if not candidates[project]:
                 return None
             entry = candidates[project].pop()

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from weakref import WeakValueDictionary
 
+from intertie.model.names import project_of
 from intertie.base.codec import decoder, encode_body
 from intertie.base.interfaces import Change, Delete, Put, Row
 from intertie.base.values import Value, changed
@@ -323,6 +324,8 @@ class RunLogs:
     async def seal_ended(self) -> int:
         """Seal the logs of the ranks that have ended. Return 0, because nothing is deleted."""
         for key in [key for key in self._open if self.live_rank(key) is None]:
+            if not self.references.may_collect(project_of(key)):
+                continue
             # If this log fails, the next call begins with the logs after it.
             self._open[key] = self._open.pop(key)
             body = await self._store.get(SHARD, RUN, key) or await self._store.get(SHARD, DONE, key)

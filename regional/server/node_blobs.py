@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 
+from intertie.model.names import project_of
 from intertie.api.federation.v1.blob_service_pb2 import BlobScope
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.spiffe import Role
@@ -86,7 +87,7 @@ class NodeBlobs:
             if is_named and rank.node == node and rank.is_live:
                 return _RunCaller(self, rank, scope)
         # A restored region may yet learn of the run.
-        is_certain = self.is_attached(node) and self.references.may_collect()
+        is_certain = self.is_attached(node) and self.references.may_collect(project_of(scope.task))
         reason = Reason.NOT_FOUND if is_certain else Reason.STORE_UNAVAILABLE
         raise error(reason, f"The region has no such run on {node}.")
 

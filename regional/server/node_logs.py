@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from intertie.model.names import project_of
 from intertie.api.agent.v1 import log_service_pb2 as pb
 from intertie.api.agent.v1.log_service_pb2_grpc import LogServiceServicer
 from intertie.base.values import changed
@@ -36,7 +37,7 @@ class LogServicer(LogServiceServicer):
             sender = changed(rank, token=token).with_placement(node=caller().name)
             return await self._append(sender, request)
         except IntertieError as exc:
-            if self._should_wait(exc, rank):
+            if self._should_wait(exc, request.task, rank):
                 raise error(Reason.STORE_UNAVAILABLE, f"{exc.message} {exc.remedy}") from None
             raise
 
@@ -56,9 +57,10 @@ class LogServicer(LogServiceServicer):
             is_complete=head.is_complete and head.placement == rank.token,
         )
 
-    def _should_wait(self, exc: IntertieError, rank: RegionRank | None) -> bool:
+    def _should_wait(self, exc: IntertieError, task: str, rank: RegionRank | None) -> bool:
         if exc.reason is Reason.NOT_FOUND:  # A restored region may yet learn of the run.
-            return not (self._is_attached(caller().name) and self._logs.references.may_collect())
+            is_known = self._logs.references.may_collect(project_of(task))
+            return not (self._is_attached(caller().name) and is_known)
         if exc.reason is not Reason.QUOTA_EXCEEDED or rank is None:
             return False
         # The node waits for space and says why, but a cancelled task must end.

@@ -8,6 +8,8 @@ from typing import Any
 
 import grpc.aio
 
+from intertie.model.partners import tenant_of
+from regional.membership import Membership, Memberships
 from intertie.api.federation.v1.debug_service_pb2 import (
     CallStart,
     DebugRequest,
@@ -39,8 +41,7 @@ class RunCallForwarder:
     config: Config
     ranks: Ranks
     tunnels: Tunnels
-    federation: Callable[[], DebugServiceStub]
-    gateways: Gateways
+    memberships: Memberships
     budget: CallBudget = field(default_factory=CallBudget)
 
     async def serve(self, node: str, start: CallStart, requests: Requests) -> Responses:
@@ -48,8 +49,10 @@ class RunCallForwarder:
         project = self._project(node, start)
         forward = self._to_gateway if start.gateway else self._to_federation
         reserve = self.tunnels.reserve_stream
-        with reserve(node, project), reserve("the federation", project):
-            responses = self.budget.carry(project, partial(forward, start), requests)
+        membership = self.memberships.of(project)
+        with reserve(node, project), reserve(membership.federation or "the federation", project):
+            serve = partial(forward, membership, start)
+            responses = self.budget.carry(tenant_of(project), serve, requests)
             async with aclosing(responses):
                 async for response in responses:
                     self._project(node, start)
@@ -62,19 +65,21 @@ class RunCallForwarder:
         message = f"Node {node} has no such run with allow_submit. An identity ends with its run."
         raise error(Reason.PERMISSION_DENIED, message, remedy="Call from the task's current run.")
 
-    def _to_federation(self, start: CallStart, requests: Requests) -> Responses:
+    def _to_federation(self, membership: Membership, start: CallStart, requests: Requests) -> Responses:
         first = DebugStart(call=CallStart(source=start.source, method=start.method))
-        return forward_link(self.federation().OpenLink(), first, requests, error_from_rpc)
+        return forward_link(membership.stubs.debug().OpenLink(), first, requests, error_from_rpc)
 
-    async def _to_gateway(self, start: CallStart, requests: Requests) -> Responses:
+    async def _to_gateway(self, membership: Membership, start: CallStart, requests: Requests) -> Responses:
         if start.method not in RUN_GATEWAY_METHODS:
             raise denied_to_run(f"call {start.method[:200].rpartition('.')[2]}")
-        access = await self._access(start)
+        access = await self._access(membership, start)
+        gateways = membership.peers.gateways
         wanted = IssueCapabilityRequest.FromString(start.gateway)  # The federation has parsed it.
         listen = self.config.gateway.listen
-        if wanted.region == self.config.region and not listen.endswith(":0"):
+        is_here = not membership.federation and wanted.region == membership.region
+        if is_here and not listen.endswith(":0"):
             access.gateway.address = listen  # Behind NAT, its public address may not lead back.
-        channel, metadata = self.gateways.stub(wanted.region, access, _channel_itself)
+        channel, metadata = gateways.stub(wanted.region, access, _channel_itself)
         yield DebugResponse(connected=True)
         call = channel.stream_stream(start.method)(call_requests(requests), metadata=metadata)
         try:
@@ -82,12 +87,12 @@ class RunCallForwarder:
                 yield DebugResponse(call_response=data)
         except grpc.aio.AioRpcError as failure:
             target = Target(wanted.region, Scope(wanted.scope), wanted.name)
-            raise self.gateways.convert_error(target, failure) from failure
+            raise gateways.convert_error(target, failure) from failure
         finally:
             call.cancel()
         yield DebugResponse(exit_code=0)
 
-    async def _access(self, start: CallStart) -> GatewayAccess:
+    async def _access(self, membership: Membership, start: CallStart) -> GatewayAccess:
         """Ask the federation, because a run must not choose the address that its region dials."""
 
         async def request() -> Requests:
@@ -95,7 +100,8 @@ class RunCallForwarder:
             yield DebugRequest(call_end={})
 
         issue = CallStart(source=start.source, method=_ISSUE_CAPABILITY)
-        parts = [response.call_response async for response in self._to_federation(issue, request())]
+        responses = self._to_federation(membership, issue, request())
+        parts = [response.call_response async for response in responses]
         return GatewayAccess.FromString(b"".join(parts))
 
 

@@ -80,10 +80,10 @@ class InputServicer(InputServiceServicer):
     """Implements InputService.
 
     Args:
-        region: This region's ID.
+        region: This region's ID in its own federation.
         ranks: Finds the run that needs an input.
         local: Reads the outputs of this region's runs.
-        peers: Asks the federation, and copies from other regions.
+        peers: Returns the client of a project's federation and of its other regions.
         puller: Writes to the region's store, from which the node then downloads the files.
         grant: Allows a node to download some blobs.
     """
@@ -93,7 +93,7 @@ class InputServicer(InputServiceServicer):
         region: str,
         ranks: Ranks,
         local: LocalResults,
-        peers: InputPeers,
+        peers: Callable[[str], InputPeers],
         puller: Puller,
         grant: Callable[[str, Iterable[str]], None] = lambda _node, _digests: None,
     ) -> None:
@@ -145,7 +145,7 @@ class InputServicer(InputServiceServicer):
                     files.append(entry)
             for location in producer.runs:
                 blobs = {e.sha256: e.size for f in files if f.run == location.n for e in f.extents}
-                if blobs and location.region != self._region:
+                if blobs and location.region != run.region_id(self._region):
                     async with aclosing(self._pull(run, producer, location, blobs)) as offsets:
                         async for offset in offsets:
                             yield pb.ListInputFilesResponse(ready_bytes=ready_bytes + offset)
@@ -169,7 +169,7 @@ class InputServicer(InputServiceServicer):
         count = 0
         while True:
             try:
-                page = await self._peers.producers(run, name, token)
+                page = await self._peers(run.project).producers(run, name, token)
             except IntertieError as exc:
                 raise _deleted(name) if exc.reason is Reason.NOT_FOUND else exc from None
             for producer in page.producers:
@@ -185,10 +185,10 @@ class InputServicer(InputServiceServicer):
         outputs, budget = list[TaskOutput](), ListingBudget(MAX_LISTING_BYTES)
         for location in producer.runs:
             origin = _origin(producer, location)
-            if origin.region == self._region:
+            if origin.region == run.region_id(self._region):
                 report = await self._local.report(origin.task, origin.run)
             else:
-                report = await self._peers.report(run, origin)
+                report = await self._peers(run.project).report(run, origin)
             if location.listing_sha256:
                 check_listing(report, location.listing_sha256, origin.region)
             read = partial(self._read, run, origin)
@@ -200,9 +200,9 @@ class InputServicer(InputServiceServicer):
     def _read(
         self, run: RegionRank, origin: CheckpointOrigin, sha256: str, offset: int, _size: int = 0
     ) -> AsyncGenerator[bytes, None]:
-        if origin.region == self._region:
+        if origin.region == run.region_id(self._region):
             return self._local.result(origin.task, origin.run, sha256, offset)
-        source = self._peers.source(origin, run.task, constraints_of(run.spec), results=True)
+        source = self._peers(run.project).source(origin, run.task, constraints_of(run.spec), results=True)
         return source.read(sha256, offset)
 
     def _pull(
@@ -221,7 +221,7 @@ class InputServicer(InputServiceServicer):
         selection = hashlib.sha256("".join(blobs).encode()).hexdigest()
         name = f"{RESULTS}{origin.run}{INPUT}{selection}"
         reference = self._puller.references.new(run.project, id_of(origin.task), name)
-        source = self._peers.source(origin, run.task, constraints_of(run.spec), results=True)
+        source = self._peers(run.project).source(origin, run.task, constraints_of(run.spec), results=True)
         source = replace(source, blobs=blobs, tasks=[reference.owner])
         progress = self._puller.progress(reference)
         return progress_of(self._puller.pull(reference, source), lambda: progress.done_bytes)

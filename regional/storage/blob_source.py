@@ -15,6 +15,7 @@ from functools import partial
 
 import grpc.aio
 
+from intertie.model.partners import federation_of
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.base.values import changed
@@ -25,7 +26,7 @@ from intertie.transport.client import clock_metadata
 from intertie.transport.gateways import Metadata
 from intertie.transport.rpc_errors import error_from_rpc
 from regional.domain.runs.run import RegionRank
-from regional.storage.peers import Peers
+from regional.storage.peers import PeersOf
 from regional.storage.pull import Puller, PullSource
 from serverlib.blobs.progress import progress_of
 from serverlib.blobs.references import Reference, StorageClass
@@ -35,8 +36,8 @@ IDLE_TIMEOUT_S = 60.0
 FETCHED = "fetched"
 """The owner of the references. Each has the digest of its file or tree as its name."""
 
-Stubs = Callable[[], Sequence[BlobServiceStub]]
-"""Returns the BlobService stubs of the replicas, in the order to try them."""
+Stubs = Callable[[str], Sequence[BlobServiceStub]]
+"""Returns the BlobService stubs of a project's federation, in the order to try them."""
 
 
 class BlobSource:
@@ -47,14 +48,14 @@ class BlobSource:
         stubs: The federation's BlobService.
         peers: Fetches from other regions.
         keep_ms: How long what was fetched stays, unless its space is needed.
-        on_transfer: Receives the bytes and nanoseconds of each transfer from the federation.
+        on_transfer: Receives the bytes and nanoseconds of each transfer from the own federation.
     """
 
     def __init__(
         self,
         puller: Puller,
         stubs: Stubs,
-        peers: Peers,
+        peers: PeersOf,
         keep_ms: int,
         on_transfer: Callable[[int, int], None],
     ) -> None:
@@ -86,9 +87,9 @@ class BlobSource:
 
     async def _fetch(self, run: RegionRank, reference: Reference) -> None:
         if run.spec.payload is None:
-            attempts = [partial(self._from_federation, stub) for stub in self._stubs()]
+            attempts = [partial(self._from_federation, stub) for stub in self._stubs(run.project)]
         else:
-            regions = await self._peers.payload_regions(run.task)
+            regions = await self._peers(run.project).payload_regions(run.task)
             attempts = [partial(self._from_region, region) for region in regions]
         errors = []
         for attempt in attempts:
@@ -103,9 +104,8 @@ class BlobSource:
         raise errors[0] if errors else _missing(reference.name)
 
     async def _from_region(self, region: str, run: RegionRank, reference: Reference) -> None:
-        await self.pull(
-            reference, run.task, run.spec, *await self._peers.payload_files(region, run.task)
-        )
+        stub, metadata = await self._peers(run.project).payload_files(region, run.task)
+        await self.pull(reference, run.task, run.spec, stub, metadata)
 
     async def _from_federation(
         self, stub: BlobServiceStub, run: RegionRank, reference: Reference
@@ -113,7 +113,8 @@ class BlobSource:
         clock, progress = self._references.clock, self._puller.progress(reference)
         start_ns = clock.now().boot_ns
         await self.pull(reference, run.task, run.spec, stub, clock_metadata(clock))
-        if received := progress.done_bytes - progress.skipped_bytes:
+        received = progress.done_bytes - progress.skipped_bytes
+        if received and not federation_of(run.project):
             self._on_transfer(received, clock.now().boot_ns - start_ns)
 
     async def pull(

@@ -18,7 +18,7 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.api.regional.v1.payload_service_pb2 import GetPayloadRequest
 from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceStub
 from intertie.base.interfaces import Clock
-from intertie.errors import IntertieError
+from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import Scope
 from intertie.model.task import CheckpointOrigin
@@ -34,7 +34,9 @@ _LOCATE_S = 30.0
 
 
 class Peers:
-    """The region's client of other regions. Methods raise IntertieError.
+    """The region's client of one federation and of its other regions.
+
+    Methods raise IntertieError.
 
     Args:
         channels: Channels with the region's identity.
@@ -64,6 +66,8 @@ class Peers:
     async def check_runs(self, runs: Sequence[pb.StoredRun]) -> Sequence[pb.StoredRunStatus]:
         """Ask the federation whether the data of some runs is still needed."""
         response = await self._call("CheckCheckpoints", pb.CheckCheckpointsRequest(runs=runs))
+        if len(response.statuses) != len(runs):
+            raise error(Reason.INVALID_FIELD, "The federation did not answer for each run.")
         return tuple(response.statuses)
 
     async def payload_regions(self, task: str) -> Sequence[str]:
@@ -180,3 +184,7 @@ class Peers:
             return await getattr(self._federation(), method)(request)
         except grpc.aio.AioRpcError as failure:
             raise error_from_rpc(failure) from failure
+
+
+PeersOf = Callable[[str], Peers]
+"""Returns the client for the federation of a project. Raises UNREACHABLE if there is none."""

@@ -27,6 +27,7 @@ from functools import partial
 from itertools import chain
 from weakref import WeakValueDictionary
 
+from intertie.model.partners import federation_of
 from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
@@ -162,7 +163,7 @@ class Puller:
         on_rate: Callable[[str, str, int], None] = lambda _project, _region, _rate: None,
     ) -> None:
         self._on_rate = on_rate
-        self._link_bytes = Counter[str]()
+        self._link_bytes = Counter[tuple[str, str]]()
         self._direct = direct
         self._space = space
         self.references = space.references
@@ -231,6 +232,7 @@ class Puller:
             is_copy=_is_copy(reference),
             older=older,
         )
+        link = (federation_of(lease.project), source.region)
 
         async def work(digests: Iterator[str]) -> None:
             for sha256 in digests:
@@ -242,7 +244,7 @@ class Puller:
                         async with _reporting_damage(source, sha256):
                             await self._receive(reference, source.read, blob)
                     if not is_shared:
-                        self._link_bytes[source.region] += blob.size
+                        self._link_bytes[link] += blob.size
                     blob.set_received(blob.size)
                     received.add(sha256)
                     progress.received.add(sha256)
@@ -253,7 +255,7 @@ class Puller:
         await work(tree for tree in trees if tree not in present)
         missing = (sha256 for sha256 in sizes if sha256 not in present and sha256 not in trees)
         started_ns = self.references.clock.now().boot_ns
-        link_bytes = self._link_bytes[source.region]
+        link_bytes = self._link_bytes[link]
         workers = [asyncio.create_task(work(missing)) for _ in range(MAX_TRANSFERS)]
         try:
             await asyncio.gather(*workers)
@@ -261,7 +263,7 @@ class Puller:
             await cancel_and_wait(*workers)
         # Concurrent pulls share the link, so the bytes of all count. Otherwise a project could make
         # it look slow by starting many.
-        link_bytes = self._link_bytes[source.region] - link_bytes
+        link_bytes = self._link_bytes[link] - link_bytes
         elapsed_s = (self.references.clock.now().boot_ns - started_ns) / NS_PER_S
         is_large = progress.total_bytes - progress.skipped_bytes >= MIN_MEASURED_BYTES
         has_large_blobs = progress.total_bytes >= len(sizes) * _MIN_MEASURED_BLOB_BYTES

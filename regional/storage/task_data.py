@@ -84,7 +84,7 @@ class TaskData:
     """The references of the region's own runs. Call `load` first.
 
     Attributes:
-        inherited: For a task whose copy here has the snapshot of another, the IDs of both.
+        inherited: For a task whose copy here has the snapshot of another, the full names of both.
         changed_tasks: The full names of tasks with newer snapshots. `DataReview` empties it.
     """
 
@@ -176,8 +176,8 @@ class TaskData:
     async def snapshots(self, task: str) -> list[Reference]:
         """Return the references to a task's snapshots, including the copies for other tasks."""
         found = await self.owned(task, SNAPSHOT)
-        for heir in [heir for heir, source in self.inherited.items() if source == id_of(task)]:
-            if copy := await self.references.get(project_of(task), f"{heir}/{SNAPSHOT}copy"):
+        for heir in [heir for heir, source in self.inherited.items() if source == task]:
+            if copy := await self.references.get(project_of(task), f"{id_of(heir)}/{SNAPSHOT}copy"):
                 found.append(copy)
         return found
 
@@ -198,10 +198,12 @@ class TaskData:
             # If this run fails, the next call begins with the runs after it.
             self._watched[watched] = self._watched.pop(watched)
             task, n, key = watched
+            if not self.references.may_collect(project_of(task)):
+                continue
             rank = self._commit_loop.runtime.view.get(RUN, key)
             if not isinstance(rank, RegionRank) or not rank.is_live:
                 await self.sync(task, n)
-                del self._watched[watched]
+                self._watched.pop(watched, None)
                 continue
             placement = (rank.token, rank.node, rank.placement.pinned)
             state = (_snapshots_of([rank]), rank.last_disk, placement, rank.imported)

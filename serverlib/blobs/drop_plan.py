@@ -3,6 +3,7 @@
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping
 
+from intertie.model.partners import tenant_of
 from serverlib.blobs.references import (
     MIN_BLOB_BYTES,
     Reference,
@@ -60,10 +61,14 @@ class DropPlan:
         self, projects: Iterable[str], storage_class: StorageClass, is_home: Callable[[str], bool]
     ) -> str:
         """Return the guest with the most data of a class, or else such a home project."""
+        projects = list(projects)
+        of_tenant = Counter[str]()
+        for project in projects:
+            of_tenant[tenant_of(project)] += self.used([storage_class], project)
 
-        def order(project: str) -> tuple[bool, bool, int, str]:
+        def order(project: str) -> tuple[bool, bool, int, int, str]:
             used = self.used([storage_class], project)
-            return used > 0, not is_home(project), used, project
+            return used > 0, not is_home(project), of_tenant[tenant_of(project)], used, project
 
         return max(projects, key=order)
 

@@ -142,7 +142,7 @@ class References:
     Attributes:
         usage: The referenced bytes by project and class. Callers only read it.
         on_dropped: Each is called with a reference that was dropped.
-        may_collect: Returns False while references may be missing, as during a restore.
+        may_collect: Returns False while references of a project may be missing, as in a restore.
     """
 
     def __init__(
@@ -154,7 +154,7 @@ class References:
         self.clock = clock
         self.usage = defaultdict[str, Counter[StorageClass]](Counter)
         self.on_dropped: list[Callable[[Reference], object]] = []
-        self.may_collect: Callable[[], bool] = lambda: True
+        self.may_collect: Callable[[str], bool] = lambda _: True
         self._locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
         self._has_garbage: set[str] = set()
         self._adopting = asyncio.Lock()
@@ -376,18 +376,22 @@ class References:
 
     # --- collecting ------------------------------------------------------------------------------
 
-    async def expire(self, review: Review) -> int:
+    async def expire(self, review: Review, is_included: Callable[[str], bool] = lambda _: True) -> int:
         """Have the due references reviewed, then drop the expired ones and return their number.
 
         References stay if their review raises IntertieError, for example during an outage.
+        `is_included` selects projects. The default selects all.
         """
         now_ms, count = self.clock.now().utc_ms, 0
 
         def is_expired(row: Reference) -> bool:
             return row.expires_ms <= now_ms and row.key not in self._in_use
 
-        for storage_class in StorageClass if self.may_collect() else ():
-            async for page in self.of_class(storage_class, now_ms):
+        for storage_class in StorageClass:
+            async for due in self.of_class(storage_class, now_ms):
+                page = [r for r in due if is_included(r.project) and self.may_collect(r.project)]
+                if not page:
+                    continue
                 try:
                     await review(page)
                 except IntertieError as exc:
@@ -403,9 +407,18 @@ class References:
         """Delete the blobs without a reference, of one project or all. Return their number."""
         count = 0
         for each in [each for each in self._has_garbage if project in ("", each)]:
-            while self.may_collect() and (deleted := await self._collect_batch(each)):
+            while self.may_collect(each) and (deleted := await self._collect_batch(each)):
                 count += deleted
         return count
+
+    async def delete_project(self, project: str) -> None:
+        """Delete all references and blobs of a project that nothing writes to any more."""
+        for reference in await self.below(project, ""):
+            await self.drop(reference)
+        while await self._collect_batch(project):
+            pass
+        await self.commit([Delete(USAGE, project)])
+        self.usage.pop(project, None)
 
     async def _collect_batch(self, project: str) -> int:
         async def delete() -> int:

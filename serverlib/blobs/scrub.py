@@ -135,10 +135,11 @@ class Scrubber:
         references, found_before = self._references, self.found
         saved_ms = references.clock.now().utc_ms
         is_resting = 0 <= saved_ms - self._state.ended_ms < self._interval_ms
-        if is_resting or not self._bytes_per_s or not references.may_collect():
+        if is_resting or not self._bytes_per_s:
             return 0
         async for row in references.store.scan(SHARD, BLOB, after=self._state.after):
-            await self._check(row.key)
+            if references.may_collect(row.key.partition("/")[0]):
+                await self._check(row.key)
             self._state = changed(self._state, after=row.key)
             if (now_ms := references.clock.now().utc_ms) >= saved_ms + SAVE_MS:
                 await self._save(self._state)

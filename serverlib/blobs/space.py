@@ -22,6 +22,7 @@ from collections.abc import (
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 
+from intertie.model.partners import tenant_of
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.units import format_size
@@ -204,7 +205,7 @@ class StoreSpace:
         self, lease: Reference, write: _Write, older: FindOlderSnapshot | None = None
     ) -> None:
         # Those that share a limit take turns, or the ranks of a gang would all pass its check.
-        async with self._reserving["" if write.is_copy else write.project]:
+        async with self._reserving["" if write.is_copy else tenant_of(write.project)]:
             replaced = self._reservations.pop(lease.key, None)
             try:
                 await self._make_space(write, older)
@@ -226,7 +227,8 @@ class StoreSpace:
             if not await self._is_free(write):
                 await self._free(write, None)
         except IntertieError:
-            older = await find_older() if find_older and self.references.may_collect() else None
+            may_drop = self.references.may_collect(write.project)
+            older = await find_older() if find_older and may_drop else None
             if older is None or not await self._would_help(write, older):
                 raise
             await self._free(write, older)
@@ -257,12 +259,15 @@ class StoreSpace:
                 self._claimed_bytes = 0
 
     async def _check_limits(self, write: _Write, plan: DropPlan) -> None:
-        project, size = write.project, write.size
+        project = tenant_of(write.project)
+        size = write.size
         capacity, _ = await self.measure()
-        kept = plan.used(set(StorageClass).difference(_DROP_ORDER), project)
-        kept += sum(each.left_bytes for each in self._active() if each.project == project)
+        classes = set(StorageClass).difference(_DROP_ORDER)
         if write.is_copy:
-            kept += plan.used([StorageClass.COPY], project)
+            classes.add(StorageClass.COPY)
+        names = [name for name in self.references.usage if tenant_of(name) == project]
+        kept = sum(plan.used(classes, name) for name in names)
+        kept += sum(r.left_bytes for r in self._active() if tenant_of(r.project) == project)
         limit = int(capacity * PROJECT_SHARE)
         if size > max(limit, SMALL_BYTES):
             raise _full(size, f"one project may use only {format_size(limit)}", _STORE_LESS)
@@ -310,7 +315,7 @@ class StoreSpace:
 
     def _projects_that_give(self, write: _Write, storage_class: StorageClass) -> set[str]:
         """Return the projects whose data of a class may be dropped for a write."""
-        projects = set(self.references.usage)
+        projects = set(filter(self.references.may_collect, self.references.usage))
         if storage_class in _EXPENDABLE:
             return projects
         if write.is_copy:
@@ -356,8 +361,6 @@ class StoreSpace:
     async def _candidates(
         self, write: _Write, storage_class: StorageClass
     ) -> AsyncGenerator[Reference, None]:
-        if not self.references.may_collect():
-            return
         projects = self._projects_that_give(write, storage_class)
         async for page in self.references.of_class(storage_class):
             page = [each for each in page if each.project in projects]
@@ -380,7 +383,7 @@ class StoreSpace:
             await self.references.collect(first.project)
         has_dropped = older is not None
         for each in victims:
-            if self.references.may_collect() and await self._drop_one(each):
+            if self.references.may_collect(each.project) and await self._drop_one(each):
                 _log.info("dropped for space", project=each.project, what=each.path)
                 await self.references.collect(each.project)
                 has_dropped = True

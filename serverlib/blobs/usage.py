@@ -1,7 +1,7 @@
 """Report the stored bytes of projects and tasks."""
 
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
 from intertie.base.interfaces import Now
 from intertie.model.arrays import MEMBER_DIGITS, array_id_of
@@ -17,10 +17,10 @@ from serverlib.telemetry.registry import Sample
 MAX_OWNERS = 100
 
 
-async def storage_report(references: References, name: str) -> StorageReport:
-    """Report on the project, task or array with a full name, or for "" on all projects."""
+async def storage_report(references: References, name: str, is_visible: Callable[[str], bool] = lambda _: True) -> StorageReport:
+    """Report on the project, task or array with a full name, or for "" on all visible projects."""
     task = name.partition("/tasks/")[2]
-    projects = [project_of(name)] if name else sorted(references.usage)
+    projects = [project_of(name)] if name else sorted(filter(is_visible, references.usage))
     owned = defaultdict[tuple[str, str], list[Reference]](list)
     for project in projects:
         for reference in await references.below(project, task[:-MEMBER_DIGITS]):

@@ -15,6 +15,7 @@ from typing import Any
 
 import grpc.aio
 
+from intertie.model.partners import tenant_of
 from intertie.api.federation.v1.debug_service_pb2 import (
     DebugRequest,
     DebugResponse,
@@ -113,6 +114,7 @@ class Tunnels:
         A project may have only as many streams as remain free, so each leaves some for the next
         (dynamic thresholds: Choudhury and Hahne, IEEE/ACM Transactions on Networking, 1998).
         """
+        project = tenant_of(project)
         streams = self._streams[peer]
         if streams[project] >= MAX_PEER_STREAMS - streams.total():
             raise error(

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from intertie.model.partners import tenant_of
 from intertie.errors import Reason, error
 
 
@@ -25,6 +26,7 @@ class FairLimit:
     @contextmanager
     def slot(self, project: str) -> Iterator[None]:
         """Hold a slot during the block. Raises RATE_LIMITED."""
+        project = tenant_of(project)
         if self._held[project] >= self._free:
             message = f"Project {project} already has {self._held[project]} {self._what}."
             raise error(Reason.RATE_LIMITED, message, remedy="Close some.", retry_after_ms=1_000)

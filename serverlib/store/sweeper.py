@@ -48,18 +48,22 @@ class Sweeper:
         await cancel_and_wait(self._task)
         self._task = None
 
+    async def sweep_once(self) -> None:
+        """Sweep now, and log the outcome."""
+        try:
+            deleted = await self._sweep()
+        except (FencedError, StoreUnavailableError, IntertieError) as exc:
+            _log.warning("sweep failed; will retry", sweep=self._name, error=str(exc))
+        except Exception:  # noqa: BLE001 - one tenant's data must not end the job for all
+            _log.exception("sweep failed; will retry", sweep=self._name)
+        else:
+            if deleted:
+                _log.info("swept", sweep=self._name, count=deleted)
+
     async def _run(self, is_allowed: Callable[[], bool]) -> None:
         while True:
             if not is_allowed():
                 await asyncio.sleep(POLL_S)
                 continue
-            try:
-                deleted = await self._sweep()
-            except (FencedError, StoreUnavailableError, IntertieError) as exc:
-                _log.warning("sweep failed; will retry", sweep=self._name, error=str(exc))
-            except Exception:  # noqa: BLE001 - one tenant's data must not end the job for all
-                _log.exception("sweep failed; will retry", sweep=self._name)
-            else:
-                if deleted:
-                    _log.info("swept", sweep=self._name, count=deleted)
+            await self.sweep_once()
             await asyncio.sleep(self._interval_s)

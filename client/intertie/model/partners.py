@@ -71,6 +71,15 @@ def federation_of_task(task: str) -> str:
     return federation_of(project_of(task))
 
 
+def tenant_of(project: str) -> str:
+    """Return the name under which a project counts against limits: itself, or `*.PARTNER`.
+
+    A partner can invent any number of projects, so all of them together get one project's share.
+    """
+    federation = federation_of(project)
+    return f"*.{federation}" if federation else project
+
+
 def qualified_project(project: str, federation: str) -> str:
     """Return the name that a project of a federation has inside a region."""
     return f"{project}.{federation}" if federation else project

@@ -22,7 +22,7 @@ from regional.adapters.copies.proofs import CopyProofs
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.secrets import CiphertextFiles, fetch_ciphertext
 from regional.storage.blob_source import BlobSource
-from regional.storage.peers import Peers
+from regional.storage.peers import PeersOf
 from regional.storage.pull import Puller, TransferProgress
 from serverlib.blobs.client_uploads import ClientUploads
 from serverlib.blobs.progress import progress_of
@@ -37,7 +37,7 @@ class PayloadHandover:
     uploads: ClientUploads
     source: BlobSource
     puller: Puller
-    peers: Peers
+    peers: PeersOf
     proofs: CopyProofs
     keep_ms: int
 
@@ -68,7 +68,7 @@ class PayloadHandover:
 
     async def _ciphertext(self, project: str, request: CopyRequest) -> bytes:
         source, version = request.source.region, request.secret
-        gateways = self.peers.gateways
+        gateways = self.peers(project).gateways
         data = await asyncio.to_thread(self.ciphertexts.get, project, version)
         if data or request.proof_only:  # The source's bytes cannot be verified, so ours stay.
             return data
@@ -81,7 +81,8 @@ class PayloadHandover:
         if request.proof_only:
             return data
         if data is None:
-            data = await self.peers.payload(request.source.region, request.task, PAYLOAD_COPY)
+            peers = self.peers(project)
+            data = await peers.payload(request.source.region, request.task, PAYLOAD_COPY)
             await self.uploads.admit(project, len(data))
         if sha256(data).hexdigest() != request.payload:
             raise error(Reason.DIGEST_MISMATCH, "The payload has another digest.")
@@ -93,7 +94,8 @@ class PayloadHandover:
     ) -> bool:
         """Pull a file or tree, and return whether the source has it."""
         task = request.task
-        stub, metadata = await self.peers.payload_files(request.source.region, task, PAYLOAD_COPY)
+        peers = self.peers(project_of(task))
+        stub, metadata = await peers.payload_files(request.source.region, task, PAYLOAD_COPY)
         try:
             stats = await stub.StatBlobs(StatBlobsRequest(sha256=[name]), metadata=metadata)
         except grpc.aio.AioRpcError as failure:

@@ -40,7 +40,7 @@ from regional.adapters.copies.rows import (
 )
 from regional.adapters.egress import RegionEgress
 from regional.storage.older_snapshots import OlderSnapshots
-from regional.storage.peers import Peers
+from regional.storage.peers import PeersOf
 from regional.storage.pull import Puller, PullSource, TransferProgress
 from regional.storage.task_data import (
     LAST_DISK,
@@ -85,7 +85,7 @@ class CopyReceiver:
         self,
         data: TaskData,
         puller: Puller,
-        peers: Peers,
+        peers: PeersOf,
         egress: RegionEgress,
         proofs: CopyProofs,
         payloads: PayloadHandover,
@@ -150,7 +150,7 @@ class CopyReceiver:
             if _payload_or_secret(request):
                 if not request.proof_only:
                     constraints = constraints_of_copy(request)
-                    self._egress.check_arrival(constraints, request.source_jurisdiction)
+                    self._egress.check_arrival(request.task, constraints, request.source_jurisdiction)
                 return changed(done, proof=await self._payloads.prove(request, progress))
             if request.proof_only and request.is_last_disk:
                 await self._check_not_expired(request)
@@ -187,9 +187,9 @@ class CopyReceiver:
 
     def _index(self, reference: Reference, copy: StoredCopy | None) -> None:
         if reference.name == copy_name(0):
-            self._data.inherited.pop(reference.owner, None)
+            self._data.inherited.pop(task_of(reference), None)
             if copy is not None and copy.source_task != task_of(reference):
-                self._data.inherited[reference.owner] = id_of(copy.source_task)
+                self._data.inherited[task_of(reference)] = copy.source_task
 
     async def _release(self, request: ReleaseCopy) -> None:
         reference = self._reference(request)
@@ -224,7 +224,7 @@ class CopyReceiver:
             residency=request.residency,
             data_classes=request.data_classes,
         )
-        self._egress.check_arrival(constraints_of_copy(copy), request.source_jurisdiction)
+        self._egress.check_arrival(request.task, constraints_of_copy(copy), request.source_jurisdiction)
         if request.run:
             await self._copy_results(request, reference, copy)
             return done
@@ -273,7 +273,7 @@ class CopyReceiver:
         self, request: CopyRequest, reference: Reference, copy: StoredCopy
     ) -> None:
         target = Target(request.source.region, Scope.TASK, request.source.task, request.consumer)
-        report = await self._peers.gateways.report(target, request.run)
+        report = await self._peers(reference.project).gateways.report(target, request.run)
         trees, sizes = stored_roots(copied_files(report, request))
         data, lease = msgspec.json.encode(report), self._references.pull_lease(reference)
         digest = await self._references.blobs.of(reference.project).put(
@@ -286,15 +286,15 @@ class CopyReceiver:
         )
 
     def _source(self, request: CopyRequest) -> PullSource:
-        writer = id_of(request.source.task)
-        heirs = [heir for heir, source in self._data.inherited.items() if source == writer]
-        source = self._peers.source(
+        writer = request.source.task
+        heirs = [id_of(heir) for heir, source in self._data.inherited.items() if source == writer]
+        source = self._peers(project_of(request.task)).source(
             request.source,
             request.consumer,
             constraints_of_copy(request),
             results=bool(request.run),
         )
-        return replace(source, tasks=(writer, id_of(request.task), *heirs[:1]))
+        return replace(source, tasks=(id_of(writer), id_of(request.task), *heirs[:1]))
 
 
 def _name_of(request: CopyRequest | ReleaseCopy) -> str:

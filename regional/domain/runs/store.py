@@ -7,6 +7,7 @@ its last rank ends. Closed runs exist only in the database.
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
+from intertie.model.partners import tenant_of
 from intertie.base.values import changed
 from intertie.billing.metering.grant import SignedGrant
 from intertie.billing.metering.records import Body
@@ -48,7 +49,7 @@ class RunStore:
 
     def storage_refusal(self, project: str) -> str:
         """Return why a project gets no new runs, or "" if it is below its limit on stored bytes."""
-        return self.storage_refusals.get(project, "")
+        return self.storage_refusals.get(tenant_of(project), "")
 
     def get(self, key: str) -> RegionRank | None:
         """Return the rank with this key."""

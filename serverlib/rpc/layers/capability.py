@@ -11,6 +11,8 @@ from typing import cast
 
 import msgspec
 
+from intertie.model.partners import federation_of
+from intertie.model.names import project_of
 from intertie.base.interfaces import Clock
 from intertie.billing.metering.dsse import StatementKey, StatementSigner, open_envelope
 from intertie.errors import IntertieError, Reason, error
@@ -76,6 +78,8 @@ class CapabilityLayer:
             raise denied(f"The capability was not issued to {call.peer}.")
         if granted.region != self._region:
             raise denied(f"The capability is for region {granted.region}, not {self._region}.")
+        if not (project := project_of(granted.resource)) or federation_of(project):
+            raise denied("A gateway serves only the projects of the region's own federation.")
         if granted.scope not in self._scopes.get(call.method, ()):
             raise denied(f"A capability of scope {granted.scope} does not permit {call.method}.")
         for field in ("name", "parent"):
@@ -85,7 +89,6 @@ class CapabilityLayer:
         if granted.run is not None:
             if call.method not in RUN_GATEWAY_METHODS:
                 raise denied_to_run(f"call {call.method}")
-            project = granted.project
             set_caller(replace(call.peer, role=Role.PROJECT, project=project, run=granted.run))
         _current.set(granted)
         self._check_expiry(granted)
