@@ -26,7 +26,7 @@ from intertie.model.shards import METERING_LOG_SHARD, REGION_ENROLLMENT_SHARD
 from intertie.rules.scheduling.rehearsal import Change
 from intertie.transport.renewal import Renewal, self_renewal
 from intertie.transport.versions import software
-from regional.adapters.assignments import AssignmentVerifier
+from regional.adapters.assignments import AssignmentVerifier, PayloadLoader
 from regional.adapters.audit import audited_ban_handler, head_exchanger
 from regional.adapters.bans import FederationBans
 from regional.adapters.beacon.monitor import NetworkMonitor
@@ -36,7 +36,7 @@ from regional.adapters.enrollment import open_authority, was_removed_after
 from regional.adapters.federation_client import ClientDeps, FederationClient
 from regional.adapters.grid import GridFeed
 from regional.adapters.health import health_audit_entry
-from regional.adapters.hello import region_hello
+from regional.adapters.hello import partner_hello, region_hello
 from regional.adapters.keys import Keys
 from regional.adapters.metrics import RegionMetrics
 from regional.adapters.planned_stop import extend_home_leases
@@ -64,6 +64,7 @@ from regional.domain.events import GridChanged, NodeEnrolled, SchedulerChanged
 from regional.domain.rows import REQUESTS, SHARD
 from regional.membership import Membership, Memberships, MembershipSettings
 from regional.metering.membership_log import LogDeps
+from regional.partners.manager import PartnerHooks, PartnerManager
 from regional.server.agent.barriers import GangBarriers
 from regional.server.agent.session_service import AgentSessionServicer
 from regional.server.agent.sessions import AgentSessions
@@ -159,6 +160,7 @@ class Application(BaseApplication):
         )
         self._grid = GridFeed(config.grid, self._clock, self._on_grid_change)
         self._memberships: Memberships | None = None
+        self._partners: PartnerManager | None = None
         self._providers: dict[str, ProviderRunner] = {}
         self.nodes = AgentSessions(
             self._clock,
@@ -200,6 +202,8 @@ class Application(BaseApplication):
         self.nodes.close_all(error(Reason.SHUTTING_DOWN, "The scheduler is stopping."))
         if self._server is not None:
             await self._server.stop(STOP_GRACE_S)
+        if self._partners is not None:
+            await self._partners.stop()
         memberships = tuple(self._memberships or ())
         for part in (
             *memberships,
@@ -271,11 +275,13 @@ class Application(BaseApplication):
         self._imports = data.checkpoints
         self._trail = auditing.trail
         self.metrics.on_scrape(partial(self._exporter.samples, commit_loop))
-        self._serve(commit_loop, store, auditing, data)
-        assert self._server is not None, "server is not created"
         self._access = TaskAccess(
             config, commit_loop, self.nodes, self.memberships, data, auditing.trail, self._clock
         )
+        partners = self._partners = self._make_partners(log_deps, data, self._access)
+        await partners.load()
+        self._serve(commit_loop, store, auditing, data, partners)
+        assert self._server is not None, "server is not created"
         self._access.add_to(self._server)
         await data.add_node_services_to(self._server, self._access.staged_ranks)
         self.port = self._server.listen(config.listen)
@@ -296,13 +302,29 @@ class Application(BaseApplication):
         await self._start_gateway(identity, auditing.trail, data)
         self._services.start(commit_loop, identity)
         await self._network.start(self._own_clients)
-        client_deps = partial(self._client_deps, commit_loop, data, self._access, auditing.trail)
-        own.start(client_deps(own), self._server.is_clock_trusted)
+        self._start_membership(commit_loop, data, self._access, own)
+        partners.start()
         self._start_sweepers(commit_loop, data, auditing)
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(config.metrics_port, config.metrics_host)
         self.metrics.gauge(BUILD, software(), "regional").set(1)
         _log.info("serving", address=self.address, metrics_port=self.metrics_port)
+
+    def _make_partners(self, deps: LogDeps, data: DataPlane, access: TaskAccess) -> PartnerManager:
+        async def delete_data(partner: str) -> None:
+            await access.deleter.delete_partner(partner)
+            await data.losses_of(partner).erase()
+            await data.observer.delete_partner(partner)
+
+        hooks = PartnerHooks(
+            start=partial(self._start_membership, deps.commit_loop, data, access),
+            is_clock_trusted=self._is_clock_trusted,
+            on_added=self._backups.request,
+            with_data=data.federations_with_data,
+            stored_bytes=data.stored_bytes,
+            delete_data=delete_data,
+        )
+        return PartnerManager(deps, self.memberships, hooks)
 
     def _start_sweepers(self, commit_loop: CommitLoop, data: DataPlane, auditing: Auditing) -> None:
         assert self._server is not None, "server is not created"
@@ -363,7 +385,12 @@ class Application(BaseApplication):
         return core
 
     def _serve(
-        self, commit_loop: CommitLoop, store: Store, auditing: Auditing, data: DataPlane
+        self,
+        commit_loop: CommitLoop,
+        store: Store,
+        auditing: Auditing,
+        data: DataPlane,
+        partners: PartnerManager,
     ) -> None:
         config = self.config
         own = self.memberships.own
@@ -401,6 +428,7 @@ class Application(BaseApplication):
             config.timing.kill,
             config.lending(),
             self._add_changes(self._server, commit_loop),
+            partners,
         )
         add_services(self._server, agents, BlobServicer(data.node_blobs.authorize), pool)
         auditing.add_to(self._server, Tokens(keys.tokens), "regional", config.region)
@@ -510,21 +538,20 @@ class Application(BaseApplication):
             site = make_site(config.region, config.state_dir)
             self._console = ConsoleServer(config.console, site, sessions, server, self._clock)
 
-    def _client_deps(
-        self,
-        commit_loop: CommitLoop,
-        data: DataPlane,
-        access: TaskAccess,
-        trail: AuditTrail,
-        membership: Membership,
-    ) -> ClientDeps:
+    def _start_membership(
+        self, commit_loop: CommitLoop, data: DataPlane, access: TaskAccess, membership: Membership
+    ) -> None:
         config = self.config
         gateway = self._gateway
         keys = membership.keys
         grant_keys = membership.federation_keys.grant_keys
         assert gateway is not None, "gateway is not created"
+        assert self._trail is not None, "audit trail is not created"
+        dial_backs = access.dial_backs(membership)
 
         def hello() -> RegionHello:
+            if membership.federation:
+                return partner_hello(config, self.incarnation, membership, commit_loop)
             beacon, advertised = self._network.address, gateway.advertised
             advertised = advertised and self._services.advertise(advertised)
             return region_hello(config, self.incarnation, keys, beacon, advertised, commit_loop)
@@ -533,28 +560,32 @@ class Application(BaseApplication):
             gateway.trust_regions(pem)
             data.direct.server.regions_trust_pem = pem if gateway.advertised else ""
 
-        return ClientDeps(
+        deps = ClientDeps(
             core=commit_loop,
             store=commit_loop.store,
             reader=data.reader,
-            payloads=data.loader,
+            payloads=PayloadLoader(membership.region, data.payloads, membership.peers),
             assignments=AssignmentVerifier(membership.region, grant_keys, membership.federation),
             federation=membership.federation,
             hello=hello,
             channels=membership.channels,
             clock=self._clock,
             rng=self._rng,
-            on_dial_back=access.dial_backs.dial,
+            on_dial_back=dial_backs.dial,
             delete=access.deleter.delete,
             on_beacons=self._network.set_beacons,
-            on_bans=audited_ban_handler(self._federation_bans, trail, self._clock),
+            on_bans=audited_ban_handler(self._federation_bans, self._trail, self._clock),
             on_regions_trust=trust_regions,
             on_routes=self._services.set_routes,
             copy=data.copies.serve,
             exchange_keys=membership.federation_keys.exchange,
         )
+        membership.start(deps, dial_backs, self._is_clock_trusted)
 
     # --- callbacks -------------------------------------------------------------------------------
+
+    def _is_clock_trusted(self) -> bool:
+        return self._server is not None and self._server.is_clock_trusted()
 
     def _own_clients(self) -> Sequence[FederationClient]:
         return self._memberships.own.clients if self._memberships else ()

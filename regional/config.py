@@ -168,6 +168,16 @@ class FederationSection(Section):
             return self.endpoints
         return ("ipv4:" + ",".join(self.endpoints),)
 
+    @property
+    def statement_keys(self) -> tuple[StatementKey, ...]:
+        """The public keys that verify grants."""
+        return tuple(StatementKey(_decode_key(text)) for text in self.grant_keys)
+
+    @property
+    def witness_keys(self) -> tuple[NoteKey, ...]:
+        """The public keys of the witnesses."""
+        return tuple(NoteKey.parse(text) for text in self.witnesses)
+
 
 class PlacementSection(Section):
     """How the scheduler chooses nodes and devices (docs/tasks/scheduling.md)."""
@@ -759,12 +769,12 @@ class Config(ServiceSettings):
     @property
     def statement_keys(self) -> tuple[StatementKey, ...]:
         """The public keys that verify grants."""
-        return tuple(StatementKey(_decode_key(text)) for text in self.federation.grant_keys)
+        return self.federation.statement_keys
 
     @property
     def witness_keys(self) -> tuple[NoteKey, ...]:
         """The public keys of the witnesses."""
-        return tuple(NoteKey.parse(text) for text in self.federation.witnesses)
+        return self.federation.witness_keys
 
     @model_validator(mode="after")
     def _check_providers(self) -> Self:

@@ -4,15 +4,12 @@ from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
-from intertie.model.partners import OWN_FEDERATION, federation_of, federation_of_task, qualified_project, tenant_of
-from regional.adapters.federation_sweeper import FederationSweeper
-from regional.domain.rows import federation_key
-from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStatus
 from intertie.api.agent.v1.input_service_pb2_grpc import add_InputServiceServicer_to_server
 from intertie.api.agent.v1.log_service_pb2_grpc import add_LogServiceServicer_to_server
 from intertie.api.agent.v1.site_cache_service_pb2_grpc import add_SiteCacheServiceServicer_to_server
 from intertie.api.federation.v1.blob_service_pb2 import BatchedBlob
 from intertie.api.federation.v1.blob_service_pb2_grpc import add_BlobServiceServicer_to_server
+from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStatus
 from intertie.api.federation.v1.task_service_pb2_grpc import add_TaskServiceServicer_to_server
 from intertie.api.regional.v1.payload_service_pb2_grpc import add_PayloadServiceServicer_to_server
 from intertie.base.interfaces import Clock
@@ -22,14 +19,20 @@ from intertie.identity.spiffe import Role
 from intertie.model.federation_session import ReadBytes
 from intertie.model.inputs import uploaded_digests
 from intertie.model.names import project_of
+from intertie.model.partners import (
+    OWN_FEDERATION,
+    federation_of,
+    federation_of_task,
+    tenant_of,
+)
 from intertie.model.units import format_size
-from regional.adapters.assignments import PayloadLoader
 from regional.adapters.checkpoint_import import CheckpointImport
 from regional.adapters.copies.payloads import PayloadHandover
 from regional.adapters.copies.proofs import CopyProofs
 from regional.adapters.copies.receiver import CopyReceiver
 from regional.adapters.data_review import DataReview
 from regional.adapters.egress import RegionEgress
+from regional.adapters.federation_sweeper import FederationSweeper
 from regional.adapters.loss_reports import LossReports
 from regional.adapters.overview import PoolObserver
 from regional.adapters.payloads import PayloadStore
@@ -39,7 +42,7 @@ from regional.adapters.secrets import CiphertextFiles
 from regional.config import Config
 from regional.domain.core import RegionCore
 from regional.domain.events import ImportMeasured, StorageChanged
-from regional.domain.rows import LEADER, RESTORED, RUN, SHARD, SINGLETON_KEY
+from regional.domain.rows import LEADER, RESTORED, RUN, SHARD, federation_key
 from regional.domain.runs.store import staged_ranks
 from regional.domain.session import Leader
 from regional.logs.store import RunLogs
@@ -55,6 +58,7 @@ from regional.server.site_cache import SiteCacheServicer
 from regional.server.task_inputs import InputServicer
 from regional.storage.blob_source import BlobSource
 from regional.storage.older_snapshots import OlderSnapshots
+from regional.storage.peers import Peers
 from regional.storage.pull import Puller
 from regional.storage.task_data import TaskData
 from serverlib.blobs.client_uploads import UPLOADS, ClientUploads
@@ -118,7 +122,13 @@ class DataPlane:
         self._puller = Puller(self.space, direct, self._report_rate)
         self.uploads = ClientUploads(self.space, partial(check_upload, config))
         self.payloads = PayloadStore(config, self.uploads, clock, self._claimed_payloads)
-        self.source = BlobSource(self._puller, lambda project: memberships.of(project).stubs.blobs(), self._peers, keep_ms, on_transfer)
+        self.source = BlobSource(
+            self._puller,
+            lambda project: memberships.of(project).stubs.blobs(),
+            self._peers,
+            keep_ms,
+            on_transfer,
+        )
         self.checkpoints = CheckpointImport(commit_loop, self.tasks, self._puller, self._peers)
         self.node_blobs = NodeBlobs(
             config.region,
@@ -166,10 +176,14 @@ class DataPlane:
         usage = self.references.usage.items()
         return sum(used.total() for project, used in usage if federation_of(project) == federation)
 
+    def federations_with_data(self) -> set[str]:
+        """Return the federations whose data the region stores."""
+        return {federation_of(name) for name, used in self.references.usage.items() if used}
+
     def _federations(self) -> set[str]:
         """Return those with a membership or with data. A restore can leave only the data."""
-        with_data = map(federation_of, self.references.usage)
-        return {membership.federation for membership in self._memberships}.union(with_data)
+        members = {membership.federation for membership in self._memberships}
+        return members | self.federations_with_data()
 
     def _report_rate(self, project: str, source: str, bytes_per_s: int) -> None:
         event = ImportMeasured(project=project, source=source, bytes_per_s=bytes_per_s)
@@ -248,7 +262,9 @@ class DataPlane:
         add_PayloadServiceServicer_to_server(payloads, gateway)
         blobs = BlobServicer(payloads.authorize, payloads.check_residency)
         add_BlobServiceServicer_to_server(blobs, gateway)
-        results = ResultServicer(self.reader.stream, self._memberships.own.peers.locate_runs, self._sign)
+        results = ResultServicer(
+            self.reader.stream, self._memberships.own.peers.locate_runs, self._sign
+        )
         add_TaskServiceServicer_to_server(results, gateway)
 
     async def _sign(self, request: ReadBytes, batch: Sequence[str]) -> dict[str, BatchedBlob]:

@@ -26,6 +26,7 @@ from regional.metering.membership_log import LogDeps, MembershipLog
 from regional.metering.store import LogStore
 from regional.metering.witness import WitnessClient
 from regional.storage.peers import Peers
+from serverlib.rpc.tunnels import DialBacks
 from serverlib.store.sweeper import Sweeper
 
 
@@ -109,6 +110,7 @@ class Membership:
             )
         self.log = MembershipLog(deps, store, keys.log, witness, self._connect)
         self.clients: list[FederationClient] = []
+        self._dial_backs: DialBacks | None = None
         self._key_exchange = Sweeper("signing keys", self._exchange_keys, EXCHANGE_INTERVAL_S)
 
     @classmethod
@@ -137,8 +139,21 @@ class Membership:
         """Whether the region has a session with the federation now."""
         return any(client.number for client in self.clients)
 
-    def start(self, deps: ClientDeps, is_clock_trusted: Callable[[], bool]) -> None:
-        """Connect and publish the log in the background."""
+    @property
+    def session_problem(self) -> str:
+        """Why the region has no session with the federation, or empty if it has one."""
+        if self.is_connected:
+            return ""
+        cause = next((client.last_error for client in self.clients), "")
+        return (
+            f"The region has no session with {self.federation or 'its federation'}. {cause}".strip()
+        )
+
+    def start(
+        self, deps: ClientDeps, dial_backs: DialBacks, is_clock_trusted: Callable[[], bool]
+    ) -> None:
+        """Connect and publish the log in the background. `stop` also stops `dial_backs`."""
+        self._dial_backs = dial_backs
         self.clients = [
             FederationClient(target, self._server_name, deps, hello_timeout_s=self._hello_timeout_s)
             for target in self._targets
@@ -154,8 +169,9 @@ class Membership:
         # The replay of the log can still end below, and would then start the clients again.
         clients = self.clients
         self.clients = []
-        for part in (*clients, self._key_exchange, self.log):
-            await part.stop()
+        for part in (*clients, self._dial_backs, self._key_exchange, self.log):
+            if part is not None:
+                await part.stop()
 
     async def close(self) -> None:
         """Close the channels. Calls that still use them fail."""

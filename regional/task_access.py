@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 
-from regional.membership import Membership
 from intertie.api.federation.v1.debug_service_pb2_grpc import add_DebugServiceServicer_to_server
 from intertie.api.federation.v1.secret_service_pb2_grpc import add_SecretServiceServicer_to_server
 from intertie.base.codec import decoder
@@ -17,7 +16,7 @@ from regional.data_plane import DataPlane
 from regional.domain.rows import DONE, LENDING, RUN, SHARD, SINGLETON_KEY
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
-from regional.membership import Memberships
+from regional.membership import Membership, Memberships
 from regional.server.agent.sessions import AgentSessions
 from regional.server.debug import DebugServicer
 from regional.server.links.forwarder import LinkForwarder

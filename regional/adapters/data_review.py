@@ -14,14 +14,12 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 
-from intertie.model.partners import OWN_FEDERATION, federation_of, federation_of_task
-from intertie.base.timeouts import scaled
-from intertie.errors import Reason, error
-from intertie.base.interfaces import NS_PER_MS
 from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStatus
-from intertie.base.interfaces import StoreUnavailableError
+from intertie.base.interfaces import NS_PER_MS, StoreUnavailableError
+from intertie.base.timeouts import scaled
 from intertie.base.values import changed
-from intertie.errors import IntertieError
+from intertie.errors import IntertieError, Reason, error
+from intertie.model.partners import OWN_FEDERATION, federation_of, federation_of_task
 from regional.adapters.copies.rows import copy_name, copy_of
 from regional.storage.task_data import (
     IMPORT,
@@ -164,8 +162,12 @@ class DataReview:
         copies = [each for each in copies if each.name == copy_name(0) and each.run]
         of_runs = [each for each in disks if each.name.startswith(OF_RUN)]
         try:
-            copy_statuses = zip(copies, await self._statuses(copies, self._ask_briefly), strict=True)
-            disk_statuses = zip(of_runs, await self._statuses(of_runs, self._ask_briefly), strict=True)
+            copy_statuses = zip(
+                copies, await self._statuses(copies, self._ask_briefly), strict=True
+            )
+            disk_statuses = zip(
+                of_runs, await self._statuses(of_runs, self._ask_briefly), strict=True
+            )
         except IntertieError:
             if federation_of(references[0].project):
                 return list(references)

@@ -7,20 +7,17 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 
-from intertie.model.partners import federation_of_task
 from intertie.base.codec import decoder
-from regional.domain.rows import SHARD
-from serverlib.blobs.references import BATCH
-from intertie.model.partners import federation_of
 from intertie.model.agent_session import PurgeCache
 from intertie.model.dependencies import input_tasks
 from intertie.model.federation_session import DeleteData
 from intertie.model.inputs import uploaded_digests
+from intertie.model.partners import federation_of, federation_of_task
 from regional.adapters.copies.receiver import CopyReceiver
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.secrets import CiphertextFiles
 from regional.domain.events import PurgeRuns
-from regional.domain.rows import DONE, PREPARED
+from regional.domain.rows import DONE, PREPARED, SHARD
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
 from regional.logs.store import RunLogs
@@ -30,6 +27,7 @@ from regional.storage.task_data import (
     TaskData,
     stored_ranks,
 )
+from serverlib.blobs.references import BATCH
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.open import scrub
 

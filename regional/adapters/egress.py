@@ -7,12 +7,12 @@ data of a restricted run is not sent.
 from collections.abc import Sequence
 from hashlib import sha256
 
-from intertie.model.partners import OWN_FEDERATION, federation_of_task
 from intertie.base.interfaces import Clock
 from intertie.errors import Reason, error, invalid
 from intertie.model.federation_session import PolicyUpdate, ReadBytes
 from intertie.model.gateway import DIRECT
 from intertie.model.inputs import digest_of, items_of
+from intertie.model.partners import OWN_FEDERATION, federation_of_task
 from intertie.model.spec import Residency, RunSpec, TaskSpec
 from intertie.rules.residency import (
     EMPTY_POLICY,
@@ -55,7 +55,9 @@ class RegionEgress:
     def check_reader(self, run: RegionRank, reader: str, relay: str | None) -> None:
         """Like `check`, given the jurisdictions. `relay` is None for a reader at the gateway."""
         stops = [*([] if relay is None else [Hop("relay", relay)]), Hop("reader", reader)]
-        self._check(run.federation, f"Logs and outputs of {run.task}", constraints_of(run.spec), stops)
+        self._check(
+            run.federation, f"Logs and outputs of {run.task}", constraints_of(run.spec), stops
+        )
 
     def check_link(self, run: RegionRank, peer: str, relay: str | None) -> None:
         """Like `check_reader`, for what a run sends to a task in the jurisdiction `peer`."""
@@ -103,7 +105,9 @@ class RegionEgress:
         constraints = build_constraints(spec.residency, inputs)
         self._check(OWN_FEDERATION, "The task's payload", constraints, (Hop("reader", reader),))
 
-    def _check(self, federation: str, what: str, constraints: Constraints, stops: Sequence[Hop]) -> None:
+    def _check(
+        self, federation: str, what: str, constraints: Constraints, stops: Sequence[Hop]
+    ) -> None:
         day = day_of(self._clock.now().utc_ms)
         ruling = check_egress(self._policy(federation), constraints, self._jurisdiction, stops, day)
         if ruling.allowed:

@@ -79,6 +79,10 @@ MAX_BACKOFF_S = 1.0
 FIRST_RENEWAL_S = 1.0
 RENEWALS = 6
 """Number of renewals per lease period (docs/internals/guarantees.md)."""
+PARTNER_BACKLOG = MAX_BACKLOG // 8
+"""A partner's next message waits for this backlog, so that others never queue behind many."""
+MAX_PARTNER_JOBS = 1_024
+"""The reads, copies, deletions and fetches of payloads that a partner may have in progress."""
 
 _log = logger(__name__)
 _numbers = itertools.count(1)
@@ -146,7 +150,9 @@ class FederationClient:
         self._outbox: Outbox[session_pb2.RegionMessage] | None = None
         self._summary_sent = asyncio.Event()
         self._chunk_lock = asyncio.Lock()
+        self._resync_lock = asyncio.Lock()
         self._copying: set[asyncio.Task[None]] = set()
+        self._jobs: set[asyncio.Task[None]] = set()
         self._task: asyncio.Task[None] | None = None
         self._renew_s = FIRST_RENEWAL_S
         self._seq = 0
@@ -157,6 +163,11 @@ class FederationClient:
     def number(self) -> int:
         """The number of the current session, or 0 while disconnected."""
         return self._number if self._outbox is not None else 0
+
+    @property
+    def last_error(self) -> str:
+        """Why the last session ended or could not be opened, or empty."""
+        return self._last_logged[1]
 
     def start(self) -> None:
         """Start connecting in the background. Idempotent."""
@@ -324,18 +335,20 @@ class FederationClient:
         start = 1
         async for response in _responses(call, first):
             for envelope in response.messages[start:]:
+                if self._deps.federation != OWN_FEDERATION:
+                    await self._give_way()
                 message = FROM_FEDERATION.receive(envelope, partial(self._on_refused, number))
                 if message is None:
                     continue
                 if isinstance(message, ReadBytes):
-                    group.create_task(self._serve_read(message, number))
+                    self._start_job(group, self._serve_read(message, number))
                 elif isinstance(message, DeleteData):
-                    group.create_task(self._serve_delete(message, number))
+                    self._start_job(group, self._serve_delete(message, number))
                 elif isinstance(message, ResyncRequest):
-                    group.create_task(self._serve_resync(message, number))
+                    self._start_job(group, self._serve_resync(message, number))
                 elif isinstance(message, (CopyRequest, ReleaseCopy)):
                     if (serve := self._deps.copy) is not None:
-                        task = group.create_task(serve(message, partial(self.send, number)))
+                        task = self._start_job(group, serve(message, partial(self.send, number)))
                         self._copying.add(task)
                         task.add_done_callback(self._copying.discard)
                 elif isinstance(message, Assign):
@@ -344,6 +357,21 @@ class FederationClient:
                     self._dispatch(number, message)
             start = 0
             await self._deps.core.wait_for_backlog(MAX_BACKLOG)
+
+    async def _give_way(self) -> None:
+        """Let the other sessions go first. A partner that floods the region delays only itself."""
+        await asyncio.sleep(0)
+        await self._deps.core.wait_for_backlog(PARTNER_BACKLOG)
+        while len(self._jobs) >= MAX_PARTNER_JOBS:
+            await asyncio.wait(self._jobs, return_when=asyncio.FIRST_COMPLETED)
+
+    def _start_job(
+        self, group: asyncio.TaskGroup, work: Coroutine[None, None, None]
+    ) -> asyncio.Task[None]:
+        job = group.create_task(work)
+        self._jobs.add(job)
+        job.add_done_callback(self._jobs.discard)
+        return job
 
     def _on_refused(
         self, number: int, envelope: session_pb2.FederationMessage, exc: IntertieError
@@ -384,7 +412,7 @@ class FederationClient:
             if loaded is not None:
                 deps.core.post(loaded)
             else:
-                group.create_task(load(event, may_fetch=True))
+                self._start_job(group, load(event, may_fetch=True))
 
         try:
             await deps.assignments.prepare(assign)
@@ -443,7 +471,8 @@ class FederationClient:
     async def _serve_resync(self, request: ResyncRequest, number: int) -> None:
         # The federation asks again at the next run inventory.
         with suppress(StoreUnavailableError):
-            page = await resync_page(self._deps.store, request, self._deps.federation)
+            async with self._resync_lock:  # A page reads hundreds of rows.
+                page = await resync_page(self._deps.store, request, self._deps.federation)
             self.send(number, page)
 
 

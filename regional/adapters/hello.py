@@ -1,5 +1,6 @@
 """Build the first message of a federation session."""
 
+from intertie.base.values import changed
 from intertie.model.features import declared_features
 from intertie.model.federation_session import RegionHello
 from intertie.model.gateway import Gateway
@@ -7,6 +8,7 @@ from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from regional.adapters.keys import Keys
 from regional.adapters.rows import high_water
 from regional.config import Config
+from regional.membership import Membership
 from serverlib.runtime.commit_loop import CommitLoop
 
 
@@ -36,4 +38,16 @@ def region_hello(
         copy_bytes=config.max_copy_bytes(),
         max_project_bytes=config.project_space(),
         features=declared_features(),
+    )
+
+
+def partner_hello(
+    config: Config, incarnation: str, membership: Membership, commit_loop: CommitLoop
+) -> RegionHello:
+    """Return the hello for a partner. It names no address, because the region only dials out."""
+    return changed(
+        region_hello(config, incarnation, membership.keys, "", None, commit_loop),
+        region=membership.region,
+        gates_drains=False,
+        high_water=high_water(commit_loop, membership.federation),
     )

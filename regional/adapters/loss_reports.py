@@ -10,11 +10,11 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 
-from intertie.model.partners import OWN_FEDERATION, federation_of, qualified_project
 from intertie.api.federation.v1.task_service_pb2 import StoredRun
 from intertie.base.codec import decoder, encode_body
 from intertie.base.interfaces import Delete, Put, Row
 from intertie.base.logs import logger
+from intertie.model.partners import OWN_FEDERATION, federation_of, qualified_project
 from regional.adapters.data_review import DAY_MS, CheckRuns
 from regional.storage.task_data import LAST_DISK, LOG, OF_RUN, RESULTS, SAVED, SNAPSHOT, task_of
 from serverlib.blobs.references import BATCH, SHARD, Reference, References, StorageClass
@@ -130,8 +130,12 @@ class LossReports:
         if rows:
             oldest = str(self._references.clock.now().utc_ms - KEEP_REPORTED_MS)
             store = self._references.store
-            expired = await store.list_rows(DROPPED, self._reported_scope, before=oldest, limit=BATCH)
-            reported = [Put(DROPPED, row.key, row.body, self._reported_scope, row.key) for row in rows]
+            expired = await store.list_rows(
+                DROPPED, self._reported_scope, before=oldest, limit=BATCH
+            )
+            reported = [
+                Put(DROPPED, row.key, row.body, self._reported_scope, row.key) for row in rows
+            ]
             await self._references.commit([*reported, *(Delete(DROPPED, r.key) for r in expired)])
         return count
 
@@ -139,7 +143,9 @@ class LossReports:
         store = self._references.store
         count = 0
         after = ""
-        while rows := await store.list_rows(DROPPED, self._reported_scope, after=after, limit=BATCH):
+        while rows := await store.list_rows(
+            DROPPED, self._reported_scope, after=after, limit=BATCH
+        ):
             count += await self._report_drops(rows)
             after = rows[-1].ord
         return count

@@ -3,6 +3,7 @@
 The history has one row for each day, in a shard of its own. No decision or bill depends on it.
 """
 
+import asyncio
 from collections.abc import AsyncIterator
 
 from intertie.base.codec import decoder, encode
@@ -48,6 +49,7 @@ class PoolObserver:
         self._interval_ms = _HEARTBEATS_PER_SAMPLE * heartbeat_ms
         self._sampled_ns = clock.now().boot_ns
         self._idle: IdleTimes = {}
+        self._writing = asyncio.Lock()
         self.sampler = Sweeper("device samples", self._sample, self._interval_ms / 1000)
 
     async def overview(self, reader: str | None = None) -> PoolOverview:
@@ -82,6 +84,20 @@ class PoolObserver:
             history = changed(history, partners=tuple(partners))
         return DEVICE_HISTORY.to_pb(history).SerializeToString()
 
+    async def delete_partner(self, partner: str) -> None:
+        """Delete a partner's users from the history. The hours of the pool stay."""
+        async with self._writing:
+            for row in [row async for row in self._store.scan(DEVICE_HISTORY_SHARD, DEVICE_DAY)]:
+                history = _decode(row.body)
+                users = tuple(u for u in history.users if federation_of(u.project) != partner)
+                if users != history.users:
+                    await self._write(row.key, changed(history, users=users))
+
+    async def _write(self, day: str, history: DeviceHistory) -> None:
+        head = await self._store.acquire(DEVICE_HISTORY_SHARD)
+        row = Put(DEVICE_DAY, day, encode(history), DEVICE_DAY, day)
+        await self._store.commit([ShardCommit(DEVICE_HISTORY_SHARD, head.epoch, 0, [row])])
+
     async def _days(self, since: str, until: str) -> AsyncIterator[DeviceHistory]:
         """Yield the stored days from `since` up to, but without, `until`."""
         if first := await self._store.get(DEVICE_HISTORY_SHARD, DEVICE_DAY, since):
@@ -103,11 +119,10 @@ class PoolObserver:
         history, self._idle = sample_pool(nodes, self._idle, now.utc_ms, span_ms)
         if history.hours:
             day = day_of(now.utc_ms)
-            head = await self._store.acquire(DEVICE_HISTORY_SHARD)
-            if stored := await self._store.get(DEVICE_HISTORY_SHARD, DEVICE_DAY, day):
-                history = sum_histories(_decode(stored), history)
-            row = Put(DEVICE_DAY, day, encode(history), DEVICE_DAY, day)
-            await self._store.commit([ShardCommit(DEVICE_HISTORY_SHARD, head.epoch, 0, [row])])
+            async with self._writing:
+                if stored := await self._store.get(DEVICE_HISTORY_SHARD, DEVICE_DAY, day):
+                    history = sum_histories(_decode(stored), history)
+                await self._write(day, history)
         return 0
 
     def _core(self) -> RegionCore:

@@ -16,11 +16,11 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from intertie.model.partners import OWN_FEDERATION, federation_of
 from intertie.base.interfaces import Clock, StoreUnavailableError
 from intertie.errors import FieldViolation, IntertieError, Reason, error
 from intertie.identity.files import make_private_directory, write_private
 from intertie.model.inputs import uploaded_digests
+from intertie.model.partners import OWN_FEDERATION, federation_of
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.wire.payloads import decode_payload
 from regional.config import Config

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from intertie.base.codec import decoder
 from intertie.model.federation_session import HighWater
 from intertie.model.lending import Lending, Quantity, Reclaim
-from intertie.model.partners import Partner
+from intertie.model.partners import OWN_FEDERATION, Partner
 from intertie.model.pilots import PilotRecord
 from regional.domain.admission.residency import KnownPolicy
 from regional.domain.core import RegionCore
@@ -79,7 +79,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
 }
 
 
-def high_water(commit_loop: CommitLoop) -> HighWater | None:
-    """Return the latest high-water mark received from the federation, if the core is loaded."""
+def high_water(commit_loop: CommitLoop, federation: str = OWN_FEDERATION) -> HighWater | None:
+    """Return the latest high-water mark received from a federation, if the core is loaded."""
     core = commit_loop.runtime.core
-    return core.sessions.own.high_water if isinstance(core, RegionCore) else None
+    return core.sessions.get(federation).high_water if isinstance(core, RegionCore) else None

@@ -22,7 +22,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
 from intertie.model.gateway import MAX_REPORT_BYTES, REPORT
 from intertie.model.names import project_of
-from intertie.model.partners import federation_of_task, unqualified_task
+from intertie.model.partners import federation_of, unqualified_task
 from intertie.model.pool_overview import (
     DEVICE_USE_STREAM,
     OVERVIEW_STREAM,
@@ -100,11 +100,9 @@ class RunReader:
     async def read(self, request: ReadBytes) -> ByteChunk:
         """Return the requested chunk. Errors are returned in the message, not raised."""
         try:
-            # A partner can invent projects, so all of them share one part of the limit.
-            with self._limit.slot(federation_of_task(request.task) or project_of(request.task)):
+            with self._limit.slot(project_of(request.task)):
                 if request.stream == STORAGE_STREAM:
-                    report = STORAGE.to_pb(await storage_report(self._references, request.task))
-                    return _chunk(request, report.SerializeToString(), 0, final=True)
+                    return _chunk(request, await self._storage(request.task), 0, final=True)
                 if request.stream in (OVERVIEW_STREAM, DEVICE_USE_STREAM):
                     return _chunk(request, await self._describe_pool(request), 0, final=True)
                 return await self._read(request)
@@ -117,6 +115,11 @@ class RunReader:
         except Exception:  # noqa: BLE001 - it would end the session that all tasks share
             _log.exception("could not read a run's data", task=request.task)
             return error_chunk(request, Reason.INTERNAL, "The region had an internal error.")
+
+    async def _storage(self, name: str) -> bytes:
+        """Only the own federation can ask without a project. It does not learn of partners."""
+        report = await storage_report(self._references, name, lambda each: not federation_of(each))
+        return STORAGE.to_pb(report).SerializeToString()
 
     async def stream(self, request: ReadBytes) -> AsyncGenerator[ByteChunk, None]:
         """Yield chunks up to the end. With `wait_ms`, follow a log until its run ends."""

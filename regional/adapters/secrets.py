@@ -5,16 +5,14 @@ region holds a run that names the secret. Values are never stored here.
 """
 
 import asyncio
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 import grpc.aio
 
-from intertie.base.removal import delete_tree
-from regional.membership import Memberships
 from intertie.api.federation.v1 import secret_service_pb2 as pb
 from intertie.api.federation.v1.secret_service_pb2_grpc import SecretServiceStub
+from intertie.base.removal import delete_tree
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.files import make_private_directory, write_private
 from intertie.identity.sealing import OVERHEAD_BYTES, unseal
@@ -24,6 +22,7 @@ from intertie.model.secrets import MAX_VALUE_BYTES, OPAQUE_ID
 from intertie.transport.gateways import Gateways, Target
 from intertie.transport.rpc_errors import error_from_rpc
 from regional.domain.runs.run import RegionRank
+from regional.membership import Memberships
 
 MAX_CIPHERTEXTS_PER_PROJECT = 10_000
 TIMEOUT_S = 10.0

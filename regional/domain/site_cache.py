@@ -3,8 +3,8 @@
 from collections import Counter
 from collections.abc import Callable, Mapping
 
-from intertie.model.partners import tenant_of
 from intertie.base.values import Value, changed
+from intertie.model.partners import tenant_of
 
 STALL_MS = 60_000
 """A claim without progress for this long expires, so that a waiting node takes over."""

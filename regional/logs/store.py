@@ -10,11 +10,11 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from weakref import WeakValueDictionary
 
-from intertie.model.names import project_of
 from intertie.base.codec import decoder, encode_body
 from intertie.base.interfaces import Change, Delete, Put, Row
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.names import project_of
 from intertie.model.task import StoredFile
 from intertie.model.task_logs import (
     MAX_STORED_BYTES,

@@ -81,6 +81,11 @@ class Publisher:
         self.cosigned_size = 0
 
     @property
+    def is_mirrored(self) -> bool:
+        """Whether the federation has the entries of all cosigned records."""
+        return self._mirrored >= self.cosigned_size
+
+    @property
     def sequenced_size(self) -> int:
         """The last reported number of records in the log."""
         return self._target.size if self._target is not None else self.cosigned_size

@@ -16,6 +16,7 @@ The log of a partner has the same rows and claims, with the partner's name after
 """
 
 import json
+import sys
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
@@ -30,7 +31,9 @@ from intertie.base.interfaces import (
     ShardHead,
     Store,
 )
+from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import CompactRange, consistency_proof
+from intertie.billing.metering.log.note import Note
 from intertie.billing.metering.log.tiles import (
     WIDTH,
     Tile,
@@ -195,6 +198,15 @@ class LogStore:
             if len(rows) == limit:
                 break
         return rows
+
+    async def count_unwitnessed(self) -> int:
+        """Count the pending and the logged records that are not cosigned, except heartbeats."""
+        count = len(await self.pending(sys.maxsize))  # A record that moves now is counted twice.
+        note = await self.cosigned()
+        cosigned = LogCheckpoint.parse(Note.parse(note).text).size if note else 0
+        async for page in self.leaves(cosigned, (await self._head())["size"]):
+            count += sum(json.loads(leaf)["kind"] != "heartbeat" for leaf in page)
+        return count
 
     async def logged_digests(self, rids: Sequence[str]) -> dict[str, str]:
         """Return the digests of those records that are already in the log, by uniqueness key."""

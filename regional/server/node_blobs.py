@@ -20,11 +20,11 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 
-from intertie.model.names import project_of
 from intertie.api.federation.v1.blob_service_pb2 import BlobScope
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.spiffe import Role
 from intertie.model.inputs import uploaded_digests
+from intertie.model.names import project_of
 from intertie.model.pilots import PilotRecord, is_pilot
 from intertie.model.states import Outcome
 from intertie.model.units import format_size

@@ -2,11 +2,11 @@
 
 from collections.abc import Callable
 
-from intertie.model.names import project_of
 from intertie.api.agent.v1 import log_service_pb2 as pb
 from intertie.api.agent.v1.log_service_pb2_grpc import LogServiceServicer
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.names import project_of
 from intertie.model.states import Outcome
 from intertie.model.task_logs import MAX_BLOCK_BYTES, MAX_BLOCK_SPANS, SPAN, LogBlock, LogPosition
 from intertie.model.token import Token

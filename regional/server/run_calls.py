@@ -1,6 +1,5 @@
 """Forward the calls of runs to the federation and to gateways, which authorize them (ADR 45)."""
 
-from collections.abc import Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
@@ -8,22 +7,21 @@ from typing import Any
 
 import grpc.aio
 
-from intertie.model.partners import tenant_of
-from regional.membership import Membership, Memberships
 from intertie.api.federation.v1.debug_service_pb2 import (
     CallStart,
     DebugRequest,
     DebugResponse,
     DebugStart,
 )
-from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
 from intertie.api.federation.v1.gateway_pb2 import GatewayAccess
 from intertie.api.federation.v1.task_service_pb2 import IssueCapabilityRequest
 from intertie.errors import Reason, error
 from intertie.model.gateway import Scope
-from intertie.transport.gateways import Gateways, Target
+from intertie.model.partners import tenant_of
+from intertie.transport.gateways import Target
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from regional.config import Config
+from regional.membership import Membership, Memberships
 from regional.server.secrets import Ranks
 from serverlib.rpc.call_budget import CallBudget
 from serverlib.rpc.layers.authorization import denied_to_run
@@ -65,11 +63,15 @@ class RunCallForwarder:
         message = f"Node {node} has no such run with allow_submit. An identity ends with its run."
         raise error(Reason.PERMISSION_DENIED, message, remedy="Call from the task's current run.")
 
-    def _to_federation(self, membership: Membership, start: CallStart, requests: Requests) -> Responses:
+    def _to_federation(
+        self, membership: Membership, start: CallStart, requests: Requests
+    ) -> Responses:
         first = DebugStart(call=CallStart(source=start.source, method=start.method))
         return forward_link(membership.stubs.debug().OpenLink(), first, requests, error_from_rpc)
 
-    async def _to_gateway(self, membership: Membership, start: CallStart, requests: Requests) -> Responses:
+    async def _to_gateway(
+        self, membership: Membership, start: CallStart, requests: Requests
+    ) -> Responses:
         if start.method not in RUN_GATEWAY_METHODS:
             raise denied_to_run(f"call {start.method[:200].rpartition('.')[2]}")
         access = await self._access(membership, start)

@@ -202,7 +202,9 @@ class InputServicer(InputServiceServicer):
     ) -> AsyncGenerator[bytes, None]:
         if origin.region == run.region_id(self._region):
             return self._local.result(origin.task, origin.run, sha256, offset)
-        source = self._peers(run.project).source(origin, run.task, constraints_of(run.spec), results=True)
+        source = self._peers(run.project).source(
+            origin, run.task, constraints_of(run.spec), results=True
+        )
         return source.read(sha256, offset)
 
     def _pull(
@@ -221,7 +223,9 @@ class InputServicer(InputServiceServicer):
         selection = hashlib.sha256("".join(blobs).encode()).hexdigest()
         name = f"{RESULTS}{origin.run}{INPUT}{selection}"
         reference = self._puller.references.new(run.project, id_of(origin.task), name)
-        source = self._peers(run.project).source(origin, run.task, constraints_of(run.spec), results=True)
+        source = self._peers(run.project).source(
+            origin, run.task, constraints_of(run.spec), results=True
+        )
         source = replace(source, blobs=blobs, tasks=[reference.owner])
         progress = self._puller.progress(reference)
         return progress_of(self._puller.pull(reference, source), lambda: progress.done_bytes)

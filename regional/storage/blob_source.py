@@ -15,12 +15,12 @@ from functools import partial
 
 import grpc.aio
 
-from intertie.model.partners import federation_of
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.inputs import uploaded_digests, uploaded_trees
+from intertie.model.partners import federation_of
 from intertie.model.spec import TaskSpec
 from intertie.transport.client import clock_metadata
 from intertie.transport.gateways import Metadata

@@ -27,13 +27,13 @@ from functools import partial
 from itertools import chain
 from weakref import WeakValueDictionary
 
-from intertie.model.partners import federation_of
 from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES, measured_rate
 from intertie.model.manifest import MAX_BYTES
+from intertie.model.partners import federation_of
 from serverlib.blobs.batches import RequestBatches
 from serverlib.blobs.direct import DirectTransfers, is_direct_size
 from serverlib.blobs.http_client import BlobRequestError, BlobRoute, RouteBreaker

@@ -376,7 +376,9 @@ class References:
 
     # --- collecting ------------------------------------------------------------------------------
 
-    async def expire(self, review: Review, is_included: Callable[[str], bool] = lambda _: True) -> int:
+    async def expire(
+        self, review: Review, is_included: Callable[[str], bool] = lambda _: True
+    ) -> int:
         """Have the due references reviewed, then drop the expired ones and return their number.
 
         References stay if their review raises IntertieError, for example during an outage.

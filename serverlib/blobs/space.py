@@ -22,9 +22,9 @@ from collections.abc import (
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 
-from intertie.model.partners import tenant_of
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
+from intertie.model.partners import tenant_of
 from intertie.model.units import format_size
 from serverlib.blobs.drop_plan import DropPlan
 from serverlib.blobs.group_commit import GroupCommit

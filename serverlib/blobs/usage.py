@@ -17,7 +17,9 @@ from serverlib.telemetry.registry import Sample
 MAX_OWNERS = 100
 
 
-async def storage_report(references: References, name: str, is_visible: Callable[[str], bool] = lambda _: True) -> StorageReport:
+async def storage_report(
+    references: References, name: str, is_visible: Callable[[str], bool] = lambda _: True
+) -> StorageReport:
     """Report on the project, task or array with a full name, or for "" on all visible projects."""
     task = name.partition("/tasks/")[2]
     projects = [project_of(name)] if name else sorted(filter(is_visible, references.usage))

@@ -15,7 +15,6 @@ from typing import Any
 
 import grpc.aio
 
-from intertie.model.partners import tenant_of
 from intertie.api.federation.v1.debug_service_pb2 import (
     DebugRequest,
     DebugResponse,
@@ -28,6 +27,7 @@ from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.debug import DialBack, SessionKind
 from intertie.model.names import TaskName
+from intertie.model.partners import tenant_of
 from intertie.transport.rpc_errors import preserve_status
 from intertie.transport.status import error_of, status_of
 from intertie.wire.strictness import check_known, is_unknown_kind
@@ -233,6 +233,8 @@ class DialBacks:
         if message.cancel:
             for task in (task for task, id_ in self._tasks.items() if id_ == message.tunnel):
                 task.cancel()
+            return
+        if len(self._tasks) >= 2 * MAX_PEER_STREAMS:  # An honest server asks for half of that.
             return
         task = asyncio.create_task(self._serve(message.tunnel), name="debug session")
         self._tasks[task] = message.tunnel

@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from intertie.model.partners import tenant_of
 from intertie.errors import Reason, error
+from intertie.model.partners import tenant_of
 
 
 class FairLimit:

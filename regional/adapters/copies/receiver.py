@@ -150,7 +150,9 @@ class CopyReceiver:
             if _payload_or_secret(request):
                 if not request.proof_only:
                     constraints = constraints_of_copy(request)
-                    self._egress.check_arrival(request.task, constraints, request.source_jurisdiction)
+                    self._egress.check_arrival(
+                        request.task, constraints, request.source_jurisdiction
+                    )
                 return changed(done, proof=await self._payloads.prove(request, progress))
             if request.proof_only and request.is_last_disk:
                 await self._check_not_expired(request)
@@ -224,7 +226,9 @@ class CopyReceiver:
             residency=request.residency,
             data_classes=request.data_classes,
         )
-        self._egress.check_arrival(request.task, constraints_of_copy(copy), request.source_jurisdiction)
+        self._egress.check_arrival(
+            request.task, constraints_of_copy(copy), request.source_jurisdiction
+        )
         if request.run:
             await self._copy_results(request, reference, copy)
             return done

@@ -7,10 +7,10 @@ its last rank ends. Closed runs exist only in the database.
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from intertie.model.partners import tenant_of
 from intertie.base.values import changed
 from intertie.billing.metering.grant import SignedGrant
 from intertie.billing.metering.records import Body
+from intertie.model.partners import tenant_of
 from intertie.model.token import Token
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import PurgeRuns

@@ -10,6 +10,9 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
+from intertie.api.regional.v1 import partners_pb2
+from intertie.wire.pool import PARTNER_STATUS
+from regional.partners.manager import PartnerManager
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1 import pool_service_pb2_grpc as pb_grpc
 from intertie.api.regional.v1 import queue_pb2
@@ -73,6 +76,7 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         kill_ms: Maximum time to kill a task.
         initial_lending: The lending policy until an operator sets one.
         gate: Rehearses changes of the lending policy.
+        partners: Adds and removes partners.
     """
 
     def __init__(
@@ -87,7 +91,9 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
         kill_ms: int,
         initial_lending: Lending,
         gate: ChangeGate,
+        partners: PartnerManager,
     ) -> None:
+        self._partners = partners
         super().__init__(commit_loop, store, tokens, ids, kill_ms, initial_lending, gate)
         self._uploads = uploads
         self._memberships = memberships
@@ -261,6 +267,28 @@ class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
             if body is not None:
                 return _decode(body)
         raise error(Reason.NOT_FOUND, f"The run {key} of this request has been purged.")
+
+    # --- partners --------------------------------------------------------------------------------
+
+    async def AddPartner(
+        self, request: partners_pb2.AddPartnerRequest, context: Context
+    ) -> partners_pb2.PartnerStatus:
+        """Join another federation."""
+        return PARTNER_STATUS.to_pb(await self._partners.add(request.name, request.token))
+
+    async def ListPartners(
+        self, request: partners_pb2.ListPartnersRequest, context: Context
+    ) -> partners_pb2.ListPartnersResponse:
+        """List the partners, sorted by name."""
+        statuses = await self._partners.statuses()
+        return partners_pb2.ListPartnersResponse(partners=map(PARTNER_STATUS.to_pb, statuses))
+
+    async def RemovePartner(
+        self, request: partners_pb2.RemovePartnerRequest, context: Context
+    ) -> partners_pb2.PartnerStatus:
+        """Start to leave a partner."""
+        status = await self._partners.remove(request.name, discard=request.discard)
+        return PARTNER_STATUS.to_pb(status)
 
     # --- the metering log ------------------------------------------------------------------------
 

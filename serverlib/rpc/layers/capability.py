@@ -11,13 +11,13 @@ from typing import cast
 
 import msgspec
 
-from intertie.model.partners import federation_of
-from intertie.model.names import project_of
 from intertie.base.interfaces import Clock
 from intertie.billing.metering.dsse import StatementKey, StatementSigner, open_envelope
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.spiffe import Role
 from intertie.model.gateway import Capability, Scope
+from intertie.model.names import project_of
+from intertie.model.partners import federation_of
 from intertie.transport.metadata import CAPABILITY_KEY
 from intertie.wire.strictness import unknown_error
 from serverlib.rpc.call import Call, set_caller

@@ -42,6 +42,7 @@ class BackupSchedule:
         self._clock = clock
         self._metrics = metrics
         self._task: asyncio.Task[None] | None = None
+        self._is_requested = asyncio.Event()
 
     def start(self) -> None:
         """Start the schedule. The first backup is made now, unless a recent one exists."""
@@ -59,11 +60,21 @@ class BackupSchedule:
         await cancel_and_wait(self._task)
         self._task = None
 
+    def request(self) -> None:
+        """Make the next backup now, because the server has new keys."""
+        self._is_requested.set()
+
+    async def _wait(self, wait_ms: int) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_ms / 1000):
+                await self._is_requested.wait()
+        self._is_requested.clear()
+
     async def _run(self) -> None:
         every_ms = self.config.backup.every
         age_ms = self._clock.now().utc_ms - self.succeeded_ms
         if 0 <= age_ms < every_ms:
-            await asyncio.sleep((every_ms - age_ms) / 1000)
+            await self._wait(every_ms - age_ms)
         while True:
             now_ms = self._clock.now().utc_ms
             slow_s = max(SLOW_MS, every_ms) / 1000
@@ -80,7 +91,7 @@ class BackupSchedule:
                 self.succeeded_ms = now_ms
                 _log.info("backup saved", url=self.config.backup.url)
             self._export()
-            await asyncio.sleep((min(every_ms, RETRY_MS) if self.failure else every_ms) / 1000)
+            await self._wait(min(every_ms, RETRY_MS) if self.failure else every_ms)
 
     async def _back_up(self, now_ms: int) -> str:
         """Run the job. Return why it failed, or an empty string."""

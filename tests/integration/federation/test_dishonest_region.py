@@ -533,7 +533,7 @@ class Downstream:
         self.puller = Puller(StoreSpace(await open_table(self.path)))
         self.blobs = self.puller.references.blobs.of("demo")
         inputs = InputServicer(
-            "us", lambda *_: [self.run], cast(Any, None), self.peers, self.puller
+            "us", lambda *_: [self.run], cast(Any, None), lambda _: self.peers, self.puller
         )
         server = Server(identity, pki.check(), clock=clock, ids=SystemIds(), metrics=Metrics())
         input_service_pb2_grpc.add_InputServiceServicer_to_server(inputs, server)

@@ -346,7 +346,9 @@ async def test_a_copy_gives_up_its_older_snapshot_only_for_one_that_fits(
             for start in range(offset, len(served[sha256]), MIB):
                 yield served[sha256][start : start + MIB]
 
-        monkeypatch.setattr(job.data.peers, "source", Mock(return_value=PullSource(read=read)))
+        monkeypatch.setattr(
+            job.region.memberships.own.peers, "source", Mock(return_value=PullSource(read=read))
+        )
         request = CopyRequest(
             task=job.task,
             source=CheckpointOrigin(task=job.task, run=1, region="west"),
@@ -377,7 +379,9 @@ async def test_a_handed_over_checkpoint_stays_as_long_as_results_and_is_repaired
         for start in range(offset, len(served[sha256]), MIB):
             yield served[sha256][start : start + MIB]
 
-    monkeypatch.setattr(job.data.peers, "source", Mock(return_value=PullSource(read=read)))
+    monkeypatch.setattr(
+        job.region.memberships.own.peers, "source", Mock(return_value=PullSource(read=read))
+    )
     request = CopyRequest(
         task=job.task,
         source=CheckpointOrigin(task=job.task, run=1, region="west"),
@@ -427,7 +431,7 @@ async def test_losses_are_reported_after_an_outage_and_a_restart(job: Job) -> No
     await job.data.tasks.sync(job.task, 1)
     table, space = job.data.references, job.data.space
     outage = error(Reason.UNREACHABLE, "The federation is down.")
-    job.data._losses._check_runs = AsyncMock(side_effect=outage)
+    job.data.losses_of("")._check_runs = AsyncMock(side_effect=outage)
     copy = table.new("vision", "other", "results/3/copy", StorageClass.SPARE)
     await table.put(copy, {digest(b"results"): 7 * MIB})
     await space.reserve(table.new("vision", "writer", "upload"), 7 * MIB)
@@ -435,7 +439,7 @@ async def test_losses_are_reported_after_an_outage_and_a_restart(job: Job) -> No
     file.write_bytes(b"3")
     await table.blobs.of("vision").check(digest(b"2"))
     with pytest.raises(IntertieError):
-        await job.data._losses.send()
+        await job.data.losses_of("").send()
 
     federation = AsyncMock()
     restarted = LossReports("eu", table, job.data.scrubber, federation, lambda: 1)
@@ -454,7 +458,9 @@ async def test_a_repair_is_reported_when_the_last_file_is_back(job: Job) -> None
     await job.save(1)
     await job.data.tasks.sync(job.task, 1)
     table, scrubber = job.data.references, job.data.scrubber
-    job.data._losses._check_runs = AsyncMock(side_effect=error(Reason.UNREACHABLE, "It is down."))
+    job.data.losses_of("")._check_runs = AsyncMock(
+        side_effect=error(Reason.UNREACHABLE, "It is down.")
+    )
     files = {}
     for content in (b"shared", b"1"):
         (files[content],) = Path(job.region.config.blobs_url).rglob(digest(content))

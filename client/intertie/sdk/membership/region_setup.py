@@ -213,13 +213,17 @@ async def _await_decision(
     return join
 
 
-def issue_identities(directory: Path, ca: Authority, hosts: Sequence[str]) -> None:
-    """Issue the identities of the scheduler and the first operator from the region's CA."""
+def issue_identities(directory: Path, ca: Authority, hosts: Sequence[str], only: str = "") -> None:
+    """Issue the identities of the scheduler and the first operator from the region's CA.
+
+    `only` selects one of them by its subdirectory, `identity` or `operator`.
+    """
     subjects = {
         "identity": f"spiffe://{ca.trust_domain}/scheduler",
         "operator": f"spiffe://{ca.trust_domain}/operator/{OPERATOR}",
     }
-    for subdirectory, subject in subjects.items():
+    for subdirectory in [only] if only else subjects:
+        subject = subjects[subdirectory]
         spiffe_id = parse(subject, ca.federation)
         key = new_key()
         advertised = tuple(hosts) if spiffe_id.role in SERVING_ROLES else ()

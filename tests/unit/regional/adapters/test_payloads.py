@@ -38,7 +38,7 @@ class Region:
     def now(self) -> Now:
         return Now(0, "boot", self.utc_ms)
 
-    async def check(self, digests: Sequence[str]) -> set[str]:
+    async def check(self, _federation: str, digests: Sequence[str]) -> set[str]:
         if self.claimed is None:
             raise error(Reason.UNREACHABLE, "down")
         return self.claimed
