@@ -10,12 +10,9 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from intertie.api.regional.v1 import partners_pb2
-from intertie.wire.pool import PARTNER_STATUS
-from regional.partners.manager import PartnerManager
+from intertie.api.regional.v1 import partners_pb2, queue_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1 import pool_service_pb2_grpc as pb_grpc
-from intertie.api.regional.v1 import queue_pb2
 from intertie.base.codec import decoder
 from intertie.base.interfaces import IdSource, Store
 from intertie.billing.metering import records
@@ -32,7 +29,7 @@ from intertie.model.spec import Kind, TaskSpec
 from intertie.model.token import Token
 from intertie.model.validate import validation_steps, with_defaults
 from intertie.wire.canonical import check_request_id
-from intertie.wire.pool import FORECAST, PROVIDER_STATUS, QUEUE_STATUS
+from intertie.wire.pool import FORECAST, PARTNER_STATUS, PROVIDER_STATUS, QUEUE_STATUS
 from intertie.wire.tasks import requested_spec
 from regional.domain.core import RegionCore
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun, RemoveNode
@@ -41,6 +38,7 @@ from regional.domain.rows import DONE, LISTED, RUN, SHARD
 from regional.domain.runs.run import RegionRank, key_of
 from regional.membership import Membership, Memberships
 from regional.metering.store import LogStore
+from regional.partners.manager import PartnerManager
 from regional.server.pool.failures import FailureMethods, node_id
 from regional.server.pool.lending import LendingMethods
 from regional.server.pool.messages import missing_node_to_pb, node_to_pb, run_to_pb
