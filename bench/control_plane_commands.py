@@ -99,7 +99,7 @@ async def cancel_times(out: Report, cluster: Cluster, count: int) -> None:
         await create_all(client, [changed(gpu_task(1), labels={"sweep": "a"})] * count)
         leader = [pids(cluster)["federation"]]
         before_s = tree_cpu_s(leader)
-        command = (*INTERTIE, "task", "cancel", "--label", "sweep=a")
+        command = (*INTERTIE, "task", "cancel", "--label", "sweep=a", "--yes")
         took = await asyncio.to_thread(run_command, cluster, *command)
         leader_s = tree_cpu_s(leader) - before_s
         # The few tasks in the region's queue stay CANCELLING until it confirms.

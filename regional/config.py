@@ -197,6 +197,13 @@ class PlacementSection(Section):
             "of them set `accelerators.isolation: soft`. They can disturb each other."
         ),
     )
+    keep_for_devices: bool = Field(
+        default=True,
+        description=(
+            "Tasks without accelerators leave each free device the CPU and memory that a task "
+            "gets for it by default. Turn it off if CPU work may leave devices unusable."
+        ),
+    )
 
 
 class GridSection(Section):

@@ -136,6 +136,18 @@ def search_path(prepared: Prepared, task_path: Sequence[str], fallback: str) -> 
     return ":".join((*prepared.path, *base, fallback))
 
 
+_POOL_SIZES = (
+    "OMP_NUM_THREADS",  # OpenMP, and so PyTorch; also OpenBLAS, MKL, NumExpr, Arrow and `nproc`
+    "LOKY_MAX_CPU_COUNT",  # joblib, and so scikit-learn
+    "NUMBA_NUM_THREADS",
+    "RAYON_NUM_THREADS",  # Rust libraries, such as Hugging Face's tokenizers
+    "POLARS_MAX_THREADS",
+    "TF_NUM_INTRAOP_THREADS",
+    "GOMAXPROCS",
+    "JULIA_CPU_THREADS",
+)
+
+
 def task_environment(
     command: StartRun,
     directories: RunDirectories,
@@ -166,8 +178,7 @@ def task_environment(
         **defaults,
         "LANG": "C.UTF-8",
         "PYTHONUNBUFFERED": "1",
-        # Numerical libraries would start a thread per core of the host, and then be throttled.
-        "OMP_NUM_THREADS": str(max(1, command.cpu // 1000 // workers)),
+        **_core_variables(command.cpu, workers),
         **(prepared.image.env if prepared.image is not None else {}),
         **dict(text.partition("=")[::2] for each in prepared.device_edits for text in each.env),
         **operator,
@@ -195,6 +206,18 @@ def task_environment(
             for name, value in device_variables.items()
         },
     }
+
+
+def _core_variables(cpu: int, workers: int) -> dict[str, str]:
+    """Return the variables that give programs the run's cores. `cpu` is in thousandths of a core.
+
+    A run has a CPU quota and no cores of its own, so its affinity mask shows those of the host.
+    Libraries would start a thread or a process for each, and then be throttled.
+    """
+    cores = max(1, cpu // 1000)
+    per_worker = str(max(1, cores // workers))
+    # A program that asks for the number of cores divides it among its workers by itself.
+    return {"PYTHON_CPU_COUNT": str(cores), **dict.fromkeys(_POOL_SIZES, per_worker)}
 
 
 def _launcher_variables(command: StartRun, port: int, workers: int) -> dict[str, str]:

@@ -6,7 +6,7 @@ layer must notify a higher one, it gets a callback from here.
 """
 
 from collections.abc import Iterable, Sequence
-from functools import reduce
+from functools import partial, reduce
 from typing import assert_never
 
 import msgspec
@@ -139,6 +139,7 @@ from regional.domain.nodes.fencing import Fencing
 from regional.domain.nodes.force_fence import ForceFence
 from regional.domain.nodes.leases import LeaseDuration, NodeLeases
 from regional.domain.nodes.monitor import NodeMonitor
+from regional.domain.nodes.named import unknown_nodes_warning, why_no_listed_node
 from regional.domain.nodes.pilots import Pilots
 from regional.domain.nodes.pool import NodePool, NodeRecord, PoolNode
 from regional.domain.nodes.reconciler import RunReconciler
@@ -417,6 +418,8 @@ class RegionCore:
             runs.storage_refusal,
             outlook,
             self._imports.arriving,
+            partial(unknown_nodes_warning, pool),
+            partial(why_no_listed_node, pool),
         )
         self.queue_reporter = QueueReporter(
             site.region,

@@ -12,6 +12,7 @@ from intertie.model.variants import declared_speed
 from intertie.rules.capability.sizing import with_sizes
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun
+from regional.domain.nodes.named import unknown_nodes_warning
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.adjustments import adjustment_error, apply_adjustment
 from regional.domain.runs.run import (
@@ -40,6 +41,9 @@ class RunRequests:
         assert self.runs.latest(request.task) is None, "a new task has a new name"
         spec = with_sizes(request.spec, lambda _: self.pool.classes())
         requests = [changed(each, native=True) for each in resource_requests(spec, self.region)]
+        if problem := unknown_nodes_warning(self.pool, requests[0]):
+            self.effects.fail(request, error(Reason.INVALID_FIELD, problem))
+            return
         variant = max(
             range(len(spec.run.variants)),
             key=lambda index: (

@@ -74,7 +74,9 @@ def for_snapshot(spec: TaskSpec) -> TaskSpec:
     spec = changed(spec, labels={}, array=0, indexes="", max_parallel=0, depends_on=())
     variants = tuple(changed(variant, name="") for variant in spec.run.variants)
     spec = changed(spec, allow_failed_members=False, run=changed(spec.run, variants=variants))
-    spec = changed(spec, connect=(), placement=changed(spec.placement, spread=False))
+    # The nodes of a snapshot have no names.
+    placement = changed(spec.placement, spread=False, only_nodes=(), never_nodes=())
+    spec = changed(spec, connect=(), placement=placement)
     spec = changed(spec, data=unnamed(spec.data, "data"), resume_from="", project="")
     return changed(
         spec,

@@ -69,7 +69,7 @@ def test_a_selector_cancels_a_huge_array_and_the_task_that_waits_for_it(
     assert cluster.cli(*request).stdout == submitted.stdout
     assert "waits for huge (1000000 members" in cluster.cli("task", "explain", "after").stdout
 
-    cancelled = cluster.cli("task", "cancel", "-l", "case=huge", "-o", "json")
+    cancelled = cluster.cli("task", "cancel", "-l", "case=huge", "--yes", "-o", "json")
     assert [task["state"] for task in json.loads(cancelled.stdout)["tasks"]] == [
         "TASK_STATE_CANCELLED"
     ] * 2

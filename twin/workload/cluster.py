@@ -48,8 +48,8 @@ class SimulatedCluster:
         self.settings = settings
         self.plan = SchedulingPlan()
         self._mix = TaskMix()
-        self.nodes = Placer(settings.placement, self._mix)
         self.empty_nodes = Placer(settings.placement, self._mix)
+        self.nodes = Placer(settings.placement, self._mix, self.empty_nodes)
         self.queue, self.running = RunQueue(settings.queue.order), RunningJobs(settings.queue)
 
     def configure(self, settings: SchedulerSettings, now_ms: int) -> None:

@@ -15,10 +15,11 @@ _LABEL = "[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _HOST = re.compile(rf"(?=.{{1,253}}$){_LABEL}(?:\.{_LABEL})*")
 
 
-def check_host_syntax(host: str, field: str) -> None:
+def check_host_syntax(host: str, field: str, remedy: str = "") -> None:
     """Raise INVALID_FIELD for `field` unless a certificate can name the host."""
     if not is_address(host) and _HOST.fullmatch(host) is None:
-        raise invalid(field, f"{host[:80]!r} is not a lower-case host name or an IP address.")
+        problem = f"{host[:80]!r} is not a lower-case host name or an IP address."
+        raise invalid(field, problem, remedy=remedy)
 
 
 def check_hosts(hosts: Sequence[str], trust_domain: str) -> None:

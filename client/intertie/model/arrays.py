@@ -19,6 +19,8 @@ from intertie.model.spec import Parameter, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import ArrayStatus, Task
 
+MAX_SKIPPED = 1_000
+"""Members that can be cancelled before their turn. The array's row lists them."""
 MAX_INDEX = 9_999_999
 MAX_RANGES = 10_000
 _MAX_INDEXES_CHARS = 32 * MAX_RANGES

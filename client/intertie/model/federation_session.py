@@ -109,6 +109,7 @@ class Offer(Value, frozen=True, kw_only=True):
     known_wait_ms: int = 0
     destroyed_ms: int = 0
     """The victims' unsaved device time, divided by the devices of the units that preempt them."""
+    node_warning: str = ""
 
 
 class AssignAck(Value, frozen=True, kw_only=True):

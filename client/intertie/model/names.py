@@ -46,6 +46,7 @@ HOME_LABEL = "intertie:home"
 LABEL_KEY = re.compile(rf"({_LABEL_PREFIX})?[A-Za-z0-9][A-Za-z0-9_.-]{{0,62}}")
 """Matches every key that Kubernetes allows, such as `app.kubernetes.io/name`."""
 _MAX_DISPLAY_NAME = 63
+_MAX_DNS_LABEL = 63
 DISPLAY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9 _.-]{0,62}")
 
 _TASK = re.compile(rf"projects/({_QUALIFIED_PROJECT})/tasks/({_TASK_ID})")
@@ -56,6 +57,20 @@ def full_name(collection: str, text: str) -> str:
     """Return `collection/id` for either a bare ID or a full name."""
     prefix = f"{collection}/"
     return prefix + text.removeprefix(prefix)
+
+
+def node_id_of(name: str) -> str:
+    """Return the node ID for a name that a person has chosen: `GPU_Node01` gives `gpu-node01`.
+
+    An ID is a DNS label, because it is part of the node's certificate. A longer name ends with its
+    digest. The result is empty if the name has no ASCII letter or digit. Two names can give one ID,
+    so a region refuses the second machine that asks for an ID.
+    """
+    label = re.sub(r"[^a-z0-9]", "-", name.lower()).strip("-")
+    if len(label) <= _MAX_DNS_LABEL:
+        return label
+    suffix = f"-{hashlib.sha256(label.encode()).hexdigest()[:8]}"
+    return label[: _MAX_DNS_LABEL - len(suffix)] + suffix
 
 
 def parse_region(name: str, field: str = "name") -> str:

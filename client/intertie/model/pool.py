@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Self
 
-from intertie.base.values import Value, field
+from intertie.base.values import Value, changed, field
 from intertie.model.checkpoint_rates import CheckpointRates
 from intertie.model.forecast import Pressure
 from intertie.model.grid import GridData
@@ -133,6 +133,8 @@ class ResourceRequest(Value, frozen=True, kw_only=True, cache_hash=True):
         native: Whether the pool's own operator submitted the task. All others are guests.
         topology: The level of the domain that all ranks must share, if any.
         features: What the region and the agent must declare (`intertie.model.features`).
+        only_nodes: The IDs of the only nodes that it may use. They are nodes of the task's home.
+        never_nodes: The IDs of the nodes of its home that it must not use.
     """
 
     cpu: int
@@ -155,6 +157,17 @@ class ResourceRequest(Value, frozen=True, kw_only=True, cache_hash=True):
     native: bool = False
     max_share: int = 0
     features: tuple[str, ...] = ()
+    only_nodes: tuple[str, ...] = ()
+    never_nodes: tuple[str, ...] = ()
+
+    def allows_node(self, node_id: str) -> bool:
+        """Return whether `only_nodes` and `never_nodes` allow a node."""
+        is_named = not self.only_nodes or node_id in self.only_nodes
+        return is_named and node_id not in self.never_nodes
+
+    def as_guest(self) -> Self:
+        """Return the request for a region other than the home, whose nodes may have equal IDs."""
+        return changed(self, never_nodes=()) if self.never_nodes else self
 
     @property
     def device_millis(self) -> int:

@@ -249,13 +249,15 @@ class RunSpec(Value, frozen=True, kw_only=True):
 
 
 class Placement(Value, frozen=True, kw_only=True):
-    """Allowed, excluded and preferred regions."""
+    """Allowed, excluded and preferred regions, and allowed and excluded nodes of the home."""
 
     only: tuple[str, ...] = ()
     never: tuple[str, ...] = ()
     prefer: tuple[str, ...] = ()
     spill_after: Millis = 0
     spread: bool = False
+    only_nodes: tuple[str, ...] = ()
+    never_nodes: tuple[str, ...] = ()
 
 
 class Link(Value, frozen=True, kw_only=True):

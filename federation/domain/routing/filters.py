@@ -103,9 +103,9 @@ def _placement(s: FilterInput) -> tuple[str, str, bool]:
         need.append("one of " + ", ".join(scheduling_class.only))
     if scheduling_class.barred:
         need.append("none of " + ", ".join((*scheduling_class.never, *scheduling_class.excluded)))
-    passed = (
-        not scheduling_class.only or s.region in scheduling_class.only
-    ) and s.region not in scheduling_class.barred
+    if scheduling_class.only_nodes:
+        need.append("the project's home, because the task names nodes")
+    passed = scheduling_class.is_placement_allowed(s.region)
     have = f"{s.region} (excluded)" if s.region in scheduling_class.excluded else s.region
     return " and ".join(need) or "any", have, passed
 

@@ -190,6 +190,9 @@ class Planner:
         warnings += tcp_warnings(pending.scheduling_class.requests, verdicts, self._fleet.members)
         warnings += _unused_variants(pending.scheduling_class, verdicts)
         warnings += price_warnings(verdicts)
+        at_home = pending.offers.get(pending.scheduling_class.home)
+        if at_home is not None and at_home.node_warning:
+            warnings += (at_home.node_warning,)
         if plan := self._off_peak_plan(pending, verdicts):
             return changed(plan, warnings=warnings, sizes=sizes)
         scheduling_class = pending.scheduling_class

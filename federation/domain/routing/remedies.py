@@ -29,10 +29,15 @@ from intertie.model.position import parse_position
 from intertie.model.spec import Kind, Latency
 from intertie.model.states import RegionState
 from intertie.model.task import Check, CheckReason, Verdict
+from intertie.model.texts import abbreviated
 from intertie.model.units import format_bytes
 from intertie.rules.residency.trust import TRUST_REMEDY
 
 _WHEN_FREED = "the task starts when a run there ends or is preempted for it"
+_NAMED_NODES_MISSING = (
+    "A node of `placement.only_nodes` does not count while it is quarantined or offline; an "
+    "operator sees that with `intertie pool node list`."
+)
 _GONE = (RegionState.LEFT, RegionState.REMOVED)
 _ORDER = (
     "placement",
@@ -86,6 +91,8 @@ def remedy_for(
     sentences = [
         _advice(failed[name], best, scheduling_class, member) for name in _ORDER if name in failed
     ]
+    if "capability" in failed and scheduling_class.only_nodes:
+        sentences.insert(0, _NAMED_NODES_MISSING)
     return f"Closest match: {best.region}. {' '.join(sentences)}"
 
 
@@ -132,6 +139,11 @@ def _is_lending_exhausted(
 
 def _when_full(scheduling_class: SchedulingClass, v: Verdict, classes: Sequence[NodeClass]) -> str:
     request = scheduling_class.requests[max(v.variant, 0)]
+    if request.only_nodes:
+        return (
+            f"It waits for the nodes that it names: {abbreviated(request.only_nodes)}. "
+            "To use any node, submit it without `placement.only_nodes`."
+        )
     if request.nodes > 1:
         return f"The task starts when it fits on {request.nodes} nodes of {v.region} at once."
     free = _largest_block(request, classes)
@@ -214,6 +226,8 @@ def _budget_advice(check: Check, v: Verdict, scheduling_class: SchedulingClass) 
 def _placement(scheduling_class: SchedulingClass, region: str) -> str:
     if region in scheduling_class.excluded:
         return f"The task was rejected or failed at {region}. Fix that, then: intertie task retry."
+    if scheduling_class.only_nodes and region != scheduling_class.home:
+        return f"{region} is not the project's home: remove `placement.only_nodes` to run there."
     if region in scheduling_class.never:
         also = " and add it to `placement.only`" if scheduling_class.only else ""
         return f"Remove {region} from `placement.never`{also}."

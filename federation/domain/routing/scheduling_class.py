@@ -41,7 +41,7 @@ from intertie.model.spec import (
 from intertie.model.states import Outcome, Party
 from intertie.model.task import Run, Task
 from intertie.model.validate import resource_requests
-from intertie.model.validate.requests import requirements
+from intertie.model.validate.requests import node_ids, requirements
 from intertie.model.variants import declared_speed, required_variant, variant_name
 from intertie.rules.capability.performance import DeviceModel
 from intertie.rules.residency import Constraints, constraints_of
@@ -196,6 +196,17 @@ class SchedulingClass:
         """The time that `run.timeout` allows over all requeues, or 0 for no limit."""
         return self.timeout_ms * (1 + self.requeues)
 
+    @property
+    def only_nodes(self) -> tuple[str, ...]:
+        """The nodes that its tasks name. If there are any, the tasks run only in `home`."""
+        return self.requests[0].only_nodes
+
+    def is_placement_allowed(self, region: str) -> bool:
+        """Return whether the tasks' placement and their earlier runs allow a region."""
+        if self.only_nodes and region != self.home:
+            return False
+        return (not self.only or region in self.only) and region not in self.barred
+
     def with_features(self, more: Sequence[str]) -> "SchedulingClass":
         """Return the class of a task that uses more features. The result is not interned."""
         if not more:
@@ -303,7 +314,8 @@ class SchedulingClasses:
         if spec.placement.spread and (region := self._lookups.spread_region(task)):
             spec = changed(spec, placement=changed(spec.placement, prefer=(region,)))
         if region := task.pinned_region or _volume_region(task, spec):
-            spec = changed(spec, placement=Placement(only=(region,)))
+            placement = changed(spec.placement, only=(region,), never=(), prefer=(), spill_after=0)
+            spec = changed(spec, placement=placement)
         level = self.order.level(attained_ms(task)) if ran_ms else 0
         excluded = task.excluded
         if task.checkpoint is not None:
@@ -525,7 +537,13 @@ def _new_class(
     else:
         requests = _requests(spec.resources, requirements(spec), spec.gang)
         if features := used_features(spec):
-            requests = (changed(requests[0], features=features),)
+            request = changed(
+                requests[0],
+                features=features,
+                only_nodes=node_ids(placement.only_nodes),
+                never_nodes=node_ids(placement.never_nodes),
+            )
+            requests = (request,)
     if volumes := volume_requirements(spec, project):
         requests = tuple(changed(each, software=each.software + volumes) for each in requests)
     return SchedulingClass(

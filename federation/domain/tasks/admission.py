@@ -22,6 +22,7 @@ from intertie.model.tags import suggestion
 from intertie.model.task import Task
 from intertie.model.task_updates import UpdateSettings
 from intertie.model.texts import abbreviated
+from intertie.model.validate.places import node_field_hint
 from intertie.rules.residency.trust import TRUST_REMEDY
 
 
@@ -68,6 +69,7 @@ class Admission:
             project_name_error(project, records)
             or origin_error(spec, records)
             or self._untrusted_error(project, spec)
+            or self._no_home_error(project, spec)
             or self._projects.entitlement_error(project, spec)
             or (self._check_service(project, spec) if spec.service else None)
             or self._workspaces.name_error(project, spec)
@@ -162,8 +164,40 @@ class Admission:
         refusals = [self._router.refusal(project, region) for region in spec.placement.only]
         if not refusals or not all(refusals):
             return None
+        records = self._registry.records
+        if records.keys().isdisjoint(spec.placement.only):
+            region = spec.placement.only[0]
+            return invalid(
+                "placement.only",
+                f"the federation has no region {region!r}{suggestion(region, records)}",
+                remedy=f"{node_field_hint('placement.only')} To see the regions, run: "
+                "intertie region list",
+            )
         remedy = f"Choose another region. {TRUST_REMEDY}"
         return error(Reason.RESIDENCY_VIOLATION, f"placement.only: {refusals[0]}.", remedy=remedy)
+
+    def _no_home_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
+        """Refuse lists of nodes that no region would apply."""
+        placement = spec.placement
+        if not (placement.only_nodes or placement.never_nodes):
+            return None
+        field = "placement.only_nodes" if placement.only_nodes else "placement.never_nodes"
+        home = self._projects.home(project)
+        if not home:
+            return invalid(
+                field,
+                f"lists nodes of the project's home, but {project} has no home",
+                remedy="Remove it, and choose regions with placement.only or placement.never. "
+                "To give the project a home, see docs/operate/home.md.",
+            )
+        is_allowed = home not in placement.never and home in (placement.only or (home,))
+        if placement.only_nodes and not is_allowed:
+            return invalid(
+                field,
+                f"lists nodes of the project's home, but the task's placement excludes {home}",
+                remedy=f"Remove it, or allow {home} in placement.only and placement.never.",
+            )
+        return None
 
     def _unmatched_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
         router, now = self._router, self._effects.now
@@ -208,11 +242,18 @@ def unknown_region_warnings(spec: TaskSpec, records: Mapping[str, RegionRecord])
         "placement.prefer": placement.prefer,
     } | {f"{field}.at": item.at for field, item in items_of(spec)}
     return tuple(
-        f"{field}: unknown region {region!r}{suggestion(region, records)}"
+        _unknown_region_warning(field, region, records)
         for field, regions in fields.items()
         for region in regions
         if region not in records
     )
+
+
+def _unknown_region_warning(field: str, region: str, records: Mapping[str, RegionRecord]) -> str:
+    similar = suggestion(region, records)
+    warning = f"{field}: unknown region {region!r}{similar}"
+    hint = node_field_hint(field)
+    return f"{warning}. {hint}" if hint and not similar else warning
 
 
 def _not_measured_error() -> IntertieError:

@@ -18,6 +18,7 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.arrays import (
+    MAX_SKIPPED,
     array_id_of,
     format_summary,
     indexes_of,
@@ -32,8 +33,6 @@ MIN_WINDOW, MAX_WINDOW = 32, 256
 """Members in the routing queue. The window grows with the number of members that have a region."""
 MAX_HELD = 256
 """An array with this many held members creates no more, because they would be held too."""
-MAX_SKIPPED = 1_000
-"""Members that can be cancelled before their turn. The array's row lists them."""
 
 
 @dataclass(slots=True)

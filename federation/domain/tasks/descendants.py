@@ -41,7 +41,7 @@ ALLOWED_FIELDS: Mapping[str, str] = {
     "Accelerators": "count memory model vendor fraction isolation min_bandwidth min_tflops "
     "min_memory_bandwidth runtime",
     "Gang": "nodes topology rdma shared directories end_with_rank0",
-    "Placement": "only never prefer spill_after spread",
+    "Placement": "only never prefer spill_after spread only_nodes never_nodes",
     "Link": "task port local_port max_rtt keep_running",
     "DataItem": "name uri size at data_class mode path",
     "CheckpointSpec": "uri interval settle write_time size portable if_unavailable copies restore "

@@ -188,7 +188,10 @@ class FederationSessionServicer(pb_grpc.FederationSessionServiceServicer):
             if isinstance(message, Offer):
                 refusal = shortened(message.refusal, MAX_DETAIL_BYTES)
                 saturated = shortened(message.saturated, MAX_DETAIL_BYTES)
-                message = changed(message, refusal=refusal, saturated=saturated)
+                warning = shortened(message.node_warning, MAX_DETAIL_BYTES)
+                message = changed(
+                    message, refusal=refusal, saturated=saturated, node_warning=warning
+                )
             if isinstance(message, ByteChunk):
                 self._on_chunk(region, message)
             elif isinstance(message, (RttReport, BandwidthReport)):

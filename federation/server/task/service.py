@@ -40,7 +40,7 @@ from intertie.identity.identity import Identity
 from intertie.model.features import are_features_valid
 from intertie.model.gateway import PAYLOAD_COPIES
 from intertie.model.names import TaskName
-from intertie.model.spec import PayloadRef, TaskSpec
+from intertie.model.spec import PayloadRef, Placement, RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Plan
 from intertie.model.validate import validation_steps
@@ -67,6 +67,11 @@ _COMPRESSED_BYTES = range(8 << 10, 512 << 10)
 """A new TCP connection sends only 14 KB in its first round trip. Compressing a larger list than
 this would block the event loop.
 """
+
+_NO_HOME_FOR_NODES = (
+    "placement.only_nodes and placement.never_nodes need a home, but no connected region has "
+    "accepted the project as its own (docs/operate/home.md)."
+)
 
 
 class TaskServicer(pb_grpc.TaskServiceServicer):
@@ -332,12 +337,33 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             plan = self._tasks.core.explainer.explain(task, self._clock.now(), with_users=is_person)
             if task.spec is not None and (task.is_workspace or task.spec.service):
                 plan = self._with_recipients(plan, task.project, task.spec)
+            if task.spec is not None:
+                warnings = await self._node_warnings(task.project, task.spec.placement)
+                plan = changed(plan, warnings=(*plan.warnings, *warnings))
         if task.runs and task.state is not TaskState.PENDING and not plan.conclusion:
             with suppress(IntertieError):  # The decision has expired.
                 decision = await self._tasks.decision(task, task.runs[-1].n)
                 plan = self._tasks.core.explainer.with_decision(plan, task, decision)
         plan = changed(plan, moves=self._tasks.core.savings.explain(task))
         return plan_to_pb(self._with_read_warnings(plan, task.spec) if task.spec else plan)
+
+    async def _node_warnings(self, project: str, placement: Placement) -> tuple[str, ...]:
+        """Ask a project's home about listed nodes. Only the home knows their names."""
+        if not (placement.only_nodes or placement.never_nodes):
+            return ()
+        home = self._tasks.core.router.home_of(project)
+        if not home:
+            return (_NO_HOME_FOR_NODES,)
+        # The smallest task gets an answer from any region that has a node, and no other warning.
+        at_home = Placement(
+            only=(home,), only_nodes=placement.only_nodes, never_nodes=placement.never_nodes
+        )
+        probe = TaskSpec(run=RunSpec(command=("true",)), placement=at_home)
+        plan = await self._commit_loop.call(
+            lambda number: PlanTask(correlation_id=number, spec=probe, project=project)
+        )
+        assert isinstance(plan, Plan), "expected a Plan"
+        return plan.warnings
 
     def _with_recipients(self, plan: Plan, project: str, spec: TaskSpec) -> Plan:
         core = self._tasks.core

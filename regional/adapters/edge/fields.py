@@ -146,6 +146,7 @@ _WITHHELD: Fields = {
     "FederationHello": "regions_trust_pem refuses_simulated_devices",
     "FederationMessage": "ban_list beacons service_routes set_idle_timeout",
     "GridData": "problem",  # It may quote the address of the feed.
+    "Offer": "node_warning",
     "RegionHello": "beacon gateway",
     "RegionMessage": "rtt_report service_load_report",
 }
@@ -267,6 +268,12 @@ _REGIONS: Fields = {
     "StorageReport": "missing_regions",
     "StoredData": "region",
     "Summary": "region",
+}
+# Nodes of the task's home. A partner's task is never at home here, so the region refuses one that
+# has `only_nodes`, and drops `never_nodes`, without looking at the names.
+_NODES_OF_THE_HOME: Fields = {
+    "Placement": "only_nodes never_nodes",
+    "ResourceRequest": "only_nodes never_nodes",
 }
 # These are checked against the residency policy of the same federation, for its own tasks.
 _RESIDENCY: Fields = {
@@ -399,7 +406,7 @@ _GROUPS: Mapping[Rule, tuple[Fields, ...]] = {
     Rule.REFUSED: (_REFUSED,),
     Rule.HARMLESS: (
         *(_SESSION_MEMBERS, _WITHIN_A_PROJECT, _TASK_DATA, _SIGNED, _PER_FEDERATION, _REGIONS),
-        *(_RESIDENCY, _THE_POOL, _PLACEMENT, _CODES, _INSIDE_WITHHELD),
+        *(_RESIDENCY, _NODES_OF_THE_HOME, _THE_POOL, _PLACEMENT, _CODES, _INSIDE_WITHHELD),
         *(_SPEC_WITHIN_THE_PROJECT, _SPEC_FOR_THE_FEDERATION, _SPEC_IN_THE_SANDBOX, _SPEC_HARDWARE),
     ),
 }

@@ -41,6 +41,7 @@ from regional.domain.events import Assigned, AssignRefused
 from regional.domain.federations import FederationSessions
 from regional.domain.moves.delayed_stops import DelayedStops
 from regional.domain.moves.planner import PreparationPlanner
+from regional.domain.nodes.named import GUESTS_NAME_NO_NODES
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.runs.checkpoints import has_saved_since
 from regional.domain.runs.controller import RunController
@@ -296,6 +297,8 @@ class Assignments:
         resources = variants[max(assignment.variant, 0)]
         if federation_of(project):
             resources = partner_resources(resources)
+        if not assignment.at_home:
+            resources = resources.as_guest()
         if offline:
             resources = changed(
                 resources, requires=(*resources.requires, SANDBOX, NETWORK_NAMESPACES)
@@ -321,6 +324,8 @@ class Assignments:
             return "RESIDENCY_VIOLATION", f"{decision.rule}: {decision.reason}"
         if run.request.principal in self.lender.policy.banned_users:
             return "NOT_LENT", USER_BANNED
+        if run.resources.only_nodes and not run.request.at_home:
+            return "NOT_LENT", GUESTS_NAME_NO_NODES
         if reason := admission_refusal(
             self.lender.policy,
             run.variant_spec,

@@ -12,7 +12,7 @@ from intertie.base.values import changed
 from intertie.model.pool import WHOLE, Location, NodeClass, NodesAt, ResourceRequest
 from regional.domain.scheduler.device_topology import reach_of
 from regional.domain.scheduler.node_index import SHARE_STEP
-from regional.domain.scheduler.resources import NodeResources, NodeType
+from regional.domain.scheduler.resources import NodeResources, NodeType, per_device
 
 K = TypeVar("K")
 
@@ -119,10 +119,8 @@ def _per_device(
     capability = node.hardware.capability
     cpu = max(0, capability.cpu - sum(each.cpu for each in owner))
     memory = max(0, capability.memory - sum(each.memory for each in owner))
-    if node.hardware.unified:  # A default size must leave most of it to the devices.
-        memory //= 8
     millis = max(WHOLE, sum(device.partition or WHOLE for device in capability.devices))
-    return cpu * WHOLE // millis, memory * WHOLE // millis, disk * WHOLE // millis
+    return *per_device(capability, cpu, memory), disk * WHOLE // millis
 
 
 def _add(counter: Counter[K], key: K, sign: int) -> None:
@@ -135,7 +133,7 @@ def _node_class(kind: NodeType, totals: _Totals) -> NodeClass:
     cpu, memory, disk, devices, linked = map(max, totals.sizes)
     # An owner who fills some nodes for a while must not shrink the default sizes on all of them.
     least_busy = max(totals.left_by_owner, key=prod, default=(0, 0, 0))
-    per_device = (*totals.per_device, least_busy)
+    offered = (*totals.per_device, least_busy)
     return NodeClass(
         architecture=kind.architecture,
         vendor=kind.vendor,
@@ -146,9 +144,9 @@ def _node_class(kind: NodeType, totals: _Totals) -> NodeClass:
         max_memory=memory,
         max_disk=disk,
         max_devices=devices,
-        cpu_per_device=min(each for each, _, _ in per_device),
-        memory_per_device=min(each for _, each, _ in per_device),
-        disk_per_device=min(each for _, _, each in per_device),
+        cpu_per_device=min(each for each, _, _ in offered),
+        memory_per_device=min(each for _, each, _ in offered),
+        disk_per_device=min(each for _, _, each in offered),
         device_memory=kind.device_memory,
         partition=kind.partition,
         max_linked=linked,

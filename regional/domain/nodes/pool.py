@@ -246,8 +246,8 @@ class NodePool:
         self.mix = TaskMix()
         self.locality = Locality()
         self.backoffs = NodeBackoffs()
-        self._available = Placer(self.policy, self.mix)
         self._capacity = Placer(self.policy, self.mix)
+        self._available = Placer(self.policy, self.mix, self._capacity)
         self._classes = NodeClasses()
         self._counted: dict[str, NodeResources] = {}
         self._changed: dict[str, None] = {}

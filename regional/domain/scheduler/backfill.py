@@ -192,7 +192,10 @@ class _Pass:
         """Return whether a pilot has space for a job, but ends too soon."""
         pilots = self._state.pilots.values()
         ending = [pilot.node for pilot in pilots if not has_time_for(pilot, job, self._now_ms)]
-        return bool(ending) and self._state.nodes.fits(changed(request, nodes=1), only=ending)
+        if not ending:
+            return False
+        one_rank = changed(request, nodes=1, never_nodes=job.resources.never_nodes)
+        return self._state.nodes.fits(one_rank, only=ending)
 
     def _count_scanned(self, group: JobClass) -> None:
         self._scanned[group] += 1
@@ -212,11 +215,27 @@ class _Pass:
         quota = self._reservations.quota
         if not self._state.may_start(job):
             return None
+        request = self._request_of(job)
         if not job.is_guest or quota is None:
-            return job.resources
+            return request
         if not quota.could_admit(job.project, job.resources):
             return None
-        return restrict_to_lent_models(quota.policy, job.resources)
+        return restrict_to_lent_models(quota.policy, request)
+
+    def _request_of(self, job: Job) -> ResourceRequest:
+        """Return a job's request, with its excluded nodes if only those would let it fit.
+
+        A job may use what is kept for free devices if it fits nowhere else. Nodes that it must
+        not use do not count, or it would wait for them forever.
+        """
+        request = job.resources
+        nodes = self._state.nodes
+        if not nodes.must_leave_kept(request) or not (excluded := self._reservations.excluded(job)):
+            return request
+        narrowed = changed(request, never_nodes=tuple(sorted({*request.never_nodes, *excluded})))
+        if nodes.must_leave_kept(narrowed) or not self._state.capacity.fits(narrowed):
+            return request
+        return narrowed
 
     # --- place -----------------------------------------------------------------------------------
 
@@ -229,17 +248,31 @@ class _Pass:
     def _place(self, job: Job, request: ResourceRequest, closed: Iterable[str] = ()) -> bool:
         excluded = self._reservations.excluded(job).union(closed)
         placement = self._reservations.find(job, request, excluded)
+        placement = placement or self._find_reserved(job, request, excluded)
         if placement is None:
             return False
         self._reservations.allocate(job, request, placement)
         self._used_nodes.update(rank.node for rank in placement.ranks)
         self._cursor.charge(job, [rank.node for rank in placement.ranks])
         self._decisions.append(placement)
+        if request.devices and any(not group.resources.devices for group in self._blocked):
+            # The run may need less than was kept for its devices, which leaves the rest to others.
+            self._timers.append(self._now_ms + 1)
         if (passed := self._first_blocked.get((job.priority, job.project))) is not None:
             self._bypassed.setdefault(passed, self._now_ms)
         waiters = (r for r in self._reservations.all if r.job.key in placement.backfill_for)
         self._timers += (r.start_by_ms - job.grace_ms for r in waiters)
         return True
+
+    def _find_reserved(
+        self, job: Job, request: ResourceRequest, excluded: set[str]
+    ) -> PlaceRun | None:
+        """Place a job without devices on its reserved nodes, once all its blockers have ended."""
+        own = self._previous.get(job.key)
+        if request.devices or own is None or not own.nodes or self._reservations.leaving([own]):
+            return None
+        with self._state.nodes.for_reservation():
+            return self._reservations.find(job, changed(request, only_nodes=own.nodes), excluded)
 
     # --- preempt ---------------------------------------------------------------------------------
 

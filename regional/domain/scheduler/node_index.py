@@ -52,17 +52,32 @@ _Buckets = dict[_BucketKey, "Bucket"]
 
 @dataclass(slots=True, eq=False)
 class Bucket:
-    """Nodes whose free devices are alike. `step` is -1 for unused devices."""
+    """Nodes whose free devices are alike. `step` is -1 for unused devices.
+
+    None of them keeps less than `min_kept_cpu` and `min_kept_memory` for its free devices.
+    """
 
     kind: NodeType
     step: int
+    min_kept_cpu: int
+    min_kept_memory: int
     by_cpu: list[IndexEntry] = field(default_factory=list)
     by_memory: list[IndexEntry] = field(default_factory=list)
 
-    def large_enough(self, request: ResourceRequest) -> tuple[list[IndexEntry], int]:
-        """Return a sorted list and a position. No node before the position fits the request."""
-        cpu = bisect_left(self.by_cpu, (request.cpu,))
-        memory = bisect_left(self.by_memory, (request.memory,))
+    def large_enough(
+        self, request: ResourceRequest, *, leaves_kept: bool
+    ) -> tuple[list[IndexEntry], int]:
+        """Return a sorted list and a position. No node before the position fits the request.
+
+        With `leaves_kept`, the request must not use what a node keeps for its free devices.
+        """
+        min_cpu = request.cpu
+        min_memory = request.memory
+        if leaves_kept:
+            min_cpu += self.min_kept_cpu
+            min_memory += self.min_kept_memory
+        cpu = bisect_left(self.by_cpu, (min_cpu,))
+        memory = bisect_left(self.by_memory, (min_memory,))
         return (self.by_cpu, cpu) if cpu >= memory else (self.by_memory, memory)
 
 
@@ -100,9 +115,12 @@ class NodeIndex:
         for tenant, kind, key in _bucket_keys(node):
             buckets = self._buckets.setdefault(tenant, {}).setdefault(kind, {})
             if key not in buckets:
-                buckets[key] = Bucket(kind, key.step)
-            insort(buckets[key].by_cpu, IndexEntry(node.cpu, node.memory, node.id, node))
-            insort(buckets[key].by_memory, IndexEntry(node.memory, node.cpu, node.id, node))
+                buckets[key] = Bucket(kind, key.step, node.kept_cpu, node.kept_memory)
+            bucket = buckets[key]
+            bucket.min_kept_cpu = min(bucket.min_kept_cpu, node.kept_cpu)
+            bucket.min_kept_memory = min(bucket.min_kept_memory, node.kept_memory)
+            insort(bucket.by_cpu, IndexEntry(node.cpu, node.memory, node.id, node))
+            insort(bucket.by_memory, IndexEntry(node.memory, node.cpu, node.id, node))
 
     def _remove(self, node: NodeResources) -> None:
         for tenant, kind, key in _bucket_keys(node):

@@ -20,6 +20,7 @@ from intertie.rules.scheduling.order import priority_number, service_rate
 from regional.domain.admission.lending_rules import Quota, restrict_to_lent_models
 from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
+from regional.domain.nodes.named import GUESTS_NAME_NO_NODES
 from regional.domain.nodes.pool import OWNER_USE
 from regional.domain.runs.commands import grace_ms
 from regional.domain.scheduler.interface import (
@@ -107,6 +108,8 @@ class Offers:
     outlook: Callable[[ResourceRequest, str, None], Outlook]
     arriving: Callable[[], Iterable[tuple[ResourceRequest, bool]]]
     """Returns each run that is still fetching its checkpoint, and whether it is at home."""
+    unknown_nodes_warning: Callable[[ResourceRequest], str] = lambda _: ""
+    why_no_listed_node: Callable[[ResourceRequest], str] = lambda _: ""
 
     def __post_init__(self) -> None:
         self._holds: dict[tuple[str, str], _Hold] = {}
@@ -126,6 +129,17 @@ class Offers:
         policy = self.lender.policy
         if request.at_home and request.queue.project not in policy.home_projects:
             request = changed(request, at_home=False)
+        if not request.at_home:
+            if any(each.only_nodes for each in request.resource_requests):
+                return self._answer(request, -1, refusal=GUESTS_NAME_NO_NODES)
+            as_guest = tuple(each.as_guest() for each in request.resource_requests)
+            return self._offer_best_variant(changed(request, resource_requests=as_guest))
+        offer = self._offer_best_variant(request)
+        warnings = map(self.unknown_nodes_warning, request.resource_requests)
+        return changed(offer, node_warning=next(warnings, ""))
+
+    def _offer_best_variant(self, request: OfferRequest) -> Offer:
+        policy = self.lender.policy
         capacity = self.pool.capacity()
         offers: dict[ResourceRequest, Offer] = {}
         for variant, requested in enumerate(request.resource_requests):
@@ -158,6 +172,8 @@ class Offers:
         for variant, requested in enumerate(request.resource_requests):
             if self.pool.is_blocked_by_owner(requested):
                 return self._answer(request, variant, refusal=OWNER_USE)
+            if problem := self.why_no_listed_node(requested):
+                return self._answer(request, -1, refusal=problem)
             if problem := self.outlook(requested, request.queue.project, None).detail:
                 return self._answer(request, variant, refusal=problem)
         return self._answer(request, -1, refusal="no node could ever run it")
@@ -198,7 +214,7 @@ class Offers:
             lent = quota.units(request.queue.project, resources, request.count)
         # A short queue keeps the nodes busy between two routing rounds of the federation.
         slots, pilots = (
-            capacity.count(resources, _MAX_COUNTED_UNITS),
+            available.count_when_empty(resources, _MAX_COUNTED_UNITS),
             self.outlook(resources, request.queue.project, None),
         )
         queue_target = min(2 * max(slots, pilots.slots), self.site.max_queue)

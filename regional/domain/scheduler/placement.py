@@ -3,11 +3,15 @@
 A search scores only the fullest and the emptiest fitting node of each bucket of the `NodeIndex`,
 so its cost does not depend on the number of nodes. Only a gang in a region with racks or blocks
 visits every node that has space for a rank.
+
+A run without devices leaves each free device of its node the CPU and memory of a default size. If
+it would then fit nowhere even in an empty pool, it may use them, but only one such run on a node.
 """
 
 import random
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from enum import Enum, auto
 from functools import partial
 from itertools import islice, product
 
@@ -25,7 +29,7 @@ from intertie.rules.scheduling.settings import PlacementPolicy
 from regional.domain.runs.rendezvous import is_loopback
 from regional.domain.scheduler.device_topology import closest_devices, describe_devices, reach_of
 from regional.domain.scheduler.fragmentation import TaskMix
-from regional.domain.scheduler.node_index import SHARE_STEP, Bucket, NodeIndex
+from regional.domain.scheduler.node_index import SHARE_STEP, Bucket, IndexEntry, NodeIndex
 from regional.domain.scheduler.resources import (
     ANY_PROJECT,
     Claim,
@@ -55,13 +59,43 @@ class RankPlacement(Value, frozen=True):
     """Why this node and these devices were chosen, for `intertie task explain`."""
 
 
+class _KeptResources(Enum):
+    """Whether a request may use the CPU and memory that a node keeps for its free devices."""
+
+    USABLE = auto()
+    FORBIDDEN = auto()
+    ONE_RUN = auto()
+    """It fits nowhere else. It may use them unless other runs without devices already do."""
+    PROMISED = auto()
+    """It has waited for its reservation. What runs with devices hold does not count against it."""
+
+
 class _Search(Value, frozen=True):
     request: ResourceRequest
     tenants: tuple[str, ...]
     excluded: Collection[str]
     only: Collection[str] | None
     locality: Mapping[str, float]
+    kept: _KeptResources
     risk_cost: float = 0.0
+
+    def large_enough(self, bucket: Bucket) -> tuple[list[IndexEntry], int]:
+        return bucket.large_enough(self.request, leaves_kept=self.kept is _KeptResources.FORBIDDEN)
+
+    def limit_ranks(self, node: NodeResources, ranks: int) -> int:
+        """Return how many of the ranks that fit on a node leave enough for its free devices."""
+        if self.kept is _KeptResources.USABLE or not ranks:
+            return ranks
+        allowed = node.ranks_beside_free_devices(self.request)
+        if not allowed and self.kept is _KeptResources.ONE_RUN:
+            allowed = int(not node.is_crowded_by_cpu_runs())
+        if not allowed and self.kept is _KeptResources.PROMISED:
+            with_rank = node.plus(Claim(self.request, ANY_PROJECT))
+            allowed = int(not with_rank.is_crowded_by_cpu_runs())
+        return min(ranks, allowed)
+
+    def max_ranks(self, node: NodeResources, kind: NodeType) -> int:
+        return self.limit_ranks(node, node.max_ranks(self.request, kind, self.tenants))
 
 
 class Placer:
@@ -69,9 +103,19 @@ class Placer:
 
     `allocate` works only inside `what_if`, which undoes it. The real state changes only through
     `put`.
+
+    `capacity` has the same nodes as if they were empty. Without it, nothing is kept for free
+    devices. That suits the empty nodes themselves: the rule never changes whether a run can fit.
     """
 
-    def __init__(self, policy: PlacementPolicy | None = None, mix: TaskMix | None = None) -> None:
+    def __init__(
+        self,
+        policy: PlacementPolicy | None = None,
+        mix: TaskMix | None = None,
+        capacity: "Placer | None" = None,
+    ) -> None:
+        self._capacity = capacity
+        self._is_promised = False
         self._policy = policy or PlacementPolicy()
         self._mix = mix or TaskMix()
         self._scorer = NodeScorer(self._policy, self._mix)
@@ -83,6 +127,8 @@ class Placer:
         self._located = 0
         self._counts: dict[tuple[ResourceRequest, int], int] = {}
         """The results of `count` since the last change."""
+        self._fits_beside_devices: dict[ResourceRequest, bool] = {}
+        """The results of `can_leave_kept` since the last change."""
         self.saturated: dict[str, tuple[str, ...]] = {}
         """The saturated nodes, with the readings that saturate them."""
 
@@ -92,6 +138,7 @@ class Placer:
             self._policy = policy
             self._scorer = NodeScorer(policy, self._mix)
             self._ranks = {}
+            self._counts.clear()
 
     @property
     def nodes(self) -> Mapping[str, NodeResources]:
@@ -106,6 +153,7 @@ class Placer:
         self._located += _is_located(node) - _is_located(old)
         self._index.put(node_id, node)
         self._counts.clear()
+        self._fits_beside_devices.clear()
         if node is not None and node.hardware.saturated:
             self.saturated[node_id] = node.hardware.saturated
         else:
@@ -131,6 +179,21 @@ class Placer:
             for node_id, node in list(self._undo[-1].items()):
                 self.put(node_id, node)
             self._undo.pop()
+
+    @contextmanager
+    def for_reservation(self) -> Iterator[None]:
+        """Within the block, answer for a run that has waited for reserved nodes.
+
+        Runs with devices may have started meanwhile, and may hold more than was kept for them. If
+        that could delay a waiting run without devices, they would have to wait behind it instead,
+        and their devices would be idle.
+        """
+        before = self._is_promised
+        self._is_promised = True
+        try:
+            yield
+        finally:
+            self._is_promised = before
 
     def allocate(
         self, request: ResourceRequest, project: str, ranks: Iterable[RankPlacement]
@@ -196,7 +259,10 @@ class Placer:
         only: Collection[str] | None = None,
     ) -> bool:
         """Return whether `find` would succeed. This is cheaper, because it scores nothing."""
-        search = self._search(request, project, excluded, only)
+        return self._fits(self._search(request, project, excluded, only))
+
+    def _fits(self, search: _Search) -> bool:
+        request = search.request
         groups: dict[object, set[str]] = {}
         for key, candidate in self._by_domain(self._all(search), request, required_level(request)):
             groups.setdefault(key, set()).add(candidate.node.id)
@@ -216,8 +282,12 @@ class Placer:
 
     def has_space(self, node: NodeResources, request: ResourceRequest, project: str = "") -> bool:
         """Return whether one rank fits on a node, which need not be in the index."""
-        tenants = self._search(request, project).tenants
-        return any(node.max_ranks(request, kind, tenants) for kind in node.devices)
+        search = self._search(request, project)
+        return any(search.max_ranks(node, kind) for kind in node.devices)
+
+    def must_leave_kept(self, request: ResourceRequest) -> bool:
+        """Return whether a request may never use what nodes keep for their free devices."""
+        return self._kept_for(request) is _KeptResources.FORBIDDEN
 
     def claim_on(self, node: NodeResources, request: ResourceRequest, project: str) -> Claim | None:
         """Return what one rank would take on a node, or None if it does not fit."""
@@ -246,6 +316,14 @@ class Placer:
             self._counts[request, limit] = self._count(self._search(request, ""), limit)
         return self._counts[request, limit]
 
+    def count_when_empty(self, request: ResourceRequest, limit: int) -> int:
+        """Return what `count` would if the nodes had no runs."""
+        assert self._capacity is not None, "this placer knows its empty nodes"
+        search = self._search(request, "")
+        if search.kept is _KeptResources.USABLE:
+            return self._capacity.count(request, limit)
+        return self._capacity._count(search, limit)  # noqa: SLF001  # it is of this class
+
     def _count(self, search: _Search, limit: int, *, allocate: bool = False) -> int:
         request = search.request
         groups: dict[object, dict[str, tuple[NodeCandidate, int]]] = {}
@@ -253,7 +331,7 @@ class Placer:
         for key, found in self._by_domain(self._all(search), request, required_level(request)):
             group = groups.setdefault(key, {})
             if found.node.id not in group:
-                slots = min(limit, found.node.max_ranks(request, found.kind, search.tenants))
+                slots = min(limit, search.max_ranks(found.node, found.kind))
                 group[found.node.id] = found, slots
                 ranks += slots
             if ranks >= limit * request.nodes and len(groups) == 1:
@@ -273,7 +351,8 @@ class Placer:
         request = search.request
         placed = 0
         if not request.devices:
-            node, placed = node.plus(*[Claim(request, "")] * ranks), ranks
+            # A claim without a project would count as the owner's use outside Intertie.
+            node, placed = node.plus(*[Claim(request, ANY_PROJECT)] * ranks), ranks
         while placed < ranks and (options := list(_candidates_on(node, search))):
             devices = tuple(device.index for device in _devices_of(options[0], request))
             node, placed = node.plus(Claim(request, "", devices, options[0].share)), placed + 1
@@ -294,7 +373,26 @@ class Placer:
         tenants: tuple[str, ...] = (project,) if request.sharing and project else ()
         if request.sharing == "soft" and self._policy.share_across_projects:
             tenants += (ANY_PROJECT,)
-        return _Search(request, tenants, excluded, only, locality or {})
+        if request.only_nodes and only is None:
+            only = request.only_nodes
+        return _Search(request, tenants, excluded, only, locality or {}, self._kept_for(request))
+
+    def _kept_for(self, request: ResourceRequest) -> _KeptResources:
+        if request.devices or self._capacity is None or not self._policy.keep_for_devices:
+            return _KeptResources.USABLE
+        if self._capacity.can_leave_kept(request):
+            return _KeptResources.PROMISED if self._is_promised else _KeptResources.FORBIDDEN
+        return _KeptResources.ONE_RUN
+
+    def can_leave_kept(self, request: ResourceRequest) -> bool:
+        """Return whether a request fits without what the nodes keep for their free devices."""
+        known = self._fits_beside_devices
+        if request not in known:
+            if len(known) >= _MAX_CACHED_RANKS:
+                known.clear()
+            search = changed(self._search(request, ""), kept=_KeptResources.FORBIDDEN)
+            known[request] = self._fits(search)
+        return known[request]
 
     def _all(self, search: _Search) -> Iterator[NodeCandidate]:
         """Yield every candidate. A node can appear more than once."""
@@ -302,7 +400,7 @@ class Placer:
             yield from self._on_nodes(sorted(search.only), search)
             return
         for bucket in self._index.buckets(search.request, search.tenants):
-            entries, start = bucket.large_enough(search.request)
+            entries, start = search.large_enough(bucket)
             for at in range(start, len(entries)):
                 if (candidate := _candidate_in(bucket, entries[at].node, search)) is not None:
                     yield candidate
@@ -322,7 +420,7 @@ class Placer:
             return
         yield from self._on_nodes(islice(search.locality, _MAX_LOCAL_NODES), search)
         for bucket in self._index.buckets(search.request, search.tenants):
-            entries, start = bucket.large_enough(search.request)
+            entries, start = search.large_enough(bucket)
             for first in range(start, len(entries)):
                 if (fullest := _candidate_in(bucket, entries[first].node, search)) is None:
                     continue
@@ -339,7 +437,7 @@ class Placer:
         """Yield one random candidate, if there is any. The same state gives the same one."""
         rng = random.Random(self._index.free_cpu)
         buckets = list(self._index.buckets(search.request, search.tenants))
-        tails = [bucket.large_enough(search.request) for bucket in buckets]
+        tails = [search.large_enough(bucket) for bucket in buckets]
         sizes = [len(entries) - start for entries, start in tails]
         for at in rng.choices(range(len(sizes)), sizes, k=_MAX_DRAWS) if any(sizes) else ():
             entries, start = tails[at]
@@ -441,7 +539,7 @@ class Placer:
             return list(self._all(search))
         candidates = list(self._on_nodes(islice(search.locality, _MAX_LOCAL_NODES), search))
         for bucket in self._index.buckets(search.request, search.tenants):
-            entries, start = bucket.large_enough(search.request)
+            entries, start = search.large_enough(bucket)
             found = (
                 _candidate_in(bucket, entries[i].node, search) for i in range(start, len(entries))
             )
@@ -490,6 +588,8 @@ def _has_space(node: NodeResources, search: _Search) -> bool:
         and request.memory <= node.memory
         and request.disk <= node.disk
         and node.id not in search.excluded
+        and request.allows_node(node.id)
+        and search.limit_ranks(node, 1) > 0
     )
 
 

@@ -91,7 +91,8 @@ class Reservations:
         node = nodes.nodes[node_id].minus(*claims)
         node = node.plus(*more) if more else node
         for reservation in reservations:
-            claim = nodes.claim_on(node, reservation.request, reservation.job.project)
+            with nodes.for_reservation():
+                claim = nodes.claim_on(node, reservation.request, reservation.job.project)
             if claim is None:
                 return None
             node = node.plus(claim)

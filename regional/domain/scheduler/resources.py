@@ -18,6 +18,7 @@ from intertie.rules.capability.matching import (
     nominal_memory,
     vendor_matches,
 )
+from intertie.rules.capability.sizing import default_per_device
 from intertie.rules.capability.software import satisfies_software
 from regional.domain.runs.run import RegionRank
 from regional.domain.scheduler.device_topology import Reach, reach_of
@@ -130,6 +131,9 @@ class Hardware:
     signals: NodeSignals | None = None
     initial_disk: int = 0
     """The free bytes when its agent started. `capability.disk` is the latest measurement."""
+    cpu_per_device: int = 0
+    """What runs without devices leave for each free whole device, like `memory_per_device`."""
+    memory_per_device: int = 0
 
     @classmethod
     def of(
@@ -162,7 +166,27 @@ class Hardware:
         devices = kinds or {NodeType(*host, features=features): ()}
         location = location or capability.location
         unified = tuple(device for device in capability.devices if device.unified_memory)
-        return cls(node_id, capability, tags, address, location, devices, reliability, unified)
+        cpu, memory = default_per_device(*per_device(capability, capability.cpu, capability.memory))
+        return cls(
+            node_id,
+            capability,
+            tags,
+            address,
+            location,
+            devices,
+            reliability,
+            unified,
+            cpu_per_device=cpu,
+            memory_per_device=memory,
+        )
+
+
+def per_device(node: NodeCapability, cpu: int, memory: int) -> tuple[int, int]:
+    """Divide amounts of CPU and memory among a node's whole devices."""
+    if any(device.unified_memory for device in node.devices):
+        memory //= 8  # A default size must leave most of it to the devices.
+    millis = max(WHOLE, sum(device.partition or WHOLE for device in node.devices))
+    return cpu * WHOLE // millis, memory * WHOLE // millis
 
 
 def device_kind(device: Device) -> tuple[str, str, int, int]:
@@ -184,9 +208,20 @@ class NodeResources:
         cpu: Thousandths of a core. `memory` and `disk` are in bytes. All three are negative if the
             node came back smaller than its runs.
         devices: The free devices by kind. A node without devices has one empty entry.
+        kept_cpu: The CPU that runs without devices leave for the free devices, like `kept_memory`.
     """
 
-    __slots__ = ("claims", "cpu", "devices", "disk", "hardware", "id", "memory")
+    __slots__ = (
+        "claims",
+        "cpu",
+        "devices",
+        "disk",
+        "hardware",
+        "id",
+        "kept_cpu",
+        "kept_memory",
+        "memory",
+    )
 
     def __init__(self, hardware: Hardware, claims: Iterable[Claim] = ()) -> None:
         self.id = hardware.id
@@ -213,6 +248,21 @@ class NodeResources:
             kind: _free_devices(devices if is_known else (), users)
             for kind, devices in hardware.devices.items()
         }
+        free_millis = sum(free.millis for free in self.devices.values())
+        self.kept_cpu = hardware.cpu_per_device * free_millis // WHOLE
+        self.kept_memory = hardware.memory_per_device * free_millis // WHOLE
+
+    def ranks_beside_free_devices(self, request: ResourceRequest) -> int:
+        """Return how many ranks without devices fit into the CPU and memory that are not kept."""
+        by_cpu = (self.cpu - self.kept_cpu) // max(1, request.cpu)
+        by_memory = (self.memory - self.kept_memory) // max(1, request.memory)
+        return max(0, min(by_cpu, by_memory))
+
+    def is_crowded_by_cpu_runs(self) -> bool:
+        """Return whether its runs without devices hold more than they could on the empty node."""
+        runs = (claim for claim in self.claims if claim.project and not claim.request.devices)
+        alone = NodeResources(self.hardware, runs)
+        return alone.cpu < alone.kept_cpu or alone.memory < alone.kept_memory
 
     def _host_memory(self, request: ResourceRequest, device: int, share: int) -> int:
         """Return the bytes of the host that a rank holds with `share` of devices like `device`."""
@@ -239,7 +289,7 @@ class NodeResources:
     def max_ranks(self, request: ResourceRequest, kind: NodeType, tenants: Sequence[str]) -> int:
         """Return how many ranks of a request fit, using devices of one kind."""
         share, free = share_on(request, kind), self.devices[kind]
-        if share is None:
+        if share is None or not request.allows_node(self.id):
             return 0
         memory = request.memory
         if self.hardware.unified and (devices := self.hardware.devices[kind]):

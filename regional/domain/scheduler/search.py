@@ -123,6 +123,8 @@ class Search:
             draining, held = self._draining[node_id], self.reservations.by_node.get(node_id)
             if draining is None or (held and run.job.key in self.reservations.leaving(held)):
                 continue
+            if self._is_useless(draining.node, claim):
+                continue
             draining.released.append((run, claim))
             draining.missing_cpu -= claim.request.cpu
             draining.missing_devices -= claim.request.devices
@@ -132,11 +134,22 @@ class Search:
                 self._draining[node_id] = None
                 yield option
 
+    def _is_useless(self, node: NodeResources, claim: Claim) -> bool:
+        """Return whether a node would keep all that a rank frees for the devices that it frees."""
+        if not claim.devices or node.disk < self.request.disk:
+            return False
+        if not self.state.nodes.must_leave_kept(self.request):
+            return False
+        after = node.minus(claim)
+        frees_cpu = after.cpu - after.kept_cpu > node.cpu - node.kept_cpu
+        frees_memory = after.memory - after.kept_memory > node.memory - node.kept_memory
+        return not (frees_cpu or frees_memory)
+
     def _start_draining(self, node_id: str) -> _Draining | None:
         node = self._base(node_id)
         request = self.request
         capacity = self.state.capacity
-        if node is None or not capacity.has_space(capacity.nodes[node_id], request):
+        if node is None or not self.state.nodes.has_space(capacity.nodes[node_id], request):
             return None
         free = sum(len(devices.whole) + len(devices.shared) for devices in node.devices.values())
         return _Draining(node, request.cpu - node.cpu, request.devices - free)

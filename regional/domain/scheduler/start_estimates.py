@@ -142,7 +142,7 @@ class StartEstimator:
         if version != self._slots_version:
             self._slots, self._slots_version = {}, version
         if request not in self._slots:
-            self._slots[request] = state.capacity.count(request, _MAX_COUNTED_SLOTS)
+            self._slots[request] = state.nodes.count_when_empty(request, _MAX_COUNTED_SLOTS)
         return self._slots[request]
 
 

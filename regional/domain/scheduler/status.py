@@ -219,6 +219,8 @@ def _describe_shortage(state: ClusterState, estimate: StartEstimate) -> str:
         }
         if missing := [name for name, is_enough in has_enough.items() if not is_enough]:
             return f"{node.id} lacks free {' and '.join(missing)}"
+        if not request.devices and not state.nodes.has_space(node, request, job.project):
+            return f"{node.id} keeps its free CPU and memory for its free accelerators"
     return ""
 
 

@@ -32,7 +32,7 @@ from intertie.sdk.membership.admin import AdminClient
 from intertie.sdk.membership.config_file import CONFIG_FILE, edit_config, read_config
 from intertie.sdk.membership.federation_setup import REPLICA, FederationSettings, create_federation
 from intertie.sdk.membership.join_client import JoinClient
-from intertie.sdk.membership.node_setup import default_node, join_node
+from intertie.sdk.membership.node_setup import choose_node_id, join_node
 from intertie.sdk.membership.ports import InboundPort, federation_ports, region_ports
 from intertie.sdk.membership.region_setup import (
     LENDING_FILE,
@@ -314,10 +314,10 @@ def start_node(lab: LabSettings, token: str) -> None:
 
     async def join() -> None:
         async with await JoinClient.open("", token) as joiner:
-            await join_node(joiner, config.parent, default_node(), print_lines)
+            await join_node(joiner, config.parent, choose_node_id(), print_lines)
 
     if not config.exists():
-        systemd.check_unit_is_free("agent", default_node(), config)
+        systemd.check_unit_is_free("agent", choose_node_id(), config)
         run(join())
         edit_config(config, optional_services(read_config(config)))
     systemd.ensure_running("agent", read_config(config)["node"], config)

@@ -162,9 +162,9 @@ def test_deleting_by_label_asks_before_it_takes_a_colleagues_task(harness: CliHa
     harness.ok(*delete)
 
     of_bob = submit(harness, "trial", *label, identity=BOB)
-    harness.ok("task", "cancel", "--label", "stage=trial", identity=BOB)
-    for verb in ("cancel", "delete"):
-        assert "--all-users" in harness.cli("task", verb, "--label", "stage=trial").stderr
+    assert "--all-users" in harness.cli("task", "cancel", "--label", "stage=trial").stderr
+    harness.ok("task", "cancel", "--label", "stage=trial", "--yes", identity=BOB)
+    assert "--all-users" in harness.cli(*delete).stderr
     assert "belongs to bob" in harness.cli(*delete, "--all-users", "--yes").stderr
     appoint = ("project", "member", "update", "ann", "--manager", "--project", "demo")
     harness.ok(*appoint, identity="admin/root")

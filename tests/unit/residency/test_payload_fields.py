@@ -30,7 +30,7 @@ REVIEWED_TEXT = {
     "Accelerators": "model runtime vendor",
     "Resources": "architecture",
     "Topology": "required preferred",
-    "Placement": "only never prefer",
+    "Placement": "only never prefer only_nodes never_nodes",
     "Latency": "origin",
     "MeasuredRtt": "region",
     "Residency": "within not_within data_class",

@@ -17,6 +17,7 @@ from intertie.cli.options import Format, Output, Systemd, reject_options
 from intertie.cli.printing import print_lines, print_notice, print_result, progress_to_stderr
 from intertie.cli.setup.extras import require_server
 from intertie.errors import invalid
+from intertie.identity.hosts import check_host_syntax
 from intertie.identity.join_string import Purpose, parse_join_string
 from intertie.identity.sudo import owner_of_path
 from intertie.model.jurisdiction import Jurisdiction
@@ -25,7 +26,7 @@ from intertie.sdk.membership import upgrade_pin
 from intertie.sdk.membership.config_file import CONFIG_FILE, read_config
 from intertie.sdk.membership.features import MemberFeatures, check_endpoint
 from intertie.sdk.membership.join_client import JoinClient
-from intertie.sdk.membership.node_setup import default_node, join_node
+from intertie.sdk.membership.node_setup import choose_node_id, join_node
 from intertie.sdk.membership.region_setup import RegionSettings, join_region, trust_hint
 from intertie.sdk.membership.values import Join
 
@@ -81,7 +82,7 @@ Free = Annotated[bool, typer.Option("--free", help="The region lends without cha
 NoWait = Annotated[
     bool, typer.Option("--no-wait", help="Do not wait until the region is approved.")
 ]
-NodeId = Annotated[str, typer.Option("--node", help="Node ID. Default: this host's name.")]
+NodeId = Annotated[str, typer.Option("--node", help="Node name. Default: this host's name.")]
 FollowUpgrades = Annotated[
     str, typer.Option(metavar="PORT:KEY", help="Let a lab's head upgrade this node, as root.")
 ]
@@ -138,7 +139,7 @@ def join(
         token=sys.stdin.readline() if token == STDIN else token,
         endpoint=endpoint,
         directory=directory,
-        node=node or default_node(),
+        node=node,
         upgrade_pin=follow_upgrades,
         context=context,
         region=_region(directory, jurisdiction, hosts, listen, join_listen, wait=not no_wait),
@@ -209,6 +210,8 @@ class _Request:
 
 def _join(ctx: typer.Context, request: _Request) -> dict[str, object]:
     purpose = parse_join_string(request.token, "TOKEN").purpose
+    if purpose is Purpose.NODE:
+        request = replace(request, node=choose_node_id(request.node))
     directory = request.directory
     region = replace(request.region, features=request.features)
     join_options = JoinOptions(
@@ -331,3 +334,6 @@ def _check_options(
         raise invalid("--jurisdiction", "is required for a region.", remedy=remedy)
     if purpose is Purpose.REGION:
         Jurisdiction.parse(given.jurisdiction, "--jurisdiction")
+        for host in given.hosts:
+            remedy = "Pass --host with a DNS name without underscores, or with an IP address."
+            check_host_syntax(host, "--host", remedy)

@@ -33,6 +33,14 @@ Disk = Annotated[
     typer.Option("--disk", metavar="SIZE", help="Disk per node. Default: 1GiB, or more with GPUs."),
 ]
 Nodes = Annotated[str, typer.Option("--nodes", metavar="N", help="Run as a gang on N nodes.")]
+OnlyNodes = Annotated[
+    list[str] | None,
+    typer.Option("--only-nodes", metavar="NAME,...", help="Run only on these nodes of your home."),
+]
+NeverNodes = Annotated[
+    list[str] | None,
+    typer.Option("--never-nodes", metavar="NAME,...", help="Avoid these nodes of your home."),
+]
 Image = Annotated[str, typer.Option("--image", help="Container image.")]
 Requirements = Annotated[
     str,
@@ -105,6 +113,16 @@ def inline_changes(
             raise invalid("--env", f"{name[:80]!r} is not a valid variable name")
         values[f"run.env.{name}"] = value if equals else from_environment("--env", name)
     return changes + [f"{k}={json.dumps(v, ensure_ascii=False)}" for k, v in values.items()]
+
+
+def node_lists(only: Sequence[str] | None, never: Sequence[str] | None) -> dict[str, str]:
+    """Translate all uses of `--only-nodes` and `--never-nodes` into JSON lists, by field path."""
+    options = {"placement.only_nodes": only, "placement.never_nodes": never}
+    return {
+        path: json.dumps([name.strip() for name in ",".join(values).split(",")])
+        for path, values in options.items()
+        if values
+    }
 
 
 def secret_values(names: Sequence[str]) -> dict[str, str]:

@@ -43,7 +43,12 @@ ListOutput = Annotated[
 ]
 States = Annotated[
     list[TaskState] | None,
-    typer.Option("--state", metavar="STATE", help=f"One of: {', '.join(TaskState)}. Repeatable."),
+    typer.Option(
+        "--state",
+        metavar="STATE",
+        case_sensitive=False,
+        help=f"One of: {', '.join(TaskState)}. Repeatable.",
+    ),
 ]
 Expression = Annotated[
     str,

@@ -13,6 +13,7 @@ from intertie.model.task import Task
 from intertie.sdk.calls.names import find_task, quoted
 from intertie.sdk.client import Client
 
+ALL_USERS_REMEDY = "A project manager can add --all-users."
 _REQUIREMENT = re.compile(r"([^=!,]+)(==|!=|=)(.*)", re.DOTALL)
 
 TaskIds = Annotated[
@@ -30,7 +31,7 @@ Selector = Annotated[
 ]
 AllUsers = Annotated[
     bool,
-    typer.Option("--all-users", help="For managers: let --label select the tasks of all users."),
+    typer.Option("--all-users", help="For managers: select the tasks of all users."),
 ]
 
 
@@ -83,7 +84,7 @@ async def select(
         raise error(Reason.NOT_FOUND, message, remedy="List the tasks: intertie task list.")
     if not all_users:
         own = [task for task in tasks if task.user == client.connection.user]
-        remedy = "A project manager can add --all-users."
+        remedy = ALL_USERS_REMEDY
         if not own:
             raise error(
                 Reason.NOT_FOUND, "--label matches only tasks of other users.", remedy=remedy

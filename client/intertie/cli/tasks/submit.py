@@ -140,6 +140,8 @@ def submit(
     memory: inline.Memory = "",
     disk: inline.Disk = "",
     nodes: inline.Nodes = "",
+    only: inline.OnlyNodes = None,
+    never: inline.NeverNodes = None,
     image: inline.Image = "",
     requirements: inline.Requirements = "",
     env: inline.Env = None,
@@ -178,14 +180,12 @@ def submit(
     fields = {"resources.accelerators": gpus, "resources.cpu": cpu, "resources.memory": memory}
     fields |= {"resources.disk": disk, "gang.nodes": nodes, "run.image": image, "name": name}
     fields |= {"allow_submit": "true" if allow_submit else "", "run.python.file": requirements}
-    fields |= {"checkpoint.max_requeues": max_requeues}
-    options = inline.inline_changes(ctx, file, fields, env or (), workdir)
-    tasks, base = read_tasks(file, [*options, *(changes or ())])
+    fields |= {"checkpoint.max_requeues": max_requeues, **inline.node_lists(only, never)}
+    tasks, base = _read(ctx, file, fields, env or (), workdir, changes or ())
     specs = _select(ctx, tasks, base, from_step, changes, resume_from, checkpoint=checkpoint)
     if validate_only:
         _validate(ctx, specs, secrets, base, project, output, must_match=fail_if_unmatched)
         return
-    _check_kinds(specs, file)
     submission = Submission(
         specs,
         base,
@@ -200,15 +200,29 @@ def submit(
         len(tasks) > 1,
         secrets,
     )
-    _submit_and_exit(open_client(ctx, project), submission, output, propagate=propagate)
+    _submit_and_exit(open_client(ctx, project), file, submission, output, propagate=propagate)
 
 
 def _submit_and_exit(
-    client: Client, submission: Submission, output: Format, *, propagate: bool
+    client: Client, file: str, submission: Submission, output: Format, *, propagate: bool
 ) -> None:
+    _check_kinds(submission.specs, file)
     call = _submit_with(client, submission, output)
     ended = run(call, lambda: interrupted_message(submission.names))
     raise typer.Exit(combined_exit_code(ended, propagate=propagate))
+
+
+def _read(
+    ctx: typer.Context,
+    file: str,
+    fields: Mapping[str, str],
+    env: Sequence[str],
+    workdir: str | None,
+    changes: Sequence[str],
+) -> tuple[list[TaskSpec], Path]:
+    """Read the tasks of a file or of the command line. `--set` overrides the other options."""
+    options = inline.inline_changes(ctx, file, fields, env, workdir)
+    return read_tasks(file, [*options, *changes])
 
 
 def _select(

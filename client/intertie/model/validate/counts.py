@@ -64,6 +64,8 @@ def _outer_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
     yield "placement.only", spec.placement.only, MAX_LIST
     yield "placement.never", spec.placement.never, MAX_LIST
     yield "placement.prefer", spec.placement.prefer, MAX_LIST
+    yield "placement.only_nodes", spec.placement.only_nodes, MAX_LIST
+    yield "placement.never_nodes", spec.placement.never_nodes, MAX_LIST
     yield "data", range(len(spec.data) + len(spec.model_weights)), MAX_LIST
     yield "outputs", spec.outputs, limits.MAX_OUTPUTS
     yield "residency.within", spec.residency.within, MAX_LIST

@@ -9,11 +9,13 @@ from intertie.model.position import parse_position
 from intertie.model.spec import HERE, Latency, Objective, Residency, RunSpec, TaskSpec
 from intertie.model.validate import limits
 from intertie.model.validate.iso3166 import place_error
+from intertie.model.validate.requests import node_ids
 from intertie.model.validate.task import check_duration
 from intertie.model.validate.violations import Violations
 
 MAX_REFERENCE = 1_000
 _NAME = re.compile(r"[a-z][a-z0-9_-]{0,62}")
+_NODE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,252}")
 _DAY = re.compile(r"[0-9]{4}-(0[1-9]|1[0-2])-(0[1-9]|[12][0-9]|3[01])")
 _DEFAULT = TaskSpec(run=RunSpec())
 """Most specs share these default objects, so an identity check can skip their validation."""
@@ -28,6 +30,7 @@ def check_places(spec: TaskSpec, violations: Violations) -> None:
         _check_residency(spec.residency, violations)
     if spec.placement is not _DEFAULT.placement:
         _check_placement(spec, violations)
+        _check_nodes(spec, violations)
     if spec.latency is not None:
         _check_latency(spec.latency, spec.objective, violations)
     elif spec.objective is Objective.LATENCY:
@@ -143,6 +146,7 @@ def _check_placement(spec: TaskSpec, violations: Violations) -> None:
                     f"placement.{name}[{i}]",
                     f"{region[:80]!r} is not a valid region ID (operators and zones are not "
                     "supported by this version)",
+                    remedy=node_field_hint(f"placement.{name}"),
                 )
     for name in ("only", "prefer"):
         for region in set(getattr(placement, name)) & set(placement.never):
@@ -157,3 +161,32 @@ def _check_placement(spec: TaskSpec, violations: Violations) -> None:
     if placement.only:
         for region in sorted(set(placement.prefer) - set(placement.only)):
             violations.contradiction("placement.prefer", f"{region} is not in placement.only")
+
+
+def node_field_hint(field: str) -> str:
+    """Return a sentence for a user who may have written a node into a list of regions, or ""."""
+    if field not in ("placement.only", "placement.never"):
+        return ""
+    return f"For a node of your home, use {field}_nodes."
+
+
+def _check_nodes(spec: TaskSpec, violations: Violations) -> None:
+    """Check only the syntax. The home knows which nodes exist."""
+    placement = spec.placement
+    lists = {"only_nodes": placement.only_nodes, "never_nodes": placement.never_nodes}
+    for field, names in lists.items():
+        for i, name in enumerate(names):
+            if not _NODE_NAME.fullmatch(name):
+                violations.add(
+                    f"placement.{field}[{i}]",
+                    f"{name[:80]!r} is not the name of a node",
+                    remedy="List each node by itself, without ranges or patterns: [w1, w2].",
+                )
+    allowed = node_ids(placement.only_nodes)
+    for node in sorted(set(allowed).intersection(node_ids(placement.never_nodes))):
+        violations.contradiction("placement.only_nodes", f"{node} is also in placement.never_nodes")
+    gangs = [variant.gang or spec.gang for variant in spec.run.variants] or [spec.gang]
+    needed = min(gang.nodes if gang else 1 for gang in gangs)
+    if 0 < len(allowed) < needed:
+        message = f"names {len(allowed)} of the {needed} nodes that gang.nodes asks for"
+        violations.contradiction("placement.only_nodes", message)

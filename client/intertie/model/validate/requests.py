@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from intertie.model.features import used_features
 from intertie.model.inputs import MOUNT, cached_bytes, items_of, rounded_mib, volume_requirements
+from intertie.model.names import node_id_of
 from intertie.model.pool import LEVELS, ResourceRequest
 from intertie.model.requires import (
     BUCKET_MOUNTS,
@@ -72,7 +73,14 @@ def resource_request(spec: TaskSpec, variant: int = BASE, project: str = "") -> 
         preferred_topology=gang.topology.preferred if gang.topology.preferred in LEVELS else "",
         rdma=gang.rdma and gang.nodes > 1,
         features=features,
+        only_nodes=node_ids(spec.placement.only_nodes),
+        never_nodes=node_ids(spec.placement.never_nodes),
     )
+
+
+def node_ids(names: Sequence[str]) -> tuple[str, ...]:
+    """Return the distinct IDs of the nodes that a spec lists, in order."""
+    return tuple(sorted(set(map(node_id_of, names)))) if names else ()
 
 
 def requirements(spec: TaskSpec) -> tuple[str, ...]:

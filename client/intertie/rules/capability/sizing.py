@@ -36,6 +36,12 @@ def max_threads(cpu: int, devices: int, each: int = THREADS) -> int:
     return each * max(1, cpu // 1000, devices)
 
 
+def default_per_device(cpu: int, memory: int) -> tuple[int, int]:
+    """Return the default CPU and memory for one device, given the node's amounts per device."""
+    max_cpu, max_memory, _ = _MAX_PER_DEVICE
+    return min(cpu * _NODE_PERCENT // 100, max_cpu), min(memory * _NODE_PERCENT // 100, max_memory)
+
+
 def has_unstated_sizes(spec: TaskSpec) -> bool:
     """Return whether the task or a variant has devices, and leaves CPU, memory or disk unset."""
     variants = (variant.resources or spec.resources for variant in spec.run.variants)

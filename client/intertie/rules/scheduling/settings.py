@@ -17,6 +17,7 @@ class PlacementPolicy(Value, frozen=True, kw_only=True):
     policy: Annotated[str, Meta(pattern="^(fgd|best_fit|spread|random)$")] = "fgd"
     reliability_weight: Weight = 1.0
     share_across_projects: bool = False
+    keep_for_devices: bool = True
 
 
 class PreemptionRule(StrEnum):

@@ -11,8 +11,9 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from intertie.base.programs import commands_directory
-from intertie.errors import Reason, error
+from intertie.errors import Reason, error, invalid
 from intertie.identity.issue import create_csr
+from intertie.model.names import node_id_of
 from intertie.sdk.membership.config_file import read_config, write_config
 from intertie.sdk.membership.identity_files import load_or_create_identity_key, write_leaf
 from intertie.sdk.membership.join_client import JoinClient
@@ -21,9 +22,17 @@ from intertie.sdk.membership.site_network import describe_network, proxy_setting
 from intertie.transport.proxy import proxy_for
 
 
-def default_node() -> str:
-    """Return this machine's short host name, as the default node ID."""
-    return platform.node().partition(".")[0].lower()
+def choose_node_id(name: str = "") -> str:
+    """Return the node ID for the value of `--node`, or else for this machine's short host name.
+
+    Raises:
+        IntertieError: INVALID_FIELD if the name has no letter or digit.
+    """
+    name = name or platform.node().partition(".")[0]
+    if node := node_id_of(name):
+        return node
+    problem = f"the name {name[:80]!r} has none of the characters a-z and 0-9"
+    raise invalid("--node", problem, remedy="Choose a name for this node, such as: --node w1")
 
 
 def find_private_path(program: Path) -> Path | None:

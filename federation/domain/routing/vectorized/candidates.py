@@ -217,11 +217,8 @@ class Candidates:
                 (name, np.array([passes(columns.regions[r]) for r in rows.tolist()], bool))
             )
 
-        if scheduling_class.only or scheduling_class.barred:
-            only = frozenset(scheduling_class.only)
-            by_name(
-                "placement", lambda r: (not only or r in only) and r not in scheduling_class.barred
-            )
+        if scheduling_class.only or scheduling_class.barred or scheduling_class.only_nodes:
+            by_name("placement", scheduling_class.is_placement_allowed)
         if scheduling_class.residency.is_restricted:
             places = self._allowed(scheduling_class.residency, facts)
             result.append(("residency", places[columns.place[rows]]))

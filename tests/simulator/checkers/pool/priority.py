@@ -15,8 +15,9 @@ from intertie.model.states import RunState
 from intertie.model.units import HOUR_MS
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.run import RegionRank
+from regional.domain.scheduler.resources import Hardware, NodeResources
 from tests.simulator.checkers.base import Checker
-from tests.simulator.engine.history import Committed, StoreRestored
+from tests.simulator.engine.history import Committed, NodeJoined, StoreRestored
 
 
 class PriorityChecker(Checker):
@@ -31,10 +32,25 @@ class PriorityChecker(Checker):
         self._tokens: dict[tuple[str, str], object] = {}
         self._failures: defaultdict[tuple[str, str], set[tuple[str, int]]] = defaultdict(set)
         """The failed placements by project and node. After two, the project avoids the node."""
+        self._empty: dict[str, NodeResources] = {}
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:
-        return {Committed: self._on_commit, StoreRestored: self._on_restore}
+        return {
+            Committed: self._on_commit,
+            NodeJoined: self._on_node_joined,
+            StoreRestored: self._on_restore,
+        }
+
+    def _on_node_joined(self, entry: NodeJoined) -> None:
+        self._empty[entry.node] = NodeResources(Hardware.of(entry.node, entry.capability, {}))
+
+    def _uses_kept_resources(self, queued: RegionRank, placed: RegionRank) -> bool:
+        """Return whether a run got what its node keeps for devices, which smaller runs may not."""
+        node = self._empty.get(placed.node)
+        if node is None or placed.resources.devices or queued.resources == placed.resources:
+            return False
+        return not node.ranks_beside_free_devices(placed.resources)
 
     def _on_restore(self, entry: StoreRestored) -> None:
         self._waiting.pop(entry.host, None)
@@ -72,6 +88,7 @@ class PriorityChecker(Checker):
         for run in placed:
             for key in before.keys() & waiting.keys():
                 is_excused = run.is_replayed or self._avoids_node(waiting[key], run)
+                is_excused = is_excused or self._uses_kept_resources(waiting[key], run)
                 if not is_excused and _overtakes(run, waiting[key]):
                     text = (
                         f"{run.key} was placed on {run.node} before {key}, which has higher "

@@ -7,10 +7,12 @@ import pytest
 
 from federation.domain.effects import SendAssignment
 from federation.domain.events import SetProjectHome
+from intertie.base.values import changed
 from intertie.cli.workspaces import _changes_of
+from intertie.model.features import declared_features
 from intertie.model.federation_session import OfferRequest
 from intertie.model.pool import LendingLimit, LendingTerms
-from intertie.model.spec import CheckpointSpec, Kind, RunSpec, TaskSpec
+from intertie.model.spec import CheckpointSpec, Kind, Placement, RunSpec, TaskSpec
 from intertie.model.states import Outcome, Party, TaskState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
@@ -116,3 +118,40 @@ def test_a_workspace_borrows_once_it_is_started_with_the_printed_option(
 
     (assignment,) = harness.place()
     assert assignment.task.runs[-1].reclaimable
+
+
+def _connect_current(harness: CoreHarness, region: str, lending: LendingTerms | None) -> None:
+    features = declared_features()
+    classes = (changed(make_node_class(), features=features),)
+    harness.connect(region, lending=lending, classes=classes)
+
+
+@pytest.mark.parametrize(
+    ("placement", "feasible"),
+    [
+        (Placement(only_nodes=("w2",)), ["eu"]),
+        (Placement(never_nodes=("w2",)), ["away", "eu"]),
+        (Placement(), ["away", "eu", "old"]),
+    ],
+)
+def test_named_nodes_keep_a_task_at_home_and_no_list_reaches_an_old_region(
+    harness: CoreHarness, placement: Placement, feasible: list[str]
+) -> None:
+    _connect_current(harness, "eu", terms(home_projects=(PROJECT,)))
+    _connect_current(harness, "away", None)
+    harness.connect("old", classes=(changed(make_node_class(), features=()),))
+    harness.handle(SetProjectHome(correlation_id=2, id=PROJECT, home="eu"))
+    router = harness.core.router
+    now = harness.clock.now()
+    own = router.classes.of(changed(make_spec(), placement=placement), (), PROJECT)
+
+    assert own.requests[0].never_nodes == placement.never_nodes
+    assert [v.region for v in router.verdicts(own, now) if v.feasible] == feasible
+    assert [r for r in ("away", "eu", "old") if router.is_feasible(own, r, now)] == feasible
+
+
+def test_nodes_need_a_home(harness: CoreHarness) -> None:
+    spec = changed(make_spec(), placement=Placement(never_nodes=("w2",)))
+    refusal = present(harness.core.admission.check(PROJECT, "ann", spec, 1, must_match=False))
+    assert "placement.never_nodes" in refusal.message
+    assert "has no home" in refusal.message

@@ -164,7 +164,7 @@ def test_owners_process_reclaims_all_shares_of_only_its_device(isolation: str, c
 
 
 def test_a_pause_affects_only_guests(spec: TaskSpec) -> None:
-    region = _region("n1")
+    region = _region("n1", capability=CAPABILITY)
     guest, _ = region.assign(spec)
     assert [stop.task for stop in sent(_report(region, "n1", is_paused=True), StopRun)] == [guest]
     assert "owner" in _offer(region, spec).refusal

@@ -153,7 +153,7 @@ class NodeCapability(_message.Message):
     def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[Device, _Mapping]]] = ..., software: _Optional[_Mapping[str, str]] = ..., numa_nodes: _Optional[int] = ..., kernel: _Optional[str] = ..., hostname: _Optional[str] = ..., isolation: _Optional[str] = ..., sandbox_tags: _Optional[_Mapping[str, str]] = ..., probe_details: _Optional[_Mapping[str, str]] = ..., deployment: _Optional[str] = ..., location: _Optional[_Union[Location, _Mapping]] = ..., network_bandwidth: _Optional[float] = ..., storage_bandwidth: _Optional[float] = ..., performance: _Optional[_Iterable[_Union[Performance, _Mapping]]] = ..., problems: _Optional[_Mapping[str, str]] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ResourceRequest(_message.Message):
-    __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "devices", "device_memory_bytes", "device_models", "device_vendors", "architectures", "software", "requires", "nodes", "sharing", "fraction_millis", "link_bandwidth", "topology", "preferred_topology", "rdma", "native", "max_share", "features")
+    __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "devices", "device_memory_bytes", "device_models", "device_vendors", "architectures", "software", "requires", "nodes", "sharing", "fraction_millis", "link_bandwidth", "topology", "preferred_topology", "rdma", "native", "max_share", "only_nodes", "never_nodes", "features")
     CPU_MILLIS_FIELD_NUMBER: _ClassVar[int]
     MEMORY_BYTES_FIELD_NUMBER: _ClassVar[int]
     DISK_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -173,6 +173,8 @@ class ResourceRequest(_message.Message):
     RDMA_FIELD_NUMBER: _ClassVar[int]
     NATIVE_FIELD_NUMBER: _ClassVar[int]
     MAX_SHARE_FIELD_NUMBER: _ClassVar[int]
+    ONLY_NODES_FIELD_NUMBER: _ClassVar[int]
+    NEVER_NODES_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     cpu_millis: int
     memory_bytes: int
@@ -193,8 +195,10 @@ class ResourceRequest(_message.Message):
     rdma: bool
     native: bool
     max_share: int
+    only_nodes: _containers.RepeatedScalarFieldContainer[str]
+    never_nodes: _containers.RepeatedScalarFieldContainer[str]
     features: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., device_models: _Optional[_Iterable[str]] = ..., device_vendors: _Optional[_Iterable[str]] = ..., architectures: _Optional[_Iterable[str]] = ..., software: _Optional[_Iterable[str]] = ..., requires: _Optional[_Iterable[str]] = ..., nodes: _Optional[int] = ..., sharing: _Optional[str] = ..., fraction_millis: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., topology: _Optional[str] = ..., preferred_topology: _Optional[str] = ..., rdma: bool = ..., native: bool = ..., max_share: _Optional[int] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., device_models: _Optional[_Iterable[str]] = ..., device_vendors: _Optional[_Iterable[str]] = ..., architectures: _Optional[_Iterable[str]] = ..., software: _Optional[_Iterable[str]] = ..., requires: _Optional[_Iterable[str]] = ..., nodes: _Optional[int] = ..., sharing: _Optional[str] = ..., fraction_millis: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., topology: _Optional[str] = ..., preferred_topology: _Optional[str] = ..., rdma: bool = ..., native: bool = ..., max_share: _Optional[int] = ..., only_nodes: _Optional[_Iterable[str]] = ..., never_nodes: _Optional[_Iterable[str]] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class NodeClass(_message.Message):
     __slots__ = ("architecture", "vendor", "model", "nodes", "max_cpu_millis", "max_memory_bytes", "max_disk_bytes", "max_devices", "device_memory_bytes", "free_cpu_millis", "free_memory_bytes", "free_disk_bytes", "free_blocks", "software", "tags", "declared", "partition", "max_linked", "link_bandwidth", "free_shares", "locations", "is_secondary", "saturated", "startable", "cpu_per_device", "memory_per_device", "disk_per_device", "features")

@@ -170,7 +170,7 @@ class LeaseRenew(_message.Message):
     def __init__(self, seq: _Optional[int] = ...) -> None: ...
 
 class Offer(_message.Message):
-    __slots__ = ("id", "units", "units_now", "expected_wait_ms", "hold_ms", "incarnation", "variant", "refusal", "position", "preempts", "saturated", "staging_allowance_ms", "notice_ms", "pilot_grace_ms", "is_storage_full", "known_wait_ms", "destroyed_ms")
+    __slots__ = ("id", "units", "units_now", "expected_wait_ms", "hold_ms", "incarnation", "variant", "refusal", "position", "preempts", "saturated", "staging_allowance_ms", "notice_ms", "pilot_grace_ms", "is_storage_full", "known_wait_ms", "destroyed_ms", "node_warning")
     ID_FIELD_NUMBER: _ClassVar[int]
     UNITS_FIELD_NUMBER: _ClassVar[int]
     UNITS_NOW_FIELD_NUMBER: _ClassVar[int]
@@ -188,6 +188,7 @@ class Offer(_message.Message):
     IS_STORAGE_FULL_FIELD_NUMBER: _ClassVar[int]
     KNOWN_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     DESTROYED_MS_FIELD_NUMBER: _ClassVar[int]
+    NODE_WARNING_FIELD_NUMBER: _ClassVar[int]
     id: str
     units: int
     units_now: int
@@ -205,7 +206,8 @@ class Offer(_message.Message):
     is_storage_full: bool
     known_wait_ms: int
     destroyed_ms: int
-    def __init__(self, id: _Optional[str] = ..., units: _Optional[int] = ..., units_now: _Optional[int] = ..., expected_wait_ms: _Optional[int] = ..., hold_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., variant: _Optional[int] = ..., refusal: _Optional[str] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., notice_ms: _Optional[int] = ..., pilot_grace_ms: _Optional[int] = ..., is_storage_full: bool = ..., known_wait_ms: _Optional[int] = ..., destroyed_ms: _Optional[int] = ...) -> None: ...
+    node_warning: str
+    def __init__(self, id: _Optional[str] = ..., units: _Optional[int] = ..., units_now: _Optional[int] = ..., expected_wait_ms: _Optional[int] = ..., hold_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., variant: _Optional[int] = ..., refusal: _Optional[str] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., notice_ms: _Optional[int] = ..., pilot_grace_ms: _Optional[int] = ..., is_storage_full: bool = ..., known_wait_ms: _Optional[int] = ..., destroyed_ms: _Optional[int] = ..., node_warning: _Optional[str] = ...) -> None: ...
 
 class AssignAck(_message.Message):
     __slots__ = ("task", "epoch", "accepted", "reason", "message")

@@ -418,18 +418,22 @@ class Topology(_message.Message):
     def __init__(self, required: _Optional[str] = ..., preferred: _Optional[str] = ...) -> None: ...
 
 class Placement(_message.Message):
-    __slots__ = ("only", "never", "prefer", "spill_after", "spread")
+    __slots__ = ("only", "never", "prefer", "spill_after", "spread", "only_nodes", "never_nodes")
     ONLY_FIELD_NUMBER: _ClassVar[int]
     NEVER_FIELD_NUMBER: _ClassVar[int]
     PREFER_FIELD_NUMBER: _ClassVar[int]
     SPILL_AFTER_FIELD_NUMBER: _ClassVar[int]
     SPREAD_FIELD_NUMBER: _ClassVar[int]
+    ONLY_NODES_FIELD_NUMBER: _ClassVar[int]
+    NEVER_NODES_FIELD_NUMBER: _ClassVar[int]
     only: _containers.RepeatedScalarFieldContainer[str]
     never: _containers.RepeatedScalarFieldContainer[str]
     prefer: _containers.RepeatedScalarFieldContainer[str]
     spill_after: _duration_pb2.Duration
     spread: bool
-    def __init__(self, only: _Optional[_Iterable[str]] = ..., never: _Optional[_Iterable[str]] = ..., prefer: _Optional[_Iterable[str]] = ..., spill_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., spread: bool = ...) -> None: ...
+    only_nodes: _containers.RepeatedScalarFieldContainer[str]
+    never_nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, only: _Optional[_Iterable[str]] = ..., never: _Optional[_Iterable[str]] = ..., prefer: _Optional[_Iterable[str]] = ..., spill_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., spread: bool = ..., only_nodes: _Optional[_Iterable[str]] = ..., never_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Link(_message.Message):
     __slots__ = ("task", "port", "local_port", "max_rtt", "keep_running")
