@@ -75,7 +75,9 @@ def start_qemu(image: Image, directory: Path, ssh_port: int) -> int:
 def _has_kvm(architecture: str) -> bool:
     is_wanted = os.environ.get("INTERTIE_TEST_KVM") != "0"
     is_native = architecture == X86_64.architecture == platform.machine()
-    return is_wanted and is_native and os.access("/dev/kvm", os.R_OK | os.W_OK)
+    # A host can have /dev/kvm without the CPU's support, for special guests. Debian's kernel hangs.
+    has_extensions = bool({"vmx", "svm"} & set(Path("/proc/cpuinfo").read_text().split()))
+    return is_wanted and is_native and has_extensions and os.access("/dev/kvm", os.R_OK | os.W_OK)
 
 
 def start_user_mode(image: Image, directory: Path, ssh_port: int) -> int:
