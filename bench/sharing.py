@@ -158,7 +158,7 @@ def _node_count(scenario: Scenario, lab: str, jobs: Sequence[LabJob]) -> int:
 def _region(scenario: Scenario, lab: str, jobs: Sequence[LabJob]) -> RegionSnapshot:
     lending = policies.initial_lending(_project_of(lab))
     if lab in scenario.lenders:
-        lending = reduce(policies.lending_with, map(_project_of, LABS), lending)
+        lending = changed(lending, projects=tuple(map(_project_of, LABS)))
     node = node_with(MIXED_MODELS[lab]) if scenario.is_mixed else NODE
     return RegionSnapshot(
         name=lab,

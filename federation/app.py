@@ -298,9 +298,7 @@ class Application(BaseApplication):
         auditing.add_to(self._server, Tokens(keys.tokens), "federation", config.trust_domain)
         self.port = self._server.listen(config.listen)
         await self._add_enrollment(deps, keys, join_listener, auditing.trail)
-        self._add_console(
-            self._server, deps.tasks, Registry(backend.ledger, self._clock, self.bans)
-        )
+        self._add_console(self._server, deps.tasks, deps.enrollments)
         await self._server.start()
         await join_listener.start()
         self._telemetry = TelemetryServer(self.metrics.registry, lambda: commit_loop.is_loaded)
@@ -704,6 +702,7 @@ class Application(BaseApplication):
         relay, policies = Relay(self._sessions.send), self._policies
         self._ban_publisher = self._make_ban_publisher()
         assert policies is not None, "policy store is not open"
+        assert self._enrollment_backend is not None, "enrollment backend is not open"
         probes = self._make_probes()
         ingress = self._make_ingress(commit_loop, tasks, egress, probes.is_gateway_down)
         grants = Grants(commit_loop.store, keys.statements, self._clock, self._archive)
@@ -727,6 +726,7 @@ class Application(BaseApplication):
             principal_of=lambda identity: keys.principal_of(str(identity)),
             logs=mirror,
             origins=origins,
+            enrollments=Registry(self._enrollment_backend.ledger, self._clock, self.bans),
             billing=billing,
             spending=SpendingReader(commit_loop, tasks, billing, self._clock),
             notifier=Notifier(

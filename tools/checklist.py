@@ -343,7 +343,7 @@ _HOST_PARTS: Parts = {
         "the bundle on this host",
         (*_files("guest", "bundle bundle_upgrade"), *_files("sites", "large_model")),
     ),
-    "lab": ("one lab, and two that share", _files("sites", "lab two_labs")),
+    "lab": ("one lab, and three that share", _files("sites", "lab three_labs")),
     "lab-operations": ("backups, restores and upgrades of a lab", _files("sites", "run_a_lab")),
     "lab-upgrade": ("two labs upgrade from the last release", _files("sites", "upgrade")),
     "slurm": ("pilots on Slurm", _files("e2e", "slurm slurm_bundle")),

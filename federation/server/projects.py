@@ -1,6 +1,6 @@
 """ProjectService: read and change the settings and quotas of projects."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Collection
 
 from federation.domain.events import SetProject, SetProjectHome, SetProjectTrust
 from federation.server.ownership import require_manager
@@ -46,7 +46,9 @@ class ProjectServicer(ProjectServiceServicer):
         clock: Clock,
         spending: SpendingReader,
         stored_bytes: Callable[[str], int],
+        invited_regions: Callable[[], Awaitable[Collection[str]]],
     ) -> None:
+        self._invited_regions = invited_regions
         self._stored_bytes = stored_bytes
         self._commit_loop = commit_loop
         self._tasks = tasks
@@ -73,7 +75,7 @@ class ProjectServicer(ProjectServiceServicer):
         require_manager(self._tasks, caller(), id_, "choose the trusted regions")
         self._tasks.check_project(id_, caller())
         trust = changed(trust, regions=tuple(sorted(set(trust.regions))))
-        self._validate_trust(trust)
+        await self._validate_trust(id_, trust)
         await self._commit_loop.call(
             lambda n: SetProjectTrust(
                 correlation_id=n, id=id_, trust=trust, stop_runs=request.stop_runs
@@ -81,9 +83,10 @@ class ProjectServicer(ProjectServiceServicer):
         )
         return PROJECT_TRUST.to_pb(trust)
 
-    def _validate_trust(self, trust: ProjectTrust) -> None:
+    async def _validate_trust(self, project: str, trust: ProjectTrust) -> None:
+        invited = await self._invited_regions()
         core = self._tasks.core
-        known = core.registry.records
+        known = (*core.registry.records, *invited, *core.projects.trust(project).regions)
         # Whoever joined under a misspelt name would be trusted.
         if unknown := [region[:60] for region in trust.regions if region not in known]:
             message = f"there is no region {unknown[0]!r}{suggestion(unknown[0], known)}"

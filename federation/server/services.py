@@ -99,6 +99,7 @@ from intertie.rules.residency.trust import with_project_residency
 from intertie.rules.scheduling.rehearsal import Change
 from serverlib.blobs.outputs import OutputFiles
 from serverlib.blobs.service import BlobServicer
+from serverlib.enrollment.registry import Registry
 from serverlib.gate.gate import ChangeGate
 from serverlib.gate.service import ChangeServicer
 from serverlib.gate.settings import RuntimeSettings
@@ -145,6 +146,7 @@ class ServiceDeps:
     generation: int
     trust_domain: str
     policies: PolicyStore
+    enrollments: Registry
     egress: FederationEgress
     ingress: Ingress
     secrets: Secrets
@@ -198,6 +200,7 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
         deps.clock,
         deps.spending,
         deps.blob_access.uploads.stored_bytes,
+        partial(deps.enrollments.invited_regions, deps.trust_domain),
     )
     add_ProjectServiceServicer_to_server(projects, server)
     accounts = AccountServicer(deps.commit_loop, tasks, deps.tokens, deps.clock, deps.spending)

@@ -17,9 +17,10 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.identity.bans import Bans
 from intertie.identity.identity import Identity
 from intertie.identity.issuance import Issuance, check_free, check_renewal, next_issuance
-from intertie.identity.join_string import JoinString
+from intertie.identity.join_string import JoinString, Purpose
 from intertie.identity.requests import JoinRequest, JoinState, apply_decision
 from intertie.identity.serials import credential_of, is_banned
+from intertie.identity.spiffe import parse
 from serverlib.enrollment.ledger import EnrollmentLedger
 from serverlib.enrollment.tokens import Redemption, StoredJoinToken, authenticate, check_new, redeem
 from serverlib.etcd.errors import OutcomeUnknownError
@@ -89,6 +90,14 @@ class Registry:
         listing = await self._ledger.list(TOKENS)
         tokens = [_token(entry.value) for entry in listing.entries]
         return sorted(tokens, key=lambda token: token.created_ms, reverse=True)
+
+    async def invited_regions(self, trust_domain: str) -> set[str]:
+        """Return the IDs of the regions for which a token exists that has not expired."""
+        return {
+            parse(token.subject, trust_domain).region or ""
+            for token in await self.tokens()
+            if token.purpose is Purpose.REGION and token.expires_ms > self._now_ms
+        }
 
     async def token(self, presented: JoinString) -> StoredJoinToken:
         """Return a join string's token. Raises JOIN_TOKEN_INVALID if the secret is wrong."""

@@ -39,8 +39,8 @@ LARGE_SAVE = CheckpointSpec(interval=10 * MINUTE, size=100 * 10**9)
 
 
 def lab(name: str, project: str, nodes: int = 1, **policy: Any) -> RegionSnapshot:
-    guests = ("ours", "theirs", "lab")
-    lending = reduce(policies.lending_with, guests, policies.initial_lending(project))
+    admitted = tuple(dict.fromkeys((project, "ours", "theirs", "lab")))
+    lending = changed(policies.initial_lending(project), projects=admitted)
     return region(name, nodes, lending=changed(lending, revision=1, **policy))
 
 

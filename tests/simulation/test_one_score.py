@@ -30,7 +30,7 @@ TB = 10**12
 def lab(name: str, model: str = V100, usd: float = 0, **fields: Any) -> RegionSnapshot:
     """Return a lab with eight GPUs. `us` is the home of `ours`, and `de` wins ties by its name."""
     own = "ours" if name == "us" else "theirs"
-    lending = reduce(policies.lending_with, ("ours", "theirs"), policies.initial_lending(own))
+    lending = changed(policies.initial_lending(own), projects=("ours", "theirs"))
     devices = tuple(changed(GPUS[0], index=n, uuid=f"g{n}", model=model) for n in range(8))
     rates = {DEVICE_METER: Money.of_nanos("USD", round(usd * NANOS))}
     return RegionSnapshot(

@@ -1,7 +1,8 @@
 """Two working labs upgrade from the archive of the last release, as docs/operate/upgrade.md says.
 
-`lab` has the federation, and the nodes `head` and `w1`. `east` has one host. Ann keeps the old
-client on her laptop. Only the devices are simulated. Each test needs those before it.
+`lab` has the federation, and the nodes `head` and `w1`. `east` has one host, and the old version has
+made it a region of that federation. Ann keeps the old client on her laptop. Only the devices are
+simulated. Each test needs those before it.
 """
 
 import json
@@ -254,11 +255,37 @@ def test_what_an_old_peer_lacks_is_refused_with_a_reason(labs: Consortium) -> No
     )
 
 
+def test_an_old_head_refuses_the_new_line(labs: Consortium) -> None:
+    line = line_after("On the head of", labs.head.run("intertie server init --invite-lab south"))
+    assert "No such option" in refusal(labs.east, line)
+    labs.head.run("intertie server init --stop-sharing south")
+
+
 def test_the_second_lab_follows(labs: Consortium) -> None:
     upgrade_lab(labs.east)
     labs.check_undisturbed()
     wait_until_prints(labs.east, "intertie project show", "AGREED")
     assert len({each.path("/opt/intertie/bin").readlink() for each in labs.nodes}) == 1
+
+
+def test_the_second_lab_stays_an_ordinary_region(labs: Consortium) -> None:
+    for head in (labs.head, labs.east):
+        for option in ("--invite-lab", "--share-with", "--stop-sharing"):
+            assert "project trust --add" in refusal(head, f"intertie server init {option} east")
+    limited = labs.head.run(f"grep home_projects {STATE}/federation/config.toml")
+    assert "lab-team" in limited
+    assert "east-team" not in limited
+
+    labs.east.run(f"rm -r {STATE}/owner .config")
+    for init in ("intertie server init", f"intertie server init --host {labs.east.dns_name}"):
+        done = labs.east.attempt(init)
+        print(printed := " ".join(done.stderr.split()))
+        (create,) = re.findall("intertie (admin token create .*? -o name)", printed)
+        (join,) = re.findall(r"intertie join TOKEN .*? server init(?: --host \S+)?", printed)
+        token = labs.head.run(f"intertie --context lab-admin {create}").strip()
+        labs.east.run(join.replace("TOKEN", token))
+        labs.east.run("systemctl start intertie-renew-east; intertie project show")
+    labs.check_undisturbed()
 
 
 def test_all_work_ends_with_exact_results(labs: Consortium) -> None:

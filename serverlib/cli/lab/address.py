@@ -80,7 +80,7 @@ def print_move(lab: LabSettings, old_host: str) -> None:
     if lab.is_first:
         lines += ["And on each colleague's computer:", f"~/.local/bin/{command}"]
         lines += [
-            "And on the head of each other lab:",
+            "And on the head of each lab of 0.6 that is inside this federation:",
             f"{command} --dir {SYSTEM_DIRECTORY}/region && systemctl restart 'intertie-regional-*'",
         ]
     print_lines([*lines, ""])

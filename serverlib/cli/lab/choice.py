@@ -28,20 +28,14 @@ from serverlib.cli.lab.steps import LabSettings
 from serverlib.cli.server_files import explain_failures
 
 
-def find_lab(
-    directory: Path, tokens: list[str], given: dict[str, Any], backup: str, key: Path | None
-) -> LabSettings:
+def find_lab(directory: Path, given: dict[str, Any], backup: str, key: Path | None) -> LabSettings:
     """Return the lab's settings. A first run stores them only if all checks pass.
 
     `given` has the options that correspond to settings. They are empty or 0 if they were omitted.
     """
-    purposes = [parse_join_string(token, "TOKEN").purpose for token in tokens]
-    if purposes not in ([], [Purpose.REGION, Purpose.CLIENT]):
-        remedy = "Use the whole line from --invite-lab. Other tokens are for `intertie join`."
-        raise invalid("TOKEN", "a lab needs the tokens of a region and a manager.", remedy=remedy)
 
     def check_restored(lab: LabSettings) -> None:
-        check_given(lab, tokens, given)
+        check_given(lab, given)
         _check_machine(replace(lab, host=given["host"] or lab.host))
 
     if backup:
@@ -49,23 +43,21 @@ def find_lab(
             restore.restore_lab(backup, key, directory, check_restored)
     restore.move_into_place(directory)
     if not (directory / steps.SETTINGS_FILE).exists():
-        settings = asdict(lab_of_servers(directory) or _choose(directory, tokens, given))
+        settings = asdict(lab_of_servers(directory) or _choose(directory, given))
         del settings["directory"]
         directory.mkdir(parents=True, exist_ok=True)
         write_config(directory / steps.SETTINGS_FILE, settings)
     lab = steps.load_lab(directory)
-    check_given(lab, tokens, given)
+    check_given(lab, given)
     for part in lab.parts:
         systemd.check_unit_is_free(*lab.unit(part), lab.config(part))
     restore.mark_joint_restore(lab)
     return lab
 
 
-def check_given(lab: LabSettings, tokens: list[str], given: dict[str, Any]) -> None:
+def check_given(lab: LabSettings, given: dict[str, Any]) -> None:
     """Raise INVALID_FIELD if the arguments contradict a lab. Only its host can change."""
     remedy = 'Omit it, or see "Start again" in docs/start/lab.md.'
-    if tokens and lab.is_first:
-        raise invalid("TOKEN", "this lab already has its own federation.", remedy=remedy)
     for key, value in given.items():
         stored = getattr(lab, key)
         if not value or value == stored:
@@ -84,26 +76,21 @@ def _check_host(host: str) -> None:
         raise invalid("--host", f"other machines cannot reach {host}.", remedy=remedy)
 
 
-def _choose(directory: Path, tokens: list[str], given: dict[str, Any]) -> LabSettings:
+def _choose(directory: Path, given: dict[str, Any]) -> LabSettings:
     if not steps.is_unused(directory):
         raise invalid("--dir", f"{directory} is not empty.", remedy="Name a new directory.")
     host = given["host"] or _ask("--host", "Name or address of this machine", socket.getfqdn())
     place = given["jurisdiction"] or _ask("--jurisdiction", "Country code, such as DE", None)
     lab = LabSettings(
         directory=directory,
-        name=given["name"] or "lab",
+        name=given["name"] or steps.DEFAULT_NAME,
         host=host.lower(),
         jurisdiction=place,
         port_offset=given["port_offset"],
-        is_first=not tokens,
     )
     _check_host(lab.host)
     if problem := code_error(Jurisdiction.parse(place, "--jurisdiction")):
         raise invalid("--jurisdiction", problem)
-    if tokens:
-        lab = replace(lab, name=run(_invited_name(tokens[0], place)))
-        if given["name"] not in ("", lab.name):
-            raise invalid("--name", f"the invitation is for {lab.name}.", remedy="Omit it.")
     if not REGION.fullmatch(lab.name):
         raise invalid("--name", "must be a letter, then 1 to 30 of a-z, 0-9 and -.")
     _check_machine(lab)
@@ -122,14 +109,6 @@ def _check_machine(lab: LabSettings) -> None:
 
 
 def _ask(option: str, question: str, default: str | None) -> str:
-    if not sys.stdin.isatty() and sys.stderr.isatty():  # A pipe has brought the tokens.
-        with suppress(OSError), Path("/dev/tty").open() as terminal:
-            os.dup2(terminal.fileno(), sys.stdin.fileno())
     if not sys.stdin.isatty():
         raise invalid(option, "is required without a terminal.", remedy=f"{question}.")
     return str(typer.prompt(question, default, err=True)).strip()
-
-
-async def _invited_name(token: str, jurisdiction: str) -> str:
-    async with await JoinClient.open("", token) as joiner:
-        return (await joiner.request_join(jurisdiction=jurisdiction, check=True)).region

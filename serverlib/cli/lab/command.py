@@ -2,21 +2,21 @@
 
 import shutil
 import sys
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from intertie.cli.clients import call_api, run
-from intertie.cli.options import Format, Output, reject_options
+from intertie.cli.options import Format, Output, Yes, reject_options
 from intertie.cli.printing import print_lines, print_notice, print_result, progress_to_stderr
-from intertie.errors import IntertieError, invalid
+from intertie.errors import IntertieError, Reason, error
 from intertie.identity.join_string import parse_join_string
-from intertie.model.names import REGION
 from intertie.model.units import DAY_MS
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.operator import OperatorClient
-from serverlib.cli.lab import installers, restore, sharing, steps, workers
+from serverlib.cli.lab import backups, home, installers, restore, sharing, steps, tenants, workers
 from serverlib.cli.lab.choice import check_given, find_lab
 from serverlib.cli.lab.invitations import invite_colleague
 from serverlib.cli.lab.reconcile import bypass_proxy, publish_installers, reconcile
@@ -26,14 +26,15 @@ from serverlib.cli.server_files import LabDirectory
 from serverlib.store.lock import StateDirLock
 
 _MAX_WORKERS = 100
+_SHARING = ("--invite-lab", "--share-with", "--stop-sharing")
 _NOT_WITH_SHARING = (
-    *("--worker", "--invite", "--invite-lab", "--archive"),
+    *("--worker", "--invite", "--archive"),
     *("--replace", "--services", "--restore", "--host"),
 )
 
-_Tokens = Annotated[
+_OldTokens = Annotated[
     list[str] | None,
-    typer.Argument(metavar="[TOKEN]...", help="Join another lab, with its tokens or - for stdin."),
+    typer.Argument(metavar="[TOKEN]...", hidden=True, help="An invitation of 0.6 is refused."),
 ]
 _Invitations = Annotated[
     list[str] | None, typer.Option(metavar="NAME", help="Print a colleague's line. Repeatable.")
@@ -45,10 +46,24 @@ _Replace = Annotated[
     str, typer.Option("--replace", metavar="NODE", help="Declare a worker dead, and free its name.")
 ]
 _Services = Annotated[bool, typer.Option("--services", help="Turn on services, to serve models.")]
-_ShareWith = Annotated[
-    str, typer.Option(metavar="LAB", help="Lend idle machines to another lab, and trust it.")
+_InviteLab = Annotated[
+    str, typer.Option(metavar="NAME", help="Trust another lab, and print its line, to borrow there.")
 ]
-_StopSharing = Annotated[str, typer.Option(metavar="LAB", help="Undo --share-with.")]
+_ShareWith = Annotated[
+    str, typer.Option(metavar="NAME", help="Lend to the lab of --token, and invite it in return.")
+]
+_Token = Annotated[
+    str, typer.Option("--token", metavar="TOKEN", help="The other lab's token, or - for stdin.")
+]
+_LendOnly = Annotated[
+    bool, typer.Option("--lend-only", help="With --share-with: do not invite that lab in return.")
+]
+_StopSharing = Annotated[
+    str, typer.Option(metavar="NAME", help="Stop lending and borrowing. Data goes back to its lab.")
+]
+_Discard = Annotated[
+    bool, typer.Option("--discard", help="With --stop-sharing: give up that data, and do not wait.")
+]
 _Restore = Annotated[
     str, typer.Option("--restore", metavar="BACKUP", help="A lab's backup, or its directory.")
 ]
@@ -57,17 +72,21 @@ _RecoveryKey = Annotated[Path | None, typer.Option(metavar="FILE", help="The rec
 
 def init(
     ctx: typer.Context,
-    tokens: _Tokens = None,
+    old_tokens: _OldTokens = None,
     host: Annotated[str, typer.Option(help="DNS name or IPv4 address of this machine.")] = "",
     jurisdiction: Annotated[str, typer.Option(help="The lab's country, such as DE.")] = "",
     name: Annotated[str, typer.Option(help="The lab's name. Default: lab.")] = "",
     worker: Annotated[bool, typer.Option("--worker", help="Also run tasks here.")] = False,
     invite: _Invitations = None,
-    invite_lab: Annotated[str, typer.Option(metavar="NAME", help="Print a new lab's line.")] = "",
     replaced: _Replace = "",
     services: _Services = False,
+    invite_lab: _InviteLab = "",
     share_with: _ShareWith = "",
+    token: _Token = "",
+    lend_only: _LendOnly = False,
     stop_sharing: _StopSharing = "",
+    discard: _Discard = False,
+    yes: Yes = False,
     archive: _Archives = None,
     port_offset: Annotated[
         int, typer.Option(metavar="N", min=0, max=20_000, help="Add to all ports.")
@@ -84,45 +103,68 @@ def init(
 
     Example: intertie server init --host head.example.net --jurisdiction DE --invite ann
 
-    Example: intertie server init --share-with east
+    Example: intertie server init --invite-lab east
     """
     systemd.require_systemd("Run it as root. Without systemd, see docs/operate/joining.md.")
     for each in archive or ():
         installers.check_archive(each)
-    if tokens == ["-"]:
-        tokens = sys.stdin.readline().split() or tokens
+    if old_tokens:
+        raise tenants.old_invitation_error()
     given = {"host": host.lower(), "jurisdiction": jurisdiction, "name": name}
     directory = steps.find_directory(directory)
     if not backup:
         reject_options(ctx, "--key", why="without --restore")
-    if share_with or stop_sharing:
-        reject_options(ctx, *_NOT_WITH_SHARING, why="with --share-with or --stop-sharing")
-        lab = steps.load_lab(directory)
-        check_given(lab, tokens or [], {**given, "port_offset": port_offset})
+    request = _SharingRequest(invite_lab, share_with, token, lend_only, stop_sharing, discard, yes)
+    if request.check(ctx):
+        lab = steps.load_lab(directory, "To set one up, first run: intertie server init")
+        check_given(lab, {**given, "port_offset": port_offset})
         with progress_to_stderr(output):
-            _change_sharing(lab, share_with, stop_sharing)
-        print_result({"name": lab.name, "project": lab.project}, output, ())
+            result = _change_sharing(lab, request)
+        print_result({"name": lab.name, "project": lab.project, **result}, output, ())
         return
     with progress_to_stderr(output):
-        lab = find_lab(directory, tokens or [], {**given, "port_offset": port_offset}, backup, key)
-        if invite_lab and (invite_lab == lab.name or not lab.is_first):
-            raise invalid("--invite-lab", "needs a new name, and the head of the first lab.")
+        lab = find_lab(directory, {**given, "port_offset": port_offset}, backup, key)
         lock = StateDirLock(directory)
-        lab = reconcile(lab, tokens or [], host.lower())
+        lab = reconcile(lab, host.lower())
         restore.finish(lab)
         if replaced:
             workers.remove_worker(lab, replaced)
         if services:
             workers.enable_services(lab)
-        lines = _add_members(lab, invite or [], invite_lab, archive or [], with_worker=worker)
+        result = _add_members(lab, invite or [], archive or [], with_worker=worker)
     lock.release()
-    print_result({"name": lab.name, "project": lab.project, **lines}, output, ())
+    print_result({"name": lab.name, "project": lab.project, **result}, output, ())
+
+
+@dataclass(frozen=True, slots=True)
+class _SharingRequest:
+    """The options that start or stop sharing."""
+
+    invite_lab: str
+    share_with: str
+    token: str
+    lend_only: bool
+    stop_sharing: str
+    discard: bool
+    yes: bool
+
+    def check(self, ctx: typer.Context) -> str:
+        """Return the option that changes the sharing, or "". Refuse those that do not fit it."""
+        if not self.share_with:
+            reject_options(ctx, "--token", "--lend-only", why="without --share-with")
+        if not self.stop_sharing:
+            reject_options(ctx, "--discard", "--yes", why="without --stop-sharing")
+        names = (self.invite_lab, self.share_with, self.stop_sharing)
+        option = next((each for each, name in zip(_SHARING, names, strict=True) if name), "")
+        if option:
+            others = (each for each in _SHARING if each != option)
+            reject_options(ctx, *others, *_NOT_WITH_SHARING, why=f"with {option}")
+        return option
 
 
 def _add_members(
     lab: LabSettings,
     colleagues: list[str],
-    other_lab: str,
     archives: list[Path],
     *,
     with_worker: bool,
@@ -135,13 +177,14 @@ def _add_members(
     if with_worker:
         steps.start_node(lab, node_token)
     installer = publish_installers(lab, archives)
-    return _print_invitations(lab, installer, node_token, colleagues, other_lab)
+    partners = _try_to_list_partners(lab)
+    return {**_print_invitations(lab, installer, node_token, colleagues), "partners": partners}
 
 
 def _try_to_set_home(lab: LabSettings) -> None:
     """A lab must be able to add workers while the federation is down, or not upgraded yet."""
     try:
-        run(sharing.set_home_once(lab))
+        run(home.set_home_once(lab))
     except IntertieError as exc:
         print_notice(
             f"warning: {lab.name} is not the home of {lab.project} yet. {exc.message} {exc.remedy}"
@@ -149,18 +192,68 @@ def _try_to_set_home(lab: LabSettings) -> None:
         )
 
 
-def _change_sharing(lab: LabSettings, start: str, stop: str) -> None:
+def _try_to_list_partners(lab: LabSettings) -> dict[str, str]:
+    if not lab.is_first:
+        print_lines(tenants.sharing_commands("REGION").splitlines())
+        return {}
+    try:
+        partners = run(_list_partners(lab))
+    except IntertieError as exc:
+        print_notice(f"warning: cannot list the partners. {exc.message} {exc.remedy}")
+        return {}
+    if not partners:
+        print_lines([f"to share machines with another lab: {lab.init_command} --invite-lab NAME"])
+    return partners
+
+
+async def _list_partners(lab: LabSettings) -> dict[str, str]:
+    async with sharing.open_sharing(lab) as labs:
+        partners = sharing.describe(await labs.other_labs())
+    print_lines(f"partner {name}: {state}" for name, state in partners.items())
+    return partners
+
+
+def _change_sharing(lab: LabSettings, request: _SharingRequest) -> dict[str, object]:
+    if not lab.is_first:
+        raise error(
+            Reason.WRONG_STATE,
+            f"{lab.name} is a region of another lab's federation.",
+            remedy=tenants.sharing_commands("REGION"),
+        )
     bypass_proxy(lab.host)
-    if start and stop:
-        raise invalid("--stop-sharing", "cannot be combined with --share-with.")
-    if (start or stop) == lab.name or not REGION.fullmatch(start or stop):
-        option = "--share-with" if start else "--stop-sharing"
-        raise invalid(option, "must name another lab.", remedy="See: intertie region list")
-    if stop:
-        run(sharing.stop_sharing(lab, stop))
+    token = sys.stdin.readline().strip() if request.token == "-" else request.token  # noqa: S105 - stdin
+
+    async def change() -> dict[str, object]:
+        async with sharing.open_sharing(lab) as labs:
+            line = ""
+            if request.stop_sharing:
+                await labs.stop(request.stop_sharing, discard=request.discard, yes=request.yes)
+            elif request.invite_lab:
+                line = await labs.invite(request.invite_lab)
+            else:
+                # Without a home, the lab's people would compete with guests.
+                await home.set_home_once(lab)
+                line = await labs.share_with(request.share_with, token, lend_only=request.lend_only)
+            return {"lab": line, "partners": sharing.describe(await labs.other_labs())}
+
+    result = run(change(), lambda: "To continue, repeat the command.")
+    _back_up_keys(lab)
+    return result
+
+
+def _back_up_keys(lab: LabSettings) -> None:
+    """A backup from before a membership lacks its keys, so a restore would end the membership."""
+    if not backups.read_plan(lab).directory:
         return
-    run(sharing.set_home_once(lab))  # Without a home, the lab's people would compete with guests.
-    run(sharing.start_sharing(lab, start))
+    print_notice("Saving a backup that has this change.")
+    try:
+        location, _ = backups.back_up(lab)
+    except IntertieError as exc:
+        print_notice(
+            f"warning: {exc.message} {exc.remedy}\nThen run: intertie server backup save"
+        )
+        return
+    print_lines([f"saved the backup {location}"])
 
 
 def _print_invitations(
@@ -168,15 +261,13 @@ def _print_invitations(
     installer: installers.InstallCommands | None,
     node_token: str,
     colleagues: list[str],
-    other_lab: str,
 ) -> dict[str, object]:
     """Print the line for each new member, and return the lines by role."""
     if not installer:
         print_notice("notice: this is not a bundle, so first install Intertie on each machine.")
     sudo = "sudo " if shutil.which("sudo") else ""
     server = installer.system if installer else "intertie"
-    # sudo drops the variables of proxies, mirrors and CAs. A worker inherits these settings from
-    # its region, but a head copies them from its shell, so a head's line has no sudo.
+    # sudo drops the variables of proxies, mirrors and CAs. A worker inherits them from its region.
     node = f"{sudo}{server}" if installer else server
     client = installer.user if installer else "intertie"
     # The pipe hides a token from `ps`.
@@ -193,9 +284,5 @@ def _print_invitations(
     for name in colleagues:
         if line := invite_colleague(lab, name, client):
             invited[name] = line
-    head = ""
-    if other_lab:
-        head = f"echo {' '.join(steps.invite_lab(lab, other_lab))} | {server} server init -"
-        print_lines(["", f"On the head of {other_lab}, as root, within an hour:", head])
     print_lines(["", f"To invite a colleague: {sudo}intertie server init --invite NAME"])
-    return {"worker": worker, "colleagues": invited, "lab": head}
+    return {"worker": worker, "colleagues": invited}

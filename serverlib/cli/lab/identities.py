@@ -21,7 +21,7 @@ from serverlib.cli.lab.steps import LabSettings
 
 
 def ensure_administrator(lab: LabSettings) -> None:
-    """Write the identity and the context of the first lab's administrator."""
+    """Write the identity and the context of the federation's administrator."""
     config = lab.config("federation")
     directory = config.with_name("admin")
     _ensure_identity(directory, config, f"admin/{ADMIN}", lab.jurisdiction)

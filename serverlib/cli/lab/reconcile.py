@@ -23,13 +23,11 @@ from intertie.sdk.membership.config_file import edit_config, read_config
 from intertie.sdk.membership.ports import describe_access
 from intertie.sdk.projects import ProjectClient
 from intertie.transport.proxy import bypassed_in_environment
-from serverlib.cli.lab import address, backups, identities, installers, steps
+from serverlib.cli.lab import address, backups, identities, installers, steps, tenants
 from serverlib.cli.lab.confinement import confine, provide_installers
 from serverlib.cli.lab.host import ensure_certificate
 from serverlib.cli.lab.steps import LabSettings
 from serverlib.config import INSTALLERS_DIRECTORY
-
-_FEDERATION_TIMEOUT_S = 20
 
 
 def bypass_proxy(host: str) -> None:
@@ -37,12 +35,11 @@ def bypass_proxy(host: str) -> None:
     os.environ["no_proxy"] = ",".join((*bypassed_in_environment(), host))
 
 
-def reconcile(lab: LabSettings, tokens: Sequence[str] = (), host: str = "") -> LabSettings:
+def reconcile(lab: LabSettings, host: str = "") -> LabSettings:
     """Start all that the lab's directory describes, and return the lab. Hold its lock.
 
     Args:
         lab: The stored settings.
-        tokens: An invitation from the first lab, with which another lab joins or joins again.
         host: A new name or address of the head.
     """
     print_notice("Starting the lab. If this is interrupted, repeat the command.")
@@ -50,10 +47,8 @@ def reconcile(lab: LabSettings, tokens: Sequence[str] = (), host: str = "") -> L
     host = host or address.wanted_host(lab)
     bypass_proxy(host)
     is_moving = {old_host, lab.host, address.configured_host(lab)} != {host}
-    needs_tokens = is_moving or not lab.has_joined
-    if needs_tokens and not (tokens or lab.is_first):
-        problem = f"the federation has not certified this lab for {host} yet."
-        raise invalid("TOKEN", problem, remedy=lab.invitation_remedy(f" with --host {host}"))
+    if not lab.is_first:
+        tenants.check_certified(lab, host)
     if is_moving:
         lab = address.begin_move(lab, host)
     fingerprint = _ensure_certificates(lab)
@@ -61,11 +56,11 @@ def reconcile(lab: LabSettings, tokens: Sequence[str] = (), host: str = "") -> L
         steps.ensure_federation(lab)
         identities.ensure_administrator(lab)
         _start(lab, "federation")
-    if not lab.has_joined:
-        steps.join_federation(lab, tokens or steps.invite_lab(lab, lab.name))
-        make_private_directory(lab.state("region"))
-    elif tokens or is_moving:
-        steps.join_again(lab, tokens)
+        if not lab.has_joined:
+            steps.join_federation(lab)
+            make_private_directory(lab.state("region"))
+        elif is_moving:
+            steps.join_again(lab)
     identities.ensure_owner(lab)
     _link_installers(lab)
     _start(lab, "region")
@@ -76,7 +71,7 @@ def reconcile(lab: LabSettings, tokens: Sequence[str] = (), host: str = "") -> L
         Path("/usr/local/bin/intertie").symlink_to(commands_directory() / "intertie")
     backups.ensure_timer(lab)
     if not lab.is_first:
-        _keep_owner_signed_in(lab)
+        tenants.keep_owner_signed_in(lab)
     if is_moving:
         address.print_move(lab, old_host)
     address.record_host(lab)
@@ -139,31 +134,6 @@ def _replace_with_link(link: Path, target: Path) -> None:
         link.symlink_to(target)
 
 
-def _keep_owner_signed_in(lab: LabSettings) -> None:
-    """Only the first lab has the CA of the owner's identity, which expires if it is not used."""
-    systemd.install_timer(
-        systemd.timer_name("renew", lab.name),
-        ("--context", lab.name, "project", "show"),
-        ("OnCalendar=daily", "Persistent=true"),
-        (f"Environment={systemd.quote(f'{VARIABLE}={config_path()}')}",),
-    )
-    try:
-        run(_read_project(lab))
-    except TimeoutError:
-        print_notice("warning: the federation does not answer, so nobody can submit tasks.")
-    except IntertieError as exc:
-        is_lost = exc.reason in (Reason.CREDENTIAL_INVALID, Reason.CONFIG_INVALID, Reason.BANNED)
-        print_notice(f"warning: {exc.message} {lab.invitation_remedy() if is_lost else exc.remedy}")
-
-
-async def _read_project(lab: LabSettings) -> None:
-    async with (
-        asyncio.timeout(_FEDERATION_TIMEOUT_S),
-        ProjectClient.from_context(lab.name) as client,
-    ):
-        await client.get(lab.project)
-
-
 def _print_summary(lab: LabSettings, fingerprint: str) -> None:
     certificate = f"the certificate of {lab.host} has the SHA-256 {fingerprint}"
     tcp = sorted(port.ports for port in lab.ports() if port.protocol == "tcp")
@@ -177,10 +147,6 @@ def _print_summary(lab: LabSettings, fingerprint: str) -> None:
         f"`intertie ui` opens the console; {certificate}",
         *backups.describe(lab),
     ]
-    if not lab.is_first:
-        lines.append(
-            "to share machines, each lab runs: intertie server init --share-with OTHER_LAB"
-        )
     if os.geteuid() != 0:
         lines.append(f"to run it without a login: sudo loginctl enable-linger {getpass.getuser()}")
     print_lines(lines)

@@ -1,14 +1,12 @@
 """The steps that set up a lab. Each skips what is done, so an interrupted setup can continue.
 
-A lab is a region, and a project that has its home there. The first lab also runs the
-federation, and then joins it as any later lab does.
+A lab is a federation, a region in it, and a project that has its home there.
 """
 
 import io
 import os
 import shlex
 import tempfile
-from collections.abc import Sequence
 from contextlib import redirect_stdout
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -49,6 +47,7 @@ from serverlib.store.lock import LOCK_NAME
 
 SYSTEM_DIRECTORY = Path("/var/lib/intertie")
 SETTINGS_FILE = "lab.toml"
+DEFAULT_NAME = "lab"
 T = TypeVar("T")
 _PORTS = {
     "federation": {"listen": 7443, "enrollment.listen": 7444, "console.listen": 8443},
@@ -58,23 +57,26 @@ _PORTS = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LabSettings:
-    """What the first run has chosen. `name` is the region's ID, and the owner's context."""
+    """What the first run has chosen. `name` is the region's ID, and the owner's context.
+
+    `is_first` is false only in a tenant lab, which has no federation of its own (`tenants.py`).
+    """
 
     directory: Path
     name: str
     host: str
     jurisdiction: str
     port_offset: int
-    is_first: bool
+    is_first: bool = True
 
     @property
     def project(self) -> str:
         """The project of the lab's people."""
-        return project_of_lab(self.name)
+        return f"{self.name}-team"
 
     @property
     def admin_context(self) -> str:
-        """The context of the federation's administrator, in the first lab."""
+        """The context of the federation's administrator."""
         return f"{self.name}-admin"
 
     @property
@@ -112,13 +114,6 @@ class LabSettings:
         """The command that repairs this lab."""
         options = () if self.directory == find_directory(None) else ("--dir", str(self.directory))
         return shlex.join(("intertie", "server", "init", *options))
-
-    def invitation_remedy(self, options: str = "") -> str:
-        """Return how a later lab gets new certificates from the federation."""
-        return (
-            f"Paste a new line here{options}. The head of the first lab prints it: "
-            f"intertie server init --invite-lab {self.name}"
-        )
 
     def state(self, part: str) -> Path:
         """Return the state directory of the `federation` or the `region`."""
@@ -160,11 +155,6 @@ class LabSettings:
             optional = ("gateway.", "beacon.")
             region |= {key: configured[key] for key in configured if key.startswith(optional)}
         return [*federation, *region_ports(region)]
-
-
-def project_of_lab(name: str) -> str:
-    """Return the ID of a lab's project, which may not be that of its region."""
-    return f"{name}-team"
 
 
 def installed_labs() -> list[Path]:
@@ -227,30 +217,12 @@ def ensure_federation(lab: LabSettings) -> None:
         create_federation(settings)
 
 
-def invite_lab(lab: LabSettings, name: str) -> list[str]:
-    """Return tokens for the region of the lab `name`, and for the manager of its project."""
-
-    async def create(admin: AdminClient) -> list[str]:
-        region = await admin.create_token(Purpose.REGION, region=name, pre_approved=True)
-        owner = await admin.create_token(
-            Purpose.CLIENT,
-            project=project_of_lab(name),
-            member="owner",
-            manager=True,
-            location=lab.jurisdiction if name == lab.name else "",
-        )
-        if owner.warning and name != lab.name:
-            print_notice(f"warning: {owner.warning}")
-        return [region.token, owner.token]
-
-    return call_api(AdminClient.from_context(lab.admin_context), create)
-
-
-def join_federation(lab: LabSettings, tokens: Sequence[str]) -> None:
-    """Create the region and the project with the tokens of `invite_lab`."""
+def join_federation(lab: LabSettings) -> None:
+    """Create the region and the project in the lab's federation."""
     region = lab.config("region").parent
     with redirect_stdout(io.StringIO()):  # The steps would each print their own next step.
-        joined = run(_redeem(lab, *tokens))
+        joined = run(_join_as_region(lab))
+        run(_join_as_owner(lab))
         write_private(region / LENDING_FILE, msgspec.yaml.encode(initial_lending(lab.project)))
         apply_terms(LendingOptions(directory=region, lend="", tariff=None, free=True), joined)
     print_lines(network_settings((lab.host,), with_mirrors=True)[1])
@@ -266,21 +238,17 @@ def join_federation(lab: LabSettings, tokens: Sequence[str]) -> None:
     print_lines([f"tasks of {lab.project} may reach {', '.join(rules)} (network.project_egress)"])
 
 
-def join_again(lab: LabSettings, tokens: Sequence[str]) -> None:
-    """Certify the region for the lab's host. With `tokens`, also replace the owner's identity."""
-    if not tokens:
-        token = call_api(
-            AdminClient.from_context(lab.admin_context),
-            lambda admin: admin.create_token(Purpose.REGION, region=lab.name, pre_approved=True),
-        )
-        tokens = (token.token, "")
+def join_again(lab: LabSettings) -> None:
+    """Certify the region for the lab's host."""
     contexts = load_contexts(missing_ok=True)
     with redirect_stdout(io.StringIO()):
-        run(_redeem(lab, *tokens))
-    contexts.save()  # Each join has switched to its own context.
+        run(_join_as_region(lab))
+    contexts.save()  # The join has switched to its own context.
 
 
-async def _redeem(lab: LabSettings, region_token: str, owner_token: str) -> Join:
+async def _join_as_region(lab: LabSettings) -> Join:
+    async with AdminClient.from_context(lab.admin_context) as admin:
+        token = await admin.create_token(Purpose.REGION, region=lab.name, pre_approved=True)
     listeners = lab.listeners("region")
     settings = RegionSettings(
         directory=lab.config("region").parent,
@@ -291,21 +259,24 @@ async def _redeem(lab: LabSettings, region_token: str, owner_token: str) -> Join
         wait=True,
         has_lending_file=True,
     )
-    async with await JoinClient.open("", region_token) as joiner:
+    async with await JoinClient.open("", token.token) as joiner:
         joined = await join_region(joiner, settings, print_lines, print_notice)
     assert joined is not None, "it waits for the approval"
-    if owner_token:
-        await _join_as_owner(lab, owner_token)
     return joined
 
 
-async def _join_as_owner(lab: LabSettings, token: str) -> None:
-    """Redeem the token once. A repeated line must not replace a key that has been renewed since."""
-    redeemed = lab.owner / f"token-{parse_join_string(token).token_id}"
-    if not (redeemed.exists() and (lab.has_joined or lab.name in load_contexts().by_name)):
-        async with await JoinClient.open("", token) as joiner:
-            await join_as_user(joiner, lab.owner, lab.name)
-        write_private(redeemed, b"")
+async def _join_as_owner(lab: LabSettings) -> None:
+    """Redeem a token, which makes the owner a manager of the project."""
+    async with AdminClient.from_context(lab.admin_context) as admin:
+        token = await admin.create_token(
+            Purpose.CLIENT,
+            project=lab.project,
+            member="owner",
+            manager=True,
+            location=lab.jurisdiction,
+        )
+    async with await JoinClient.open("", token.token) as joiner:
+        await join_as_user(joiner, lab.owner, lab.name)
 
 
 def start_node(lab: LabSettings, token: str) -> None:

@@ -42,7 +42,6 @@ def lab(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> steps.LabSettings:
         host="a.net",
         jurisdiction="DE",
         port_offset=0,
-        is_first=True,
     )
     steps.ensure_federation(lab)
     identities.ensure_administrator(lab)

@@ -100,6 +100,11 @@ def apply_terms(terms: LendingOptions, joined: Join) -> None:
     )
 
 
+def free_tariff(name: str, currency: str) -> bytes:
+    """Return the file of a tariff without prices, whose version is `NAME-free`."""
+    return _tariff_text(name, currency, {}).encode()
+
+
 def _lending_text(answer: str) -> str:
     """Return the policy for a percentage, or the validated content of a file."""
     found = re.fullmatch(r"(\d{1,3}(?:\.\d)?) ?%", answer.strip(), re.ASCII)

@@ -37,8 +37,8 @@ def ui(
     """Open the web console with your current identity.
 
     The link works once, within two minutes. Whoever uses it first acts as you.
-    An operator or the owner of a lab has two consoles, the region's and the federation's. On the
-    first lab's head, one link opens both. Each console then links to the other.
+    An operator or the owner of a lab has two consoles, the region's and the federation's. On a
+    lab's head, one link opens both. Each console then links to the other.
 
     Example: intertie ui --no-browser
     """
