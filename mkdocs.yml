@@ -135,6 +135,7 @@ nav:
           - Check a node: operate/check-a-node.md
           - Home first: operate/home.md
           - Limit run times: operate/time-limits.md
+          - Lend to other federations: operate/partners.md
           - See who uses the devices: operate/device-use.md
           - Use a machine that you lend: operate/owner-first.md
           - Size the machines: operate/sizing.md

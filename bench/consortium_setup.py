@@ -1,8 +1,7 @@
-"""Install the sites of `bench.consortium` from the bundle, by docs/start/lab.md."""
+"""Install the sites of `bench.consortium` from the bundle: one lab, and regions that join it."""
 
 import json
 import os
-import re
 import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -39,6 +38,7 @@ from tools import environment
 ML_PYTHON = environment.ML_VENV.resolve() / "bin" / "python"
 REGION_USER = "intertie-region"
 INSTALL_TIMEOUT_S = 900
+LINK_COMMAND = "ln -sf /opt/intertie/bin/intertie /usr/local/bin/"
 PACKAGES = {
     "binutils": "/usr/bin/readelf",
     "debian-archive-keyring": str(environment.DEBIAN_KEYRING),
@@ -70,7 +70,7 @@ def install_software() -> None:
 def start_first_lab(sites: Consortium, archive: Path) -> None:
     """Start the federation with its own lab, and add the users."""
     head = sites.federation
-    _install_lab(sites, FIRST_LAB, f"{_unpack(head, archive)} --name {FIRST_LAB}")
+    _install_site(sites, archive, FIRST_LAB, "")
     settings = {"allow_simulated_devices": True, "timing.lease": f"{LEASE_S}s"}
     head.configure(f"{STATE}/federation/config.toml", {**settings, **_forward_port_443(head)})
     sites.stop_server(head, FEDERATION_UNIT)
@@ -87,18 +87,13 @@ def start_first_lab(sites: Consortium, archive: Path) -> None:
 
 
 def add_labs(sites: Consortium, archive: Path) -> None:
-    """Invite and install the other labs, and give each project its home."""
-    lines = {}
-    for name in DEVICES:
-        lines[name] = sites.federation.json(f"intertie server init --invite-lab {name}")["lab"]
-    # The proxy does not let the line download from the first lab, so campus brings the archive.
-    _unpack(sites.heads["campus"], archive)
-    tokens = lines["campus"].partition(" | ")[0]
-    lines["campus"] = f"{tokens} | /opt/intertie/bin/intertie server init -"
+    """Let the other sites join the federation as regions, and give each project its home."""
+    create = "admin token create --role region --pre-approved -o name --region"
+    tokens = {name: sites.admin(f"{create} {name}").strip() for name in DEVICES}
     with ThreadPoolExecutor() as pool:
-        list(pool.map(partial(_install_lab, sites), lines, lines.values()))
+        list(pool.map(partial(_install_site, sites, archive), tokens, tokens.values()))
         # An agent's self-test should not compete with the installations.
-        list(pool.map(partial(_start_nodes, sites), lines))
+        list(pool.map(partial(_start_nodes, sites), tokens))
     for project, home in HOMES.items():
         sites.heads[home].run(f"{operator(home)} pool lend --add-home {project} --reason 'ours'")
         sites.admin(f"project update {project} --home {home}")
@@ -131,8 +126,11 @@ def _forward_port_443(head: Host) -> dict[str, list[str]]:
     }
 
 
-def _install_lab(sites: Consortium, name: str, line: str) -> None:
-    """Start a head that lends to both projects at `PRICES`, and install its workers."""
+def _install_site(sites: Consortium, archive: Path, name: str, token: str) -> None:
+    """Start a head that lends to both projects at `PRICES`, and install its workers.
+
+    Without a region's `token`, the head starts a lab, which has the federation.
+    """
     head = sites.heads[name]
     log.warning("installing %s", head.name)
     head.run(f"""
@@ -148,8 +146,15 @@ def _install_lab(sites: Consortium, name: str, line: str) -> None:
     )
     if name == "campus":
         export += f" https_proxy=http://{LOGIN}@proxy.example.net:3128 no_proxy={head.dns_name}"
-    options = f"--host {head.dns_name} --jurisdiction {AREA}/{name} -o json"
-    worker = json.loads(head.run(f"{export}; {line} {options}", INSTALL_TIMEOUT_S))["worker"]
+    init = _unpack(head, archive)
+    options = f"--host {head.dns_name} --jurisdiction {AREA}/{name}"
+    start = f"{init} --name {name} {options}"
+    if token:
+        options += " --lend 100% --free --no-gateway --no-beacon --systemd"
+        start = f"{LINK_COMMAND}; intertie join {token} --dir {REGION} {options}"
+    head.run(f"{export}; {start}", INSTALL_TIMEOUT_S)
+    wait_until_prints(head, f"{operator(name)} pool lending -o json", "{")
+    node_token = head.run(f"{operator(name)} admin token create --role node --max-uses 2 -o name")
     head.write("prices.yaml", PRICES.replace("eu-", f"{name}-"))
     head.write("lending.yaml", json.dumps({"projects": sorted(set(PROJECTS.values()))}))
     head.run(f"""
@@ -162,12 +167,13 @@ def _install_lab(sites: Consortium, name: str, line: str) -> None:
         head.run(f"intertie join --dir {REGION} --gateway {services}")
     sites.restart_region(name)
     user = unit_property(head, f"intertie-regional-{name}", "User")
-    assert user == REGION_USER, f"{name} is not confined"
+    assert token or user == REGION_USER, f"{name} is not confined"
     # The agent starts later, when its configuration has the simulated devices.
-    worker = re.sub(r" --systemd| --follow-upgrades \S+", "", worker)
+    worker = f"{LINK_COMMAND}; intertie join {node_token.strip()} --dir {NODE} --try-services"
     for node in sites.nodes_of(name):
         log.warning("installing %s", node.name)
         node.run(f"mkdir -p {NODE}; mount -t tmpfs -o size=2g,mode=755 none {NODE}")
+        _unpack(node, archive)
         node.run(f"{worker} --gangs {services}", INSTALL_TIMEOUT_S)
 
 

@@ -1,6 +1,5 @@
 """Labs that lend to each other, with the production router and schedulers in the twin."""
 
-from functools import reduce
 from typing import Any
 
 import pytest

@@ -1,7 +1,6 @@
 """Where a task runs when waits, data, device models, failures and guests pull in different ways."""
 
 import json
-from functools import reduce
 from typing import Any
 
 import pytest

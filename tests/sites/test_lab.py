@@ -212,7 +212,9 @@ def test_a_second_lab_shares_only_what_is_lent_and_trusted(lab: Lab, image: str)
     archive = built_bundle("x86_64")
     east.path(archive.name).write_bytes(archive.read_bytes())
     east.run(lab.typed[0])
-    line = f"/opt/intertie/bin/intertie server init --host {east.address} --jurisdiction FR --worker"
+    line = (
+        f"/opt/intertie/bin/intertie server init --host {east.address} --jurisdiction FR --worker"
+    )
     east.start("python3 -m http.server 7172").wait_for_ports(7172)
     assert "--port-offset 100" in refusal(east, line)
     line += " --port-offset 100"

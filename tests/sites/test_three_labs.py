@@ -37,7 +37,7 @@ SERVERS = "intertie-federation-fed-1 intertie-regional-lab"
 SUBMIT = "intertie submit --workdir '' --cpu 0.1 --memory 64MiB --disk 64MiB"
 WAIT_S = 180
 # Each run adds a line to the checkpoint, and prints how many it has.
-COUNT_RUNS = 'cd ${INTERTIE_CHECKPOINT_DIR:-.}; date >> runs; echo run $(wc -l < runs)'
+COUNT_RUNS = "cd ${INTERTIE_CHECKPOINT_DIR:-.}; date >> runs; echo run $(wc -l < runs)"
 
 
 @dataclass
@@ -233,9 +233,9 @@ def test_commands_can_be_repeated_and_mistakes_get_a_remedy(
 def test_a_borrower_gets_its_secret_log_and_shell_and_sees_nothing_else(labs: Labs) -> None:
     north, east, _ = labs
     for lab in (north, east):
-        lab.head.run(f"echo -n key-of-{lab.name} | intertie secret set key")
-    east.start("private", f"{only('lab')} --secret key=KEY")
-    north.start("private", f"{only('east')} --secret key=KEY")
+        lab.head.run(f"echo -n key-of-{lab.name} | intertie secret set KEY")
+    east.start("private", f"{only('lab')} --set 'run.secrets=[KEY]'")
+    north.start("private", f"{only('east')} --set 'run.secrets=[KEY]'")
     for lab in (north, east):
         wait_until_prints(lab.head, "intertie task logs private", "run 1")
         assert lab.name in lab.head.run("intertie task exec private -- sh -c 'echo ${KEY#key-}'")

@@ -1,7 +1,7 @@
 """Two working labs upgrade from the archive of the last release, as docs/operate/upgrade.md says.
 
-`lab` has the federation, and the nodes `head` and `w1`. `east` has one host, and the old version has
-made it a region of that federation. Ann keeps the old client on her laptop. Only the devices are
+`lab` has the federation, and the nodes `head` and `w1`. `east` has one host, which the old version
+makes a region of that federation. Ann keeps the old client on her laptop. Only the devices are
 simulated. Each test needs those before it.
 """
 

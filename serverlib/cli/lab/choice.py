@@ -1,26 +1,21 @@
 """Find the lab that `intertie server init` starts: a stored, a restored or a new one."""
 
-import os
 import socket
 import sys
-from contextlib import suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
 import typer
 
-from intertie.cli.clients import run
 from intertie.errors import invalid
 from intertie.identity.hosts import check_host_syntax, check_hosts
-from intertie.identity.join_string import Purpose, parse_join_string
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.names import REGION
 from intertie.model.validate.iso3166 import code_error
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, load_contexts
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import write_config
-from intertie.sdk.membership.join_client import JoinClient
 from serverlib.cli.lab import restore, steps
 from serverlib.cli.lab.host import check_ports
 from serverlib.cli.lab.server_backups import lab_of_servers

@@ -47,7 +47,8 @@ _Replace = Annotated[
 ]
 _Services = Annotated[bool, typer.Option("--services", help="Turn on services, to serve models.")]
 _InviteLab = Annotated[
-    str, typer.Option(metavar="NAME", help="Trust another lab, and print its line, to borrow there.")
+    str,
+    typer.Option(metavar="NAME", help="Trust a lab to borrow there, and print its line."),
 ]
 _ShareWith = Annotated[
     str, typer.Option(metavar="NAME", help="Lend to the lab of --token, and invite it in return.")
@@ -249,9 +250,7 @@ def _back_up_keys(lab: LabSettings) -> None:
     try:
         location, _ = backups.back_up(lab)
     except IntertieError as exc:
-        print_notice(
-            f"warning: {exc.message} {exc.remedy}\nThen run: intertie server backup save"
-        )
+        print_notice(f"warning: {exc.message} {exc.remedy}\nThen run: intertie server backup save")
         return
     print_lines([f"saved the backup {location}"])
 

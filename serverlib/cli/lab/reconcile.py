@@ -3,7 +3,6 @@
 Each step skips what is done, so it also continues an interrupted setup, move or restore.
 """
 
-import asyncio
 import getpass
 import os
 from collections.abc import Sequence
@@ -12,16 +11,12 @@ from pathlib import Path
 
 from intertie.base.programs import commands_directory
 from intertie.base.removal import delete_tree
-from intertie.cli.clients import run
 from intertie.cli.printing import print_lines, print_notice
-from intertie.errors import IntertieError, Reason, invalid
 from intertie.identity.files import make_private_directory
 from intertie.identity.sudo import call_as_owner
-from intertie.sdk.contexts import VARIABLE, config_path
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import edit_config, read_config
 from intertie.sdk.membership.ports import describe_access
-from intertie.sdk.projects import ProjectClient
 from intertie.transport.proxy import bypassed_in_environment
 from serverlib.cli.lab import address, backups, identities, installers, steps, tenants
 from serverlib.cli.lab.confinement import confine, provide_installers

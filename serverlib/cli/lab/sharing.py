@@ -228,7 +228,7 @@ class LabSharing:
             problem = f"{other.name} is an ordinary region of this lab's federation."
             raise invalid(option, problem, remedy=tenants.sharing_commands(other.name))
         if other.name != name and option != "--stop-sharing":
-            print_notice(f"notice: the bills keep the name {name}, so that lab is now {other.name}.")
+            print_notice(f"notice: bills keep the name {name}, so that lab is now {other.name}.")
         return other
 
     def _half_ended_error(self, option: str, other: OtherLab) -> IntertieError:
@@ -292,7 +292,7 @@ class LabSharing:
         lab = self._lab
         trust = (await self._projects.get(lab.project)).trust
         if not trust.regions:
-            print_notice(f"warning: {lab.project} trusts all regions, and a line works for an hour.")
+            print_notice(f"warning: {lab.project} trusts all regions. Its line lasts an hour.")
             return
         others = tuple(each for each in trust.regions if each != name)
         await self._projects.set_trust(
@@ -320,7 +320,7 @@ class LabSharing:
         while (drain := await self._admin.get_drain(drain.name)).state is DrainState.RUNNING:
             region = await self._client.get_region(drain.region)
             if region.reachability is Reachability.UNREACHABLE:
-                raise error(Reason.WRONG_STATE, "It is unreachable, and has tasks or data of yours.")
+                raise error(Reason.WRONG_STATE, "It is unreachable, and has your tasks or data.")
             if drain.handover_problem:
                 raise error(Reason.WRONG_STATE, f"Data is still there: {drain.handover_problem}.")
             text = f"runs to stop: {drain.guests_left}; tasks with data: {drain.handover_tasks}"
@@ -361,7 +361,7 @@ def _confirm_loss(other: OtherLab, *, yes: bool) -> None:
     if other.partner:
         print_notice(describe_loss(other.partner))
     if other.is_member:
-        print_notice(f"Your tasks lose the checkpoints, logs and outputs that only {other.name} has.")
+        print_notice(f"You lose the checkpoints, logs and outputs that only {other.name} has.")
     confirm(f"Stop sharing with {other.name}, and discard that data?", yes=yes)
 
 

@@ -22,7 +22,7 @@ from intertie.cli.joining.user import join_as_user
 from intertie.cli.printing import print_lines, print_notice
 from intertie.errors import invalid
 from intertie.identity.files import file_error, write_private
-from intertie.identity.join_string import Purpose, parse_join_string
+from intertie.identity.join_string import Purpose
 from intertie.model.site_network import DATA_PORT
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, load_contexts
 from intertie.sdk.membership import systemd
