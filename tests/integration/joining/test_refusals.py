@@ -237,3 +237,11 @@ async def test_chain_without_the_pinned_root_is_rejected(harness: JoinHarness) -
     with pytest.raises(IntertieError) as caught:
         await fetch_pinned(harness.endpoint, "0" * 64)
     assert caught.value.reason is Reason.IDENTITY_INVALID
+
+
+def test_a_project_can_trust_a_region_from_its_invitation_on(harness: JoinHarness) -> None:
+    harness.cli("project", "create", "vision")
+    trust = ("project", "trust", "vision", "--regions", "east")
+    assert "there is no region 'east'" in harness.cli(*trust, expect=2).output
+    harness.token("region", "--region", "east")
+    harness.cli(*trust)
