@@ -38,7 +38,7 @@ from tools import environment
 ML_PYTHON = environment.ML_VENV.resolve() / "bin" / "python"
 REGION_USER = "intertie-region"
 INSTALL_TIMEOUT_S = 900
-LINK_COMMAND = "ln -sf /opt/intertie/bin/intertie /usr/local/bin/"
+LINK_COMMAND = "ln -sft /usr/local/bin /opt/intertie/bin/intertie"
 PACKAGES = {
     "binutils": "/usr/bin/readelf",
     "debian-archive-keyring": str(environment.DEBIAN_KEYRING),
