@@ -100,10 +100,10 @@ class SharingLab:
                 self.head.run(f"intertie task cancel {task['name']}")
 
     def hours(self) -> dict[str, dict[str, Decimal]]:
-        """Return the rows of the report by name."""
+        """Return the rows of the report by partner. The lab's own has the empty name."""
         keys = ("home", "lent", "borrowed", "lost")
         rows = self.head.json(REPORT)["rows"]
-        return {row["home"]: {key: Decimal(row[f"{key}_hours"]) for key in keys} for row in rows}
+        return {row["partner"]: {key: Decimal(row[f"{key}_hours"]) for key in keys} for row in rows}
 
 
 Labs = tuple[SharingLab, SharingLab, SharingLab]
@@ -268,14 +268,12 @@ def test_work_stays_at_home_borrows_and_is_reported(labs: Labs) -> None:
     def check_reports() -> bool:
         ours = north.hours()
         theirs = east.hours()
-        assert ours["lab"]["lost"] > 0
-        borrowed = ours["lab"]["borrowed"]
-        assert (ours["east"]["lent"], theirs[north.name]["borrowed"]) == (borrowed, borrowed)
-        assert theirs["lab"]["lent"] == borrowed
+        assert ours["east"]["lost"] > 0
+        assert ours["east"]["borrowed"] == theirs[north.name]["lent"]
         for each, rows in ((north, ours), (east, theirs)):
-            assert {key: rows["lab"][key] for key in ("home", "borrowed", "lost")} == pytest.approx(
-                hours_of_runs(each), rel=Decimal("0.05")
-            )
+            keys = ("home", "borrowed", "lost")
+            totals = {key: sum(row[key] for row in rows.values()) for key in keys}
+            assert totals == pytest.approx(hours_of_runs(each), rel=Decimal("0.05"))
         return True
 
     eventually_sync(check_reports, WAIT_S, 2)
@@ -364,7 +362,7 @@ def test_one_command_ends_both_directions_and_the_labs_can_share_again(labs: Lab
         lab.head.run(f"{SUBMIT} --name result {only(other.name)} --wait -- echo from afar")
         lab.start("own-work", only("lab"))
         prefer = f"--set 'placement={{prefer: [{other.name}], never: [west]}}'"
-        assert lab.start(f"away-{lab.name}", f"--checkpoint {prefer}") == other.name
+        assert lab.start(f"away-{lab.name}", f"--checkpoint --gpus 1 {prefer}") == other.name
     north.start("elsewhere", only("west"))
     untouched = ((north, "own-work"), (east, "own-work"), (west, "elsewhere"))
     pids = [lab.pid_of(name) for lab, name in untouched]
@@ -378,7 +376,7 @@ def test_one_command_ends_both_directions_and_the_labs_can_share_again(labs: Lab
         assert "LEFT" in lab.head.json(f"intertie region show {other.name}")["state"]
     assert [lab.pid_of(name) for lab, name in untouched] == pids
     assert "shares nothing" in north.head.run(STOP_SHARING)
-    assert north.hours()["east"]["lent"] == east.hours()[north.name]["borrowed"] > 0
+    assert north.hours()["east"]["borrowed"] == east.hours()[north.name]["lent"] > 0
 
     share_both_ways(north, east)
     north.name += "-2"
