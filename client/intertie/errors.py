@@ -59,6 +59,7 @@ class Reason(StrEnum):
     DIGEST_MISMATCH = "DIGEST_MISMATCH"
     OFFSET_MISMATCH = "OFFSET_MISMATCH"
     CURSOR_EXPIRED = "CURSOR_EXPIRED"
+    ENTRIES_LOST = "ENTRIES_LOST"
     REGION_UNREACHABLE = "REGION_UNREACHABLE"
     NODE_UNREACHABLE = "NODE_UNREACHABLE"
     STORE_UNAVAILABLE = "STORE_UNAVAILABLE"
@@ -224,6 +225,9 @@ CATALOGUE: Mapping[Reason, CatalogueEntry] = {
     ),
     Reason.CURSOR_EXPIRED: CatalogueEntry(
         "OUT_OF_RANGE", Exit.ERROR, _C, "Entries after the cursor of a feed have expired."
+    ),
+    Reason.ENTRIES_LOST: CatalogueEntry(
+        "OUT_OF_RANGE", Exit.ERROR, _C, "A restore has lost entries of a feed that were read."
     ),
     Reason.REGION_UNREACHABLE: CatalogueEntry(
         "UNAVAILABLE", Exit.UNAVAILABLE, _W, "The region cannot be reached now."

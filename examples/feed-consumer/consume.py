@@ -25,7 +25,7 @@ from metering_service_pb2_grpc import MeteringServiceStub
 PAYLOAD_TYPE = b"application/vnd.intertie.feed+jsonl"
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS entries (
-    sequence BIGINT, id TEXT, type TEXT, invoice_key TEXT, invoice TEXT,
+    sequence BIGINT, id TEXT, time TEXT, type TEXT, invoice_key TEXT, invoice TEXT,
     cost DECIMAL(38, 18), due DECIMAL(38, 18), data JSON);
 CREATE TABLE IF NOT EXISTS position (cursor TEXT);
 CREATE TABLE IF NOT EXISTS successions (statement TEXT PRIMARY KEY);
@@ -126,12 +126,20 @@ def book(database: duckdb.DuckDBPyConnection, events: list[CloudEvent], cursor: 
         sequence = int(event.get_extension("sequence"))
         data = event.get_data()
         if event.get_type() == "intertie.charge.void":
+            query = "FROM entries WHERE sequence = ? AND time::TIMESTAMP <> ?::TIMESTAMP"
+            if database.execute(query, [sequence, data["x_ValidUntil"]]).fetchone():
+                sys.exit(f"Entry {sequence} is of another history. Start a new database.")
             database.execute("DELETE FROM entries WHERE sequence > ?", [sequence])
         elif sequence == last + 1:
-            row = [sequence, event.get_id(), event.get_type(), data["x_InvoiceKey"]]
-            row += [data.get("InvoiceId"), data["BilledCost"], data.get("x_AmountDue")]
+            row = [sequence, event.get_id(), event.get_time().isoformat(), event.get_type()]
+            row += [
+                data["x_InvoiceKey"],
+                data.get("InvoiceId"),
+                data["BilledCost"],
+                data.get("x_AmountDue"),
+            ]
             database.execute(
-                "INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?)", [*row, json.dumps(data)]
+                "INSERT INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)", [*row, json.dumps(data)]
             )
         else:
             sys.exit(f"Entry {sequence} does not follow entry {last}.")
@@ -150,9 +158,9 @@ def read(database: duckdb.DuckDBPyConnection, *, follow: bool) -> None:
     ]
     with grpc.secure_channel(os.environ["FEDERATION"], credentials, options) as channel:
         (cursor,) = database.execute("FROM position").fetchone()
-        for page in FeedServiceStub(channel).ReadFeed(
-            ReadFeedRequest(cursor=cursor, follow=follow)
-        ):
+        # `book` deletes the entries that a restore has lost, so this reader may accept a void.
+        request = ReadFeedRequest(cursor=cursor, follow=follow, accept_void=True)
+        for page in FeedServiceStub(channel).ReadFeed(request):
             events = open_page(page.envelope, trusted_keys(database, channel))
             if events is None:
                 sys.exit("No trusted key has signed this page.")

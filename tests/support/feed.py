@@ -34,19 +34,35 @@ async def read_feed(
 
 
 def booked(events: Iterable[FeedEvent]) -> list[FeedEvent]:
-    """Apply the void entries, and check that the others are numbered without a gap."""
-    books: list[FeedEvent] = []
-    for event in events:
-        if event["type"] == "intertie.charge.void":
-            del books[int(event["sequence"]) :]
-        else:
-            books.append(event)
-            assert int(event["sequence"]) == len(books)
+    """Drop the reversed entries, and check that the others are numbered without a gap."""
+    events = list(events)
+    lost = {event["data"].get("x_Reverses") for event in events}
+    books = [event for event in events if "sequence" in event and event["id"] not in lost]
+    assert [int(event["sequence"]) for event in books] == list(range(1, len(books) + 1))
     return books
+
+
+def plain_sums(events: Iterable[FeedEvent]) -> dict[tuple[str, ...], Decimal]:
+    """Book each ID once and add up, as a tool does that knows nothing of restores."""
+    amounts: dict[tuple[str, ...], list[Decimal]] = defaultdict(list)
+    for event in {event["id"]: event for event in events}.values():
+        data = event["data"]
+        group = (event["type"], data["x_InvoiceKey"], data.get("ResourceId", ""))
+        for name in (
+            "BilledCost",
+            "EffectiveCost",
+            "PricingQuantity",
+            "x_RecordCount",
+            "x_AmountDue",
+        ):
+            amounts[*group, name].append(Decimal(data.get(name, 0)))
+    return {key: total for key, each in amounts.items() if (total := rating.total(each))}
 
 
 def assert_adds_up(events: Iterable[FeedEvent], invoices: Iterable[Invoice]) -> None:
     """Check that the feed closes exactly these invoices, each with the sum of its entries."""
+    events = list(events)
+    assert plain_sums(events) == plain_sums(booked(events))
     costs: dict[str, list[Decimal]] = defaultdict(list)
     numbers: dict[str, str] = {}
     for event in booked(events):

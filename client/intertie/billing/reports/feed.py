@@ -3,10 +3,15 @@
 A page is a DSSE envelope over JSON Lines. A saved feed has the same lines, and carries each page's
 signatures in two extension attributes of the page's last event. Every line is therefore a
 CloudEvent, and the envelope can be rebuilt from the file.
+
+After a restore, a saved feed also has a reversal of each lost entry. The federation no longer knows
+their amounts, so it cannot sign these lines. They follow from the signed entries and the signed
+void, whose envelope is an attribute of the last reversal.
 """
 
 import json
 from collections.abc import Iterable, Sequence
+from decimal import Decimal
 from enum import StrEnum
 from typing import Any
 
@@ -15,6 +20,7 @@ import msgspec
 from intertie.base.codec import encode
 from intertie.billing.metering.log import parsing
 from intertie.billing.pricing.invoice import Invoice
+from intertie.billing.reports.table import EXACT, number
 
 PAYLOAD_TYPE = "application/vnd.intertie.feed+jsonl"
 TYPE_PREFIX = "intertie.charge."
@@ -23,6 +29,14 @@ PAGE_SIZE_ATTRIBUTE = "pagesize"
 """The number of events that the signatures cover, up to and including this one."""
 SIGNATURES_ATTRIBUTE = "pagesignatures"
 """The signatures of the envelope, each as `KEYID:BASE64`, separated by spaces."""
+VOID_ATTRIBUTE = "voidenvelope"
+"""The envelope of the void that the reversals up to and including this one follow from."""
+READ_AGAIN = (
+    "Otherwise remove these entries from your books, read with a new cursor, and skip the IDs that "
+    "you have booked."
+)
+"""The remedy for lost entries that cannot be reversed."""
+_DECIMAL_SUMS = ("BilledCost", "EffectiveCost", "PricingQuantity", "x_AmountDue")
 
 FeedEvent = dict[str, Any]
 
@@ -73,6 +87,28 @@ def saved_page(payload: bytes, envelope: bytes) -> bytes:
         SIGNATURES_ATTRIBUTE: " ".join(f"{each['keyid']}:{each['sig']}" for each in signatures),
     }
     return b"".join(others) + page_payload([event])
+
+
+def reversal(entry: FeedEvent) -> FeedEvent:
+    """Return the event that cancels an entry in each sum, however a reader filters or groups.
+
+    It keeps the entry's type, time and columns. It has no number in the feed, so no `sequence`.
+    """
+    data = entry["data"] | {"x_Reverses": entry["id"]}
+    for name in data.keys() & _DECIMAL_SUMS:
+        data[name] = number(EXACT.minus(Decimal(data[name])))
+    if "x_RecordCount" in data:
+        data["x_RecordCount"] = -data["x_RecordCount"]
+    omitted = ("sequence", PAGE_SIZE_ATTRIBUTE, SIGNATURES_ATTRIBUTE)
+    kept = {name: value for name, value in entry.items() if name not in omitted}
+    return kept | {"id": f"{entry['id']}-reversal", "data": data}
+
+
+def saved_reversals(lost: Sequence[FeedEvent], void_envelope: bytes) -> bytes:
+    """Return the lines that reverse one or more lost entries."""
+    events = [reversal(entry) for entry in lost]
+    events[-1][VOID_ATTRIBUTE] = void_envelope.decode()
+    return page_payload(events)
 
 
 def rebuild_envelope(events: Sequence[FeedEvent], signatures: str) -> bytes:

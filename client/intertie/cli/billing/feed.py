@@ -51,6 +51,9 @@ def feed(
     an operator its sales, and the role billing-reader all. You can kill the command at any time:
     --out gets each entry once. Standard output may repeat the last page, with the same IDs.
 
+    If a restore of the federation loses entries, --out gets a line that reverses each of them.
+    Without --out, the command then fails.
+
     Example: intertie bill feed --cursor feed.cursor --out feed.jsonl --follow
     """
     reader = _Reader(
@@ -102,6 +105,7 @@ class _Reader:
             region=self.region,
             follow=self.follow,
             skip_expired=self.skip_expired,
+            accept_void=copy.can_reverse,
         )
         async with aclosing(pages):
             async for envelope, cursor in pages:
@@ -110,8 +114,8 @@ class _Reader:
                 keys = successions.statement_keys(pinned)
                 if voided := copy.add(envelope, cursor, keys, skip_expired=self.skip_expired):
                     print_notice(
-                        f"warning: a restore of the federation has voided entries {voided[0]} to "
-                        f"{voided[-1]}; remove them from your books."
+                        f"warning: a restore of the federation has lost entries {voided[0]} to "
+                        f"{voided[-1]}; the new lines with x_Reverses cancel them."
                     )
                 if self.shows_progress:
                     print_status(f"entry {copy.progress.sequence}")

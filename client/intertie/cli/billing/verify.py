@@ -212,7 +212,7 @@ def _verify_feed(
                 ("closes", f"{len(verdict.closes)}, each the sum of its entries"),
                 ("incomplete", ", ".join(verdict.incomplete)),
                 ("without a close", f"{verdict.open_entries} entries"),
-                ("voided", f"{verdict.voided} entries" if verdict.voided else ""),
+                ("reversed", f"{verdict.reversed} lost entries" if verdict.reversed else ""),
                 ("repeated", repeated if verdict.repeated else ""),
                 ("logs", "have the cited records" if logs else "not checked; pass --logs"),
                 ("invoices", ", ".join(compared) or "not checked; pass --invoice"),

@@ -261,6 +261,7 @@ class MeteringClient:
         region: str = "",
         follow: bool = False,
         skip_expired: bool = False,
+        accept_void: bool = False,
     ) -> AsyncGenerator[tuple[bytes, str], None]:
         """Yield each page of the charge feed as an unverified envelope, with the cursor after it.
 
@@ -270,7 +271,12 @@ class MeteringClient:
 
         def reopen() -> AsyncGenerator[feed_pb.ReadFeedResponse, None]:
             request = feed_pb.ReadFeedRequest(
-                cursor=cursor, payer=payer, region=region, follow=follow, skip_expired=skip_expired
+                cursor=cursor,
+                payer=payer,
+                region=region,
+                follow=follow,
+                skip_expired=skip_expired,
+                accept_void=accept_void,
             )
             return self._connection.stream(FeedServiceStub, "ReadFeed", request)
 

@@ -2,7 +2,7 @@
 
 A page is stored in the cursor file before it is written. So the cursor covers every entry that
 anybody may have seen, and the federation voids all of those that a restore loses. After a crash,
-the next run completes that same page.
+the next run completes that same page. The reversals of lost entries are written like a page.
 """
 
 import fcntl
@@ -16,7 +16,14 @@ import msgspec
 from intertie.base.codec import encode
 from intertie.base.values import Value, changed
 from intertie.billing.metering.dsse import StatementKey, open_envelope
-from intertie.billing.reports.feed import PAYLOAD_TYPE, FeedEntryKind, saved_page
+from intertie.billing.reports.feed import (
+    PAYLOAD_TYPE,
+    READ_AGAIN,
+    FeedEntryKind,
+    FeedEvent,
+    saved_page,
+    saved_reversals,
+)
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.files import open_lock_file, write_private
 
@@ -59,14 +66,20 @@ class FeedCopy:
             remedy = "Pass the cursor file that belongs to it, or write to a new file."
             raise invalid("--out", f"{out} has entries, but {cursor_file} is new", remedy=remedy)
 
+    @property
+    def can_reverse(self) -> bool:
+        """Whether the copy has a file, from which it can read the amounts of lost entries."""
+        return isinstance(self._out, Path)
+
     def add(
         self, envelope: bytes, cursor: str, keys: Sequence[StatementKey], *, skip_expired: bool
     ) -> range:
-        """Write a page, and return the sequence numbers of the earlier entries that it voids.
+        """Write a page, and return the sequence numbers of the earlier entries that it reverses.
 
         Raises:
             IntertieError: GRANT_INVALID if none of `keys` has signed it. OFFSET_MISMATCH if it does
-                not continue the copy.
+                not continue the copy. For a void: ENTRIES_LOST if the file lacks a lost entry, and
+                LOG_FORK if its last valid entry differs from the federation's.
         """
         try:
             payload = open_envelope(envelope, PAYLOAD_TYPE, keys)
@@ -96,10 +109,53 @@ class FeedCopy:
                 )
             sequence = int(event.sequence)
         voided = range(sequence + 1, self.progress.sequence + 1)
-        lines = saved_page(payload, envelope).decode()
-        self._save(FeedProgress(cursor, source, sequence, lines, self._size()))
+        if voided:
+            lines = saved_reversals(self._lost_entries(msgspec.json.decode(payload)), envelope)
+        else:
+            lines = saved_page(payload, envelope)
+        self._save(FeedProgress(cursor, source, sequence, lines.decode(), self._size()))
         self.write_pending()
         return voided
+
+    def _lost_entries(self, void: FeedEvent) -> list[FeedEvent]:
+        """Read the entries that a void names from the output file."""
+        valid = int(void["sequence"])
+        last = self.progress.sequence
+        saved = self._booked_entries(valid)
+        if valid in saved and saved[valid]["time"] != void["data"]["x_ValidUntil"]:
+            raise error(
+                Reason.LOG_FORK,
+                f"Entry {valid} in {self._out} is of another history of {void['source']}.",
+                remedy="Remove its entries from your books, and read with a new cursor and file.",
+            )
+        lost = [saved[each] for each in range(valid + 1, last + 1) if each in saved]
+        if len(lost) < last - valid or lost[-1]["time"] != void["data"]["x_LostUntil"]:
+            raise error(
+                Reason.ENTRIES_LOST,
+                f"A restore of the federation has lost entries {valid + 1} to {last}. They cannot "
+                f"be reversed, because {self._out} does not have all of them.",
+                remedy=f"Put the lines that were moved away back at its start. {READ_AGAIN}",
+            )
+        return lost
+
+    def _booked_entries(self, first: int) -> dict[int, FeedEvent]:
+        """Return the output file's entries from the number `first` on, except reversed ones."""
+        if not isinstance(self._out, Path) or not self._out.exists():
+            return {}
+        entries: dict[str, FeedEvent] = {}
+        with self._out.open("rb") as file:
+            for line in file:
+                try:
+                    event: FeedEvent = msgspec.json.decode(line, type=FeedEvent)
+                except msgspec.MsgspecError:
+                    continue  # The caller reports it if a lost entry is missing.
+                if event.get("source") != self.progress.source:
+                    continue
+                if "x_Reverses" in event["data"]:
+                    entries.pop(event["data"]["x_Reverses"], None)
+                elif int(event["sequence"]) >= first:
+                    entries[event["id"]] = event
+        return {int(entry["sequence"]): entry for entry in entries.values()}
 
     def write_pending(self) -> None:
         """Write the stored page. A file gets only the part that it lacks."""

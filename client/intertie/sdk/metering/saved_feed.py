@@ -2,7 +2,7 @@
 
 The feed must be signed and have no gap, and the entries of each close must add up to its amount.
 The logs confirm an entry's records. They confirm its amount through the invoice, because a limit
-can change an amount until the close.
+can change an amount until the close. Reversals have no signature, so they are computed again.
 """
 
 import json
@@ -27,10 +27,13 @@ from intertie.billing.reports.feed import (
     PAYLOAD_TYPE,
     SIGNATURES_ATTRIBUTE,
     TYPE_PREFIX,
+    VOID_ATTRIBUTE,
     FeedEntryKind,
     FeedEvent,
     key_of,
+    page_payload,
     rebuild_envelope,
+    reversal,
 )
 from intertie.billing.reports.table import EXACT, number
 from intertie.errors import IntertieError
@@ -53,7 +56,7 @@ class FeedVerdict:
         source: The name of the feed.
         first: The sequence number of the first entry.
         last: That of the last entry. The file cannot show whether later ones exist.
-        voided: The number of entries that a restore has voided.
+        reversed: The number of entries that a restore has lost, and that the file reverses.
         repeated: The number of lines that repeat an entry. A sum over the file must skip them.
         closes: The numbers of the invoices and credit notes whose entries add up.
         incomplete: Those whose entries do not, in a feed that may start late.
@@ -64,7 +67,7 @@ class FeedVerdict:
     source: str = ""
     first: int = 0
     last: int = 0
-    voided: int = 0
+    reversed: int = 0
     repeated: int = 0
     closes: list[str] = field(default_factory=list)
     incomplete: list[str] = field(default_factory=list)
@@ -91,6 +94,17 @@ class _InvoiceSums:
             names = ("SubAccountId", "RegionId", "SkuPriceId")
             key = tuple(data.get(name, "") for name in names)
             self.costs[key] = EXACT.add(self.costs.get(key, 0), cost)
+
+
+@dataclass
+class _Void:
+    """A signed void, and the lines that claim to reverse its entries. `line` is the last one."""
+
+    line: int
+    source: str
+    valid: int
+    lost_until: str
+    reversals: list[FeedEvent] = field(default_factory=list)
 
 
 class _BrokenFeedError(Exception):
@@ -169,35 +183,69 @@ class FeedVerifier:
             verdict.errors.append(f"{name}: its entries add up to {number(sums.billed)}, not {due}")
 
     def _valid_entries(self, verdict: FeedVerdict) -> Iterator[FeedEvent]:
-        """Yield the entries that no later one voids."""
+        """Yield the entries that no void names, and check that each other one is reversed once."""
         voids = self._find_voids()
+        lost: dict[int, list[FeedEvent]] = defaultdict(list)
+        lost_ids: set[str] = set()
         for line, event in self._sequence(verdict):
-            sequence = int(event["sequence"])
-            if event["type"] == _VOID:
+            if isinstance(event, _Void):
+                expected = [reversal(entry) for entry in lost.pop(line, [])]
+                if page_payload(event.reversals) != page_payload(expected):
+                    problem = "the reversals up to here are not those of the lost entries"
+                    raise _BrokenFeedError(f"line {line}: {problem}")
+                verdict.reversed += len(expected)
                 continue
-            lost = [until for at, kept, until in voids if at > line and sequence > kept]
-            if not lost:
+            if event["id"] in lost_ids:
+                raise _BrokenFeedError(f"line {line}: repeats an entry that a restore has lost")
+            sequence = int(event["sequence"])
+            void = next((v for v in voids if v.line > line and sequence > v.valid), None)
+            if void is None:
                 yield event
-            elif event["time"] <= lost[0]:
-                verdict.voided += 1
+            elif event["time"] <= void.lost_until:
+                lost[void.line].append(event)
+                lost_ids.add(event["id"])
             else:
-                raise _BrokenFeedError(f"line {line}: an older void entry follows this entry")
+                raise _BrokenFeedError(f"line {line}: an older void follows this entry")
 
-    def _find_voids(self) -> list[tuple[int, int, str]]:
-        """Return the line, sequence and `x_LostUntil` of each void. `_pages` verifies them."""
-        voids = []
+    def _find_voids(self) -> list[_Void]:
+        """Return the voids of the file, without their reversals."""
         with self.path.open("rb") as file:
-            for line, text in enumerate(file, 1):
-                if _VOID.encode() in text and (event := _parse(line, text))["type"] == _VOID:
-                    until = str(event["data"].get("x_LostUntil"))
-                    voids.append((line, int(event["sequence"]), until))
-        return voids
+            return [
+                self._open_void(line, event[VOID_ATTRIBUTE])
+                for line, text in enumerate(file, 1)
+                if VOID_ATTRIBUTE.encode() in text
+                and VOID_ATTRIBUTE in (event := _parse(line, text))
+            ]
 
-    def _sequence(self, verdict: FeedVerdict) -> Iterator[tuple[int, FeedEvent]]:
-        """Yield each signed entry once, with its line number, and check that none is missing."""
+    def _open_void(self, line: int, envelope: object) -> _Void:
+        payload = self._open(str(envelope).encode(), f"line {line}")
+        event = _parse(line, payload.partition(b"\n")[0])
+        if event["type"] != _VOID:
+            raise _BrokenFeedError(f"line {line}: its {VOID_ATTRIBUTE} has no void")
+        return _Void(line, event["source"], int(event["sequence"]), event["data"]["x_LostUntil"])
+
+    def _open(self, envelope: bytes, where: str) -> bytes:
+        try:
+            return open_envelope(envelope, PAYLOAD_TYPE, self.keys)
+        except IntertieError as exc:
+            problem = f"changed, or signed by an unknown key ({exc.message})"
+            remedy = "If the key was revoked, read the feed again into a new file."
+            raise _BrokenFeedError(f"{where}: {problem}. {remedy}") from None
+
+    def _sequence(self, verdict: FeedVerdict) -> Iterator[tuple[int, FeedEvent | _Void]]:
+        """Yield each signed entry once, and each void, with its line. Check for gaps."""
         previous: set[str] = set()
         for page in self._pages(verdict):
+            if isinstance(page, _Void):
+                if page.source != verdict.source:
+                    raise _BrokenFeedError(f"line {page.line}: voids the feed {page.source}")
+                verdict.last = page.valid
+                previous = set()
+                yield page.line, page
+                continue
             for line, event in page:
+                if event["type"] == _VOID:
+                    raise _BrokenFeedError(f"line {line}: is a void without reversals")
                 sequence = int(event["sequence"])
                 if not verdict.source:
                     verdict.source = event["source"]
@@ -209,11 +257,10 @@ class FeedVerifier:
                     verdict.repeated += 1
                     continue
                 expected = verdict.last + 1
-                if sequence > expected or (sequence == expected and event["type"] == _VOID):
-                    last = sequence if event["type"] == _VOID else sequence - 1
-                    problem = f"gap: entries {expected} to {last} are missing"
+                if sequence > expected:
+                    problem = f"gap: entries {expected} to {sequence - 1} are missing"
                     raise _BrokenFeedError(f"line {line}: {problem}")
-                if sequence < expected and event["type"] != _VOID:
+                if sequence < expected:
                     problem = f"entry {sequence} follows entry {verdict.last}"
                     raise _BrokenFeedError(f"line {line}: {problem}")
                 verdict.last = sequence
@@ -221,14 +268,20 @@ class FeedVerifier:
             previous = {event["id"] for _, event in page}
             self.on_progress(verdict.last)
 
-    def _pages(self, verdict: FeedVerdict) -> Iterator[list[tuple[int, FeedEvent]]]:
-        """Yield the lines of each page whose signature is valid."""
+    def _pages(self, verdict: FeedVerdict) -> Iterator[list[tuple[int, FeedEvent]] | _Void]:
+        """Yield the lines of each page, and each void, if its signature is valid."""
         lines: list[tuple[int, FeedEvent]] = []
         with self.path.open("rb") as file:
             for line, text in enumerate(file, 1):
                 event = _parse(line, text)
-                signatures = event.pop(SIGNATURES_ATTRIBUTE, None)
                 lines.append((line, event))
+                if VOID_ATTRIBUTE in event:
+                    void = self._open_void(line, event.pop(VOID_ATTRIBUTE))
+                    void.reversals = [each for _, each in lines]
+                    yield void
+                    lines = []
+                    continue
+                signatures = event.pop(SIGNATURES_ATTRIBUTE, None)
                 if signatures is None:
                     continue
                 size = event.pop(PAGE_SIZE_ATTRIBUTE, None)
@@ -236,13 +289,7 @@ class FeedVerifier:
                     raise _BrokenFeedError(f"line {line}: gap: its signed page lacks lines")
                 events = [event for _, event in lines[-size:]]
                 envelope = rebuild_envelope(events, str(signatures))
-                try:
-                    open_envelope(envelope, PAYLOAD_TYPE, self.keys)
-                except IntertieError as exc:
-                    where = f"lines {line - size + 1} to {line}"
-                    problem = f"changed, or signed by an unknown key ({exc.message})"
-                    remedy = "If the key was revoked, read the feed again into a new file."
-                    raise _BrokenFeedError(f"{where}: {problem}. {remedy}") from None
+                self._open(envelope, f"lines {line - size + 1} to {line}")
                 # A crash can leave the start of a page before its complete copy.
                 for other_line, other in lines[:-size]:
                     if other not in events:
@@ -258,7 +305,6 @@ def _parse(line: int, text: bytes) -> FeedEvent:
     try:
         event: FeedEvent = msgspec.json.decode(text, type=FeedEvent)
         json.loads(text, object_pairs_hook=_refuse_repeated_names)
-        int(event["sequence"])
         if isinstance(event["type"], str) and isinstance(event["data"], dict):
             return event
     except (msgspec.MsgspecError, KeyError, TypeError, ValueError):

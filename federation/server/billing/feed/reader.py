@@ -2,7 +2,8 @@
 
 A cursor names the last entry that its reader has, with that entry's stamp. If the feed has the
 entry, reading continues. If a restore has lost it, the entries up to its stamp are those that the
-reader and the feed still share, and a `void` entry says so. Any other cursor is an error.
+reader and the feed still share. Only the reader knows the amounts of the rest, so it may continue
+only if it has promised to take them back; a `void` event names them. Any other cursor is an error.
 """
 
 import re
@@ -15,6 +16,7 @@ from intertie.billing.charges.closing import Issuer
 from intertie.billing.reports.feed import (
     PAGE_ENTRIES,
     PAYLOAD_TYPE,
+    READ_AGAIN,
     FeedEntryKind,
     FeedEvent,
     page_payload,
@@ -24,12 +26,16 @@ from intertie.formats.text import format_time
 
 MAX_PAGE_BYTES = 1 << 20
 """Labels can make entries large. This keeps a page well below gRPC's message limit."""
-_CURSOR = re.compile(r"([!-~]{1,400})#([0-9]{1,18})\.([0-9]{1,14})\.([0-9]{1,14})")
+_POSITION = r"[0-9]{1,18}\.[0-9]{1,14}\.[0-9]{1,14}"
+_CURSOR = re.compile(rf"([!-~]{{1,400}})#({_POSITION})(?:-({_POSITION}))?")
+"""The feed, the last valid entry and, directly after a void, the last lost entry."""
 _IF_RESTORED = (
     "If the federation's store was restored with other tools, start its new generation "
     "(docs/operate/runbooks.md#a-restored-store), and keep the cursor. "
 )
-_START_AGAIN = "Otherwise discard your copy of the feed, and read it again without a cursor."
+_START_AGAIN = (
+    "Otherwise remove the entries of this feed from your books, and read it again without a cursor."
+)
 
 
 class FeedReader:
@@ -43,17 +49,22 @@ class FeedReader:
         self._source = f"intertie://{issuer.name}/{feed}"
 
     async def pages(
-        self, cursor: str, *, follow: bool = False, skip_expired: bool = False
+        self,
+        cursor: str,
+        *,
+        follow: bool = False,
+        skip_expired: bool = False,
+        accept_void: bool = False,
     ) -> AsyncIterator[tuple[bytes, str]]:
         """Yield the envelope of each page after a cursor, and the cursor after that page.
 
         A page is read when the previous one is taken, so a slow reader needs no buffer.
 
         Raises:
-            IntertieError: INVALID_FIELD, OFFSET_MISMATCH, CURSOR_EXPIRED or LOG_FORK, as described
-                in feed_service.proto.
+            IntertieError: INVALID_FIELD, OFFSET_MISMATCH, CURSOR_EXPIRED, ENTRIES_LOST or LOG_FORK,
+                as described in feed_service.proto.
         """
-        at = self._parse(cursor) if cursor else FeedPosition()
+        at, lost = self._parse(cursor) if cursor else (FeedPosition(), None)
         if skip_expired and not cursor:
             at, _ = await self._tables.bounds(self._feed)
         while True:
@@ -62,8 +73,12 @@ class FeedReader:
             if rows is None:
                 lost = at
                 at = await self._last_shared(lost)
-                yield self._sign([self._void(at, lost)]), self._format(at)
+                if not accept_void:
+                    raise self._lost(at, lost)
+                yield self._sign([self._void(at, lost)]), self._format(at, lost)
             elif rows:
+                if lost is not None:
+                    self._refuse_returned(rows[0].position, lost)
                 envelope, at = self.page(rows)
                 yield envelope, self._format(at)
             elif follow:
@@ -120,10 +135,32 @@ class FeedReader:
             raise error(Reason.LOG_FORK, message, remedy=_IF_RESTORED + _START_AGAIN)
         return shared
 
+    def _refuse_returned(self, following: FeedPosition, lost: FeedPosition) -> None:
+        """Refuse a voided entry that the restore of a newer backup has brought back.
+
+        The reader knows its ID, so it would drop the entry as a repetition.
+        """
+        if following.series <= lost.series and following.created_ms <= lost.created_ms:
+            message = (
+                f"cursor: entry {following.sequence} of {self._source} was voided, and another "
+                "restore has brought it back."
+            )
+            raise error(Reason.LOG_FORK, message, remedy=_IF_RESTORED + _START_AGAIN)
+
+    def _lost(self, shared: FeedPosition, lost: FeedPosition) -> IntertieError:
+        return error(
+            Reason.ENTRIES_LOST,
+            f"cursor: a restore of the federation has lost entries {shared.sequence + 1} to "
+            f"{lost.sequence} of {self._source}. Their usage is published again under new IDs.",
+            remedy="If you have saved them, pass that file to intertie bill feed as --out, which "
+            f"reverses them. A gRPC client that reverses them sets accept_void. {READ_AGAIN}",
+        )
+
     def _void(self, shared: FeedPosition, lost: FeedPosition) -> FeedEvent:
         restored_ms = self._publisher.restored_ms()
         data = {
             "ChargeDescription": "A restore has lost the entries after this sequence",
+            "x_ValidUntil": format_time(shared.created_ms, precise=True),
             "x_LostUntil": format_time(lost.created_ms, precise=True),
         }
         id_ = f"void-{restored_ms}-{shared.sequence}-{lost.created_ms}"
@@ -142,10 +179,11 @@ class FeedReader:
             "the federation's archive. Then read with a new cursor file and --skip-expired.",
         )
 
-    def _format(self, at: FeedPosition) -> str:
-        return f"{self._source}#{at.sequence}.{at.series}.{at.created_ms}"
+    def _format(self, *positions: FeedPosition) -> str:
+        texts = (f"{at.sequence}.{at.series}.{at.created_ms}" for at in positions)
+        return f"{self._source}#{'-'.join(texts)}"
 
-    def _parse(self, cursor: str) -> FeedPosition:
+    def _parse(self, cursor: str) -> tuple[FeedPosition, FeedPosition | None]:
         match = _CURSOR.fullmatch(cursor)
         if match is None:
             remedy = "Pass the cursor of the last page unchanged."
@@ -153,4 +191,8 @@ class FeedReader:
         if match[1] != self._source:
             remedy = "Read with the identity, payer and region that the cursor was issued for."
             raise invalid("cursor", f"belongs to {match[1]}, not to {self._source}", remedy=remedy)
-        return FeedPosition(int(match[2]), int(match[3]), int(match[4]))
+        return _position(match[2]), _position(match[3]) if match[3] else None
+
+
+def _position(text: str) -> FeedPosition:
+    return FeedPosition(*map(int, text.split(".")))

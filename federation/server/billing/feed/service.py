@@ -40,7 +40,10 @@ class FeedServicer(pb_grpc.FeedServiceServicer):
                 self._check_payer(request.payer, caller())
         reader = FeedReader(self._billing.feed, self._billing.issuer, feed)
         async for envelope, cursor in reader.pages(
-            request.cursor, follow=request.follow, skip_expired=request.skip_expired
+            request.cursor,
+            follow=request.follow,
+            skip_expired=request.skip_expired,
+            accept_void=request.accept_void,
         ):
             yield pb.ReadFeedResponse(envelope=envelope, cursor=cursor)
 

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 from collections.abc import Iterator
 from contextlib import chdir
 from dataclasses import replace
@@ -14,6 +15,8 @@ import duckdb
 import pytest
 
 from federation.server.billing.feed import reader
+from intertie.billing.reports.feed import FeedEvent, page_payload, rebuild_envelope, reversal
+from intertie.errors import IntertieError, Reason
 from intertie.sdk.metering.feed import FeedCopy, open_feed_copy
 from tests.support.billed_month import BILLING, READER, BilledMonth, billed_month, last_month
 from tests.support.cli_harness import BackgroundLoop
@@ -60,8 +63,13 @@ def verify(billed: BilledMonth, *arguments: object) -> Any:
 def assert_query_of_the_guide_adds_up(billed: BilledMonth, directory: Path) -> None:
     (query,) = re.findall(r"```sql\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     with chdir(directory), duckdb.connect() as database:
-        sums = {number: total for number, total, _ in database.execute(query).fetchall()}
-    assert sums == {each.number: Decimal(each.due) for each in billed.invoices()}
+        rows = database.execute(query).fetchall()
+    dues = [(each.number, Decimal(each.due), Decimal(each.due)) for each in billed.invoices()]
+    assert sorted(rows) == sorted(dues)
+
+
+def write_events(file: Path, events: list[FeedEvent]) -> None:
+    file.write_bytes(page_payload(events))
 
 
 def test_each_role_reads_its_own_feed_and_foreign_cursors_are_refused(
@@ -157,35 +165,148 @@ def test_verify_finds_each_change_of_a_saved_feed(billed: BilledMonth, tmp_path:
 
 
 @pytest.mark.parametrize("is_declared_late", [False, True])
-def test_a_restore_voids_exactly_the_lost_entries(
+def test_a_restore_reverses_exactly_the_lost_entries(
     billed: BilledMonth, tmp_path: Path, background: BackgroundLoop, is_declared_late: bool
 ) -> None:
     kept = billed.feed(tmp_path / "behind")
     background.run(billed.back_up(tmp_path))
     publish_the_rest(billed, "eu")
+    billed.feed(tmp_path / "halfway")
+    billed.close_month()
     seen = billed.feed(tmp_path / "ahead")
     billed.feed(tmp_path / "acme", identity=ACME)
     background.run(billed.restore(tmp_path, new_generation=not is_declared_late))
     if is_declared_late:
         assert "new generation" in refusal(billed, tmp_path / "ahead")
-    # The feed grows past the reader's cursor, with other entries.
+    # The feed grows past a reader's cursor, with other entries.
     publish_the_rest(billed, "us", "eu")
     if is_declared_late:
-        assert "another history" in refusal(billed, tmp_path / "ahead")
+        assert "another history" in refusal(billed, tmp_path / "halfway")
         background.run(billed.start_generation(tmp_path))
     billed.close_month()
 
     warning = " ".join(billed.read_feed(tmp_path / "ahead").stderr.split())
-    assert f"voided entries {len(kept) + 1} to {len(seen)}" in warning
+    assert f"lost entries {len(kept) + 1} to {len(seen)}" in warning
     events = billed.feed(tmp_path / "ahead")
     assert len({each["id"] for each in events}) == len(events)
     ids = [each["id"] for each in billed.feed(tmp_path / "behind")]
     assert [each["id"] for each in booked(events)] == ids
     assert_adds_up(events, billed.invoices())
     assert_query_of_the_guide_adds_up(billed, tmp_path / "ahead")
-    assert verify(billed, tmp_path / "ahead/feed.jsonl")["voided"] == len(seen) - len(kept)
+    assert verify(billed, tmp_path / "ahead/feed.jsonl")["reversed"] == len(seen) - len(kept)
+    billed.assert_feed_adds_up(tmp_path / "halfway")
+    billed.assert_feed_adds_up(tmp_path / "ahead")
     own = [each for each in billed.invoices() if each.payer == "acme"]
     assert_adds_up(billed.feed(tmp_path / "acme", identity=ACME), own)
+
+
+def lose_entries(billed: BilledMonth, path: Path) -> tuple[list[FeedEvent], list[FeedEvent]]:
+    """Copy the feed into `path`, and restore a backup. Return the valid and the lost entries."""
+    valid = billed.feed(path)
+    billed.harness.background.run(billed.back_up(path))
+    publish_the_rest(billed, "eu")
+    lost = billed.feed(path)[len(valid) :]
+    shutil.copytree(path / "state", path / "newer-backup")
+    billed.harness.background.run(billed.restore(path))
+    return valid, lost
+
+
+def test_a_reader_that_cannot_reverse_lost_entries_stops(
+    billed: BilledMonth, tmp_path: Path
+) -> None:
+    valid, lost = lose_entries(billed, tmp_path)
+    publish_the_rest(billed)
+    billed.close_month()
+    named = f"lost entries {len(valid) + 1} to {len(valid + lost)}"
+
+    async def read_over_grpc() -> None:
+        cursor = json.loads((tmp_path / "feed.cursor").read_text())["cursor"]
+        async with billed.harness.client(READER) as client:
+            await anext(client.metering.feed(cursor))
+
+    with pytest.raises(IntertieError, match=named) as caught:
+        billed.harness.background.run(read_over_grpc())
+    assert caught.value.reason is Reason.ENTRIES_LOST
+    piped = billed.harness.cli(
+        "bill", "feed", f"--cursor={tmp_path}/feed.cursor", "-f", identity=READER
+    )
+    assert (piped.exit_code, piped.stdout) == (1, "")
+    assert named in " ".join(piped.stderr.split())
+
+    file = tmp_path / "feed.jsonl"
+    file.unlink()
+    assert "cannot be reversed" in refusal(billed, tmp_path)
+    write_events(file, lost[1:])
+    assert "cannot be reversed" in refusal(billed, tmp_path)
+    write_events(file, [valid[-1] | {"time": lost[-1]["time"]}, *lost])
+    assert "another history" in refusal(billed, tmp_path)
+    # Both remedies: read again with a new cursor, or put the lines back.
+    again = {each["id"]: each for each in valid + billed.feed(tmp_path / "new")}
+    assert_adds_up(again.values(), billed.invoices())
+    write_events(file, lost)
+    assert_adds_up(valid + billed.feed(tmp_path), billed.invoices())
+
+
+def test_reversed_entries_do_not_return_with_a_newer_backup(
+    billed: BilledMonth, tmp_path: Path, background: BackgroundLoop
+) -> None:
+    valid, _ = lose_entries(billed, tmp_path)
+    assert booked(billed.feed(tmp_path)) == valid
+    background.run(billed.restore(tmp_path))
+    assert booked(billed.feed(tmp_path)) == valid
+    shutil.rmtree(tmp_path / "backup")
+    (tmp_path / "newer-backup").rename(tmp_path / "backup")
+    background.run(billed.restore(tmp_path))
+    assert "brought it back" in refusal(billed, tmp_path)
+
+
+def test_two_restores_reverse_each_entry_once(
+    billed: BilledMonth, tmp_path: Path, background: BackgroundLoop
+) -> None:
+    lose_entries(billed, tmp_path)
+    publish_the_rest(billed, "us")
+    billed.feed(tmp_path)
+    shutil.rmtree(tmp_path / "backup")
+    background.run(billed.back_up(tmp_path))
+    publish_the_rest(billed, "eu")
+    billed.feed(tmp_path)
+    background.run(billed.restore(tmp_path))
+    publish_the_rest(billed, "eu")
+    billed.close_month()
+    billed.assert_feed_adds_up(tmp_path)
+    assert_query_of_the_guide_adds_up(billed, tmp_path)
+
+
+def test_verify_accepts_only_the_reversals_of_a_signed_void(
+    billed: BilledMonth, tmp_path: Path
+) -> None:
+    valid, lost = lose_entries(billed, tmp_path)
+    read = valid + lost
+    reversals = billed.feed(tmp_path)[len(read) :]
+    first, *_, last = reversals
+    publish_the_rest(billed, "us")
+    new = billed.feed(tmp_path)[len(read + reversals) :]
+    cheaper = first | {"data": first["data"] | {"BilledCost": "-999"}}
+    page = [{k: v for k, v in each.items() if not k.startswith("page")} for each in valid[:3]]
+    no_void = rebuild_envelope(page, valid[2]["pagesignatures"]).decode()
+    file = tmp_path / "feed.jsonl"
+    assert verify(billed, file)["ok"]
+    for events, message in (
+        (read + new, "follows entry"),
+        (read + reversals[1:], "not those of the lost"),
+        ([*read, cheaper, *reversals[1:]], "not those of the lost"),
+        ([*read, reversal(valid[-1]), *reversals], "not those of the lost"),
+        (read + reversals + reversals, "not those of the lost"),
+        (valid + reversals, "not those of the lost"),
+        (read + reversals[:-1], "ends before its signature"),
+        ([*valid, reversal(valid[-1]), *new], "no signature covers"),
+        ([*read, *reversals[:-1], last | {"voidenvelope": "{}"}], "unknown key"),
+        ([*read, *reversals[:-1], last | {"voidenvelope": no_void}], "has no void"),
+        (read + reversals + lost, "repeats an entry"),
+        ([*valid, *new, *map(reversal, new), last], "an older void"),
+    ):
+        write_events(file, events)
+        assert message in verify(billed, file)["errors"][0]
 
 
 @pytest.mark.parametrize("written_bytes", [0, 100, 10**6])

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n+intertie/api/metering/v1/feed_service.proto\x12\x18intertie.api.metering.v1\"f\n\x0fReadFeedRequest\x12\x0e\n\x06\x63ursor\x18\x01 \x01(\t\x12\r\n\x05payer\x18\x02 \x01(\t\x12\x0e\n\x06region\x18\x03 \x01(\t\x12\x0e\n\x06\x66ollow\x18\x04 \x01(\x08\x12\x14\n\x0cskip_expired\x18\x05 \x01(\x08\"4\n\x10ReadFeedResponse\x12\x10\n\x08\x65nvelope\x18\x01 \x01(\x0c\x12\x0e\n\x06\x63ursor\x18\x02 \x01(\t2r\n\x0b\x46\x65\x65\x64Service\x12\x63\n\x08ReadFeed\x12).intertie.api.metering.v1.ReadFeedRequest\x1a*.intertie.api.metering.v1.ReadFeedResponse0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n+intertie/api/metering/v1/feed_service.proto\x12\x18intertie.api.metering.v1\"{\n\x0fReadFeedRequest\x12\x0e\n\x06\x63ursor\x18\x01 \x01(\t\x12\r\n\x05payer\x18\x02 \x01(\t\x12\x0e\n\x06region\x18\x03 \x01(\t\x12\x0e\n\x06\x66ollow\x18\x04 \x01(\x08\x12\x14\n\x0cskip_expired\x18\x05 \x01(\x08\x12\x13\n\x0b\x61\x63\x63\x65pt_void\x18\x06 \x01(\x08\"4\n\x10ReadFeedResponse\x12\x10\n\x08\x65nvelope\x18\x01 \x01(\x0c\x12\x0e\n\x06\x63ursor\x18\x02 \x01(\t2r\n\x0b\x46\x65\x65\x64Service\x12\x63\n\x08ReadFeed\x12).intertie.api.metering.v1.ReadFeedRequest\x1a*.intertie.api.metering.v1.ReadFeedResponse0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,9 +32,9 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.metering.v1.fe
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_READFEEDREQUEST']._serialized_start=73
-  _globals['_READFEEDREQUEST']._serialized_end=175
-  _globals['_READFEEDRESPONSE']._serialized_start=177
-  _globals['_READFEEDRESPONSE']._serialized_end=229
-  _globals['_FEEDSERVICE']._serialized_start=231
-  _globals['_FEEDSERVICE']._serialized_end=345
+  _globals['_READFEEDREQUEST']._serialized_end=196
+  _globals['_READFEEDRESPONSE']._serialized_start=198
+  _globals['_READFEEDRESPONSE']._serialized_end=250
+  _globals['_FEEDSERVICE']._serialized_start=252
+  _globals['_FEEDSERVICE']._serialized_end=366
 # @@protoc_insertion_point(module_scope)

@@ -5,18 +5,20 @@ from typing import ClassVar as _ClassVar, Optional as _Optional
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class ReadFeedRequest(_message.Message):
-    __slots__ = ("cursor", "payer", "region", "follow", "skip_expired")
+    __slots__ = ("cursor", "payer", "region", "follow", "skip_expired", "accept_void")
     CURSOR_FIELD_NUMBER: _ClassVar[int]
     PAYER_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
     FOLLOW_FIELD_NUMBER: _ClassVar[int]
     SKIP_EXPIRED_FIELD_NUMBER: _ClassVar[int]
+    ACCEPT_VOID_FIELD_NUMBER: _ClassVar[int]
     cursor: str
     payer: str
     region: str
     follow: bool
     skip_expired: bool
-    def __init__(self, cursor: _Optional[str] = ..., payer: _Optional[str] = ..., region: _Optional[str] = ..., follow: bool = ..., skip_expired: bool = ...) -> None: ...
+    accept_void: bool
+    def __init__(self, cursor: _Optional[str] = ..., payer: _Optional[str] = ..., region: _Optional[str] = ..., follow: bool = ..., skip_expired: bool = ..., accept_void: bool = ...) -> None: ...
 
 class ReadFeedResponse(_message.Message):
     __slots__ = ("envelope", "cursor")

@@ -58,7 +58,8 @@ class FeedServiceServicer(object):
         A cursor that does not fit fails the call. The reason is in `google.rpc.ErrorInfo`:
         INVALID_FIELD (INVALID_ARGUMENT) if it is malformed or belongs to another feed; OFFSET_MISMATCH
         (OUT_OF_RANGE) if it is ahead of the feed; CURSOR_EXPIRED (OUT_OF_RANGE) if entries after it
-        have expired; LOG_FORK (DATA_LOSS) if it belongs to another history of the feed.
+        have expired; ENTRIES_LOST (OUT_OF_RANGE) if a restore has lost entries before it, and
+        `accept_void` is not set; LOG_FORK (DATA_LOSS) if it belongs to another history of the feed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
