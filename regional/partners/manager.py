@@ -330,7 +330,7 @@ class PartnerManager:
                 # Once the region has left, it deletes its log. So the records go first.
                 if await self._is_settled(name):
                     removal.drain = await departure.drain(discard=False)
-                    problem = problem or removal.drain.handover_problem
+                    problem = problem or _handover_problem(name, removal.drain)
                 elif membership.log.publisher and membership.log.publisher.is_forked:
                     problem = "The metering log has forked."
                 if problem:
@@ -441,4 +441,13 @@ def _discard_remedy(name: str) -> str:
     return (
         "To leave anyway, and delete its data here, run: "
         f"intertie pool partner remove {name} --discard"
+    )
+
+
+def _handover_problem(name: str, drain: Drain) -> str:
+    if not drain.handover_problem:
+        return ""
+    return (
+        f"{name} cannot take its data over: {drain.handover_problem}. A task with `placement.only` "
+        "can cause this. Its user can download its results, and delete it."
     )

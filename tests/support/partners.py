@@ -25,7 +25,8 @@ PARTNER = "east"
 """What the lender calls the borrower."""
 LENT_REGION = "west"
 """The ID of the lender's region in the borrower's federation."""
-BORROWED = Placement(only=(LENT_REGION,))
+BORROWED = Placement(prefer=(LENT_REGION,), spill_after=600_000)
+"""With `only`, the task's data could not be handed over when the lender leaves."""
 AT_HOME = Placement(only=(REGION,))
 
 
