@@ -12,8 +12,9 @@ Nothing here waits for a partner while the region starts or stops.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
 
@@ -147,7 +148,7 @@ class PartnerManager:
                         )
                         return changed(await self.status(name), problem=problem)
                 if name not in self._certificates:
-                    await uninterrupted(self._activate(directory))
+                    await _detached(self._activate(directory))
             finally:
                 self._name_being_added = ""
         membership = self._memberships.require(name)
@@ -276,7 +277,7 @@ class PartnerManager:
         if state is PartnerState.BROKEN and not discard:
             message = f"The region cannot hand the data of {name} over."
             raise error(Reason.WRONG_STATE, message, remedy=problem)
-        await uninterrupted(self._request_removal(name, discard or state is PartnerState.JOINING))
+        await _detached(self._request_removal(name, discard or state is PartnerState.JOINING))
         return await self.status(name)
 
     async def _request_removal(self, name: str, discard: bool) -> None:
@@ -292,6 +293,8 @@ class PartnerManager:
     def _start_removal(self, name: str) -> None:
         """Start the removal in the background, in place of one that waits for the partner."""
         replaced = self._removals.get(name, _Removal()).task
+        if replaced is not None:
+            replaced.cancel()  # At once, or it could see the mark and begin to delete as well.
         removal = self._removals[name] = _Removal()
         work = self._run_removal(self._directory(name), removal, replaced)
         removal.task = asyncio.create_task(work, name=f"removal of {name}")
@@ -429,6 +432,11 @@ class PartnerManager:
         if not isinstance(core, RegionCore):
             raise commit_unconfirmed_error()
         return core
+
+
+async def _detached(work: Coroutine[None, None, None]) -> None:
+    """Finish work even if its request is cancelled. Its tasks inherit nothing from that request."""
+    await Context().run(asyncio.create_task, uninterrupted(work))
 
 
 def _check_name(name: str) -> None:

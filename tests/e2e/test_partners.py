@@ -13,6 +13,7 @@ from intertie.model.partners import PartnerState
 from intertie.model.spec import CheckpointSpec, DataItem, Gang, Placement, Tolerance
 from intertie.model.states import RegionState, TaskState
 from intertie.model.task import Task
+from serverlib.store.backup.archive import RESTORED
 from tests.support.canaries import files_with
 from tests.support.cluster import User, connect, last_run
 from tests.support.inside import PIPELINE, submitter
@@ -95,11 +96,12 @@ async def borrow_for_a_pipeline(user: User) -> None:
     assert await output(user, await step(merged, "out", AT_HOME), REGION) == "a\na\n"
 
 
-async def borrow_for_a_gang(user: User) -> None:
+async def borrow_for_a_gang(user: User) -> Task:
     script = "echo $INTERTIE_NODE_RANK"
     gang = await user.submit(script, large=True, gang=Gang(nodes=2), placement=BORROWED)
     assert await output(user, gang) == "0\n"
     assert await user.logs(gang, rank=1) == b"1\n"
+    return gang
 
 
 @pytest.mark.timeout(400)
@@ -114,7 +116,7 @@ async def test_a_lab_lends_to_a_partner_and_leaves(labs: TwoLabs, tmp_path: Path
         await owner.client.set_secret("TOKEN", "the lender's own")
         uploaded = await borrow_files_and_secrets(labs, user, tmp_path)
         await borrow_for_a_pipeline(user)
-        await borrow_for_a_gang(user)
+        gang = await borrow_for_a_gang(user)
         own = await owner.submit("echo ready; sleep 600")
         own_run = await owner.wait_running(own)
 
@@ -135,6 +137,7 @@ async def test_a_lab_lends_to_a_partner_and_leaves(labs: TwoLabs, tmp_path: Path
 
         assert "REMOVED" in await labs.operate("pool", "partner", "remove", PARTNER)
         assert await output(user, moving, REGION) == "resumed from xx.\n"
+        assert await user.logs(gang, rank=1) == b"1\n"
         assert await user.logs(uploaded) == f"guest-canary 11 {uploaded.name}\n".encode()
         assert (await user.client.get_region(LENT_REGION)).state is RegionState.LEFT
         assert await pool.list_partners() == []
@@ -154,7 +157,7 @@ async def test_a_lab_lends_to_a_partner_and_leaves(labs: TwoLabs, tmp_path: Path
 
 @pytest.mark.heavy
 @pytest.mark.timeout(400)
-async def test_a_lab_restarts_beside_a_dead_partner_and_discards_it(labs: TwoLabs) -> None:
+async def test_a_lab_is_restored_beside_a_dead_partner_and_discards_it(labs: TwoLabs) -> None:
     await labs.lend()
     async with connect(labs.borrower) as user:
         parent = await user.create(submitter(user, PIPELINE, placement=BORROWED))
@@ -163,6 +166,7 @@ async def test_a_lab_restarts_beside_a_dead_partner_and_discards_it(labs: TwoLab
         user.names.clear()
     labs.borrower.freeze("federation")
     await asyncio.to_thread(labs.lender.processes.stop, "region")
+    (labs.lender.layout.process("region") / RESTORED).touch()
     await asyncio.to_thread(labs.lender.heal)
     async with connect(labs.lender) as owner, labs.pool() as pool:
         assert await output(owner, await owner.submit("echo own"), REGION) == "own\n"

@@ -469,7 +469,7 @@ class RegionRank(Value, frozen=True, kw_only=True):
         epoch, rank = self.token.epoch, f".{self.rank:04d}" if self.rank else ""
         created = order_of_id(self.task.rpartition("/")[2])
         project = f"@{self.project}" if self.federation else ""  # It may repeat another's ID.
-        return f"{created}.{epoch.generation:06d}-{epoch.n:06d}{rank}{project}"
+        return f"{created}.{epoch.generation:06d}-{epoch.n:06d}{project}{rank}"
 
     @property
     def is_guest(self) -> bool:
