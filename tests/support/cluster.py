@@ -138,9 +138,10 @@ class RealCluster(Cluster):
             check=False,
         )
 
-    def console_page(self, path: str) -> str:
-        """Log in to the federation's console without a browser, and return a page's HTML."""
-        origin, token = json.loads(self.cli("ui", "-o", "json").stdout)["url"].split("/login#")
+    def console_page(self, path: str, link_name: str = "url") -> str:
+        """Log in with one of the links that `intertie ui` prints, and return a page's HTML."""
+        link = json.loads(self.cli("ui", "-o", "json").stdout)[link_name]
+        origin, token = link.split("/login#")
         with httpx.Client(base_url=origin, trust_env=False, verify=False, timeout=60) as web:
             web.post("/login", data={"token": token}, headers={"origin": origin})
             return web.get(f"/{path}").text

@@ -5,7 +5,7 @@ translated, or a region ID of the wrong federation, means something in the other
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -74,11 +74,12 @@ def admin_of(cluster: RealCluster) -> AdminClient:
 
 
 @contextmanager
-def two_labs() -> Iterator[TwoLabs]:
-    """Start both federations. They do not know each other yet."""
+def two_labs(prepare: Callable[[RealCluster], None] = lambda _: None) -> Iterator[TwoLabs]:
+    """Start both federations, each after `prepare`. They do not know each other yet."""
     clusters = (make_cluster(agents=2), make_cluster(agents=1))
     try:
         for cluster in clusters:  # One after the other, so that they choose different ports.
+            prepare(cluster)
             cluster.up(cluster.agents)
         yield TwoLabs(*clusters)
     finally:
