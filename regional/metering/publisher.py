@@ -127,6 +127,8 @@ class Publisher:
                     partner=self._log.federation,
                     error=str(exc),
                 )
+            except Exception:  # noqa: BLE001 - a log that ended silently would never be billed
+                _log.exception("could not publish the metering log", partner=self._log.federation)
             self._grown.set()  # Retry the unpublished state.
             await backoff.wait()
 

@@ -37,6 +37,7 @@ PARTNER_METHODS = frozenset(
         _METERING + "MeteringService/GetWitnessed",
         _METERING + "MeteringService/AddLogCheckpoint",
         _METERING + "MeteringService/PushEntries",
+        _METERING + "MeteringService/PullEntries",
         "/intertie.api.regional.v1.PayloadService/GetPayload",
     }
 )
@@ -227,6 +228,8 @@ _SIGNED: Fields = {
     "GatewayAccess": "capability",
     "GetWitnessedRequest": "origin",
     "GetWitnessedResponse": "note",
+    "PullEntriesRequest": "origin",
+    "PullEntriesResponse": "origin entries hashes",
     "PushEntriesRequest": "origin entries",
     "RegionHello": "log_vkey log_key_rotations",
     "ResyncRun": "grant proof envelope",
