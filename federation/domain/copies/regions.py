@@ -134,6 +134,8 @@ class CopyRegions:
         def is_eligible(region: str) -> bool:
             if self.is_gone(region) or router.refusal(project, region, spec.placement):
                 return False
+            if spec.workspace is not None and self._registry.records[region].only_lends:
+                return False  # A workspace stays in its own federation, and so does its home.
             origin = self.jurisdiction_of(source or region)
             hops = (Hop("region", self.jurisdiction_of(region)),)
             return check_egress(router.policy, constraints, origin, hops, day).allowed
