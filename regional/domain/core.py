@@ -329,7 +329,7 @@ class RegionCore:
             restore,
             self._in_doubt,
             removal,
-            self.timing.partner_resync_ms,
+            self.timing.partner_wait_ms,
             recheck_nodes=self.monitor.recheck,
         )
 
@@ -357,7 +357,7 @@ class RegionCore:
             self._preparations,
         )
         self._partnerships = Partnerships(
-            effects, runs, sessions, residency, lender, self._restorer
+            effects, runs, sessions, residency, lender, self._restorer, controller.stop
         )
         self._operator = RunRequests(site.region, effects, runs, controller.stop, pool)
         running = RunningJobs(site.queue)
@@ -672,6 +672,7 @@ class RegionCore:
             case Heartbeat():
                 self._node_controller.on_heartbeat(node, message, self._reconciler.stop_orphan)
                 self.lender.yield_to_owner(node)
+                self._partnerships.on_heartbeat(node.id)
                 self.health.on_heartbeat()
                 self._bill_overhead(node)
                 self._drains.on_heartbeat(node)

@@ -191,6 +191,10 @@ class FederationSession:
         """Like `node_lease_ms`, for the node's resumable runs."""
         return min(self.timing.long_lease_ms, self.lease_left_ms())
 
+    def has_lacked_lease_since(self, at_ns: int) -> bool:
+        """Return whether the lease had expired by that time (boot_ns), and was not renewed."""
+        return self._lease_expiry_ns <= at_ns
+
     def save_ms(self, run: RegionRank) -> int:
         """Return how long before the deadline of its lease a run is asked to save and exit."""
         write_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0

@@ -94,8 +94,8 @@ class Timing(Value, frozen=True, kw_only=True):
     forecast_step_ms: int = STEP_MS
     import_stall_ms: int = 300_000
     """How long the import of a checkpoint may make no progress before the run is given back."""
-    partner_resync_ms: int = 600_000
-    """How long a restored region waits for a partner before it stops its unknown guests."""
+    partner_wait_ms: int = 600_000
+    """How long a silent partner may hold nodes with runs that are unknown or cannot start."""
 
     @property
     def heartbeat_every_ms(self) -> int:

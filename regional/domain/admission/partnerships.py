@@ -6,9 +6,11 @@ their ends and can fetch their data. Removing then ends the session.
 
 from dataclasses import dataclass
 
+from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.partners import Partner
+from intertie.model.states import Outcome, Party
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.partner_rules import LEAVING
 from regional.domain.admission.residency import ResidencyPolicy
@@ -17,8 +19,15 @@ from regional.domain.events import AddPartner, LeavePartner, RemovePartner
 from regional.domain.federations import FederationSessions
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.rows import PARTNER, SHARD
+from regional.domain.runs.run import RunStopper, StopIntent
 from regional.domain.runs.store import RunStore
 from serverlib.runtime.effects import Erase, Write
+
+_NO_LEASE = StopIntent(
+    outcome=Outcome.EVICTED,
+    reason="it could not start, because its federation was unreachable",
+    cause=Party.REGION,
+)
 
 
 @dataclass(eq=False)
@@ -31,6 +40,7 @@ class Partnerships:
     residency: ResidencyPolicy
     lender: Lender
     restorer: RestoreReconciler
+    stop_run: RunStopper
 
     def load(self, partner: Partner) -> None:
         """Load a stored partner."""
@@ -77,6 +87,20 @@ class Partnerships:
         del self.sessions.partners[partner.name]
         self.effects.emit(Erase(SHARD, PARTNER, partner.name))
         self.effects.reply(request, partner, result=partner.name)
+
+    def on_heartbeat(self, node_id: str) -> None:
+        """Free a node of placements that have long waited for the lease of a silent partner."""
+        if not self.sessions.partners:
+            return
+        pool = self.lender.pool
+        since_ns = self.effects.now.boot_ns - self.sessions.timing.partner_wait_ms * NS_PER_MS
+        if since_ns < pool.started_ns:
+            return
+        for key in [run.key for run in pool.runs_on(node_id) if run.federation]:
+            run = self.runs.by_key[key]
+            is_waiting = not (run.has_started or run.stop or run.holds_only_disk)
+            if is_waiting and self.sessions.of(run).has_lacked_lease_since(since_ns):
+                self.stop_run(run, _NO_LEASE)
 
     def _find(self, request: LeavePartner | RemovePartner) -> Partner | None:
         """Return the partner that a request names, or fail the request."""

@@ -47,7 +47,7 @@ class RestoreReconciler:
     status: RestoreStatus
     in_doubt: InDoubtRuns
     removal: NodeRemoval
-    partner_resync_ms: int
+    partner_wait_ms: int
     recheck_nodes: Callable[[], None]
 
     def __post_init__(self) -> None:
@@ -60,7 +60,7 @@ class RestoreReconciler:
         if marker.is_overdue:
             self._overdue_ns.pop(federation, None)
         elif federation:
-            due_ns = self.effects.now.boot_ns + self.partner_resync_ms * NS_PER_MS
+            due_ns = self.effects.now.boot_ns + self.partner_wait_ms * NS_PER_MS
             self._overdue_ns.setdefault(federation, due_ns)
 
     def on_restore_detected(self, event: RestoreDetected) -> None:
