@@ -159,6 +159,12 @@ def _seeds(name: str, count: int, first: int) -> Check:
     return Check(name, title, _module("tests.simulator", "fuzz", *arguments))
 
 
+def _partner_seeds(name: str, count: int, first: int) -> Check:
+    arguments = ("--partners", "--first-seed", str(first), "--seeds", str(count))
+    title = f"{count} simulated pairs of federations that share regions, from seed {first}"
+    return Check(name, title, _module("tests.simulator", "fuzz", *arguments))
+
+
 def _commit_seeds(part: int) -> Check:
     """Return one half of the 500 seeds that the commit's ID selects, so that nobody picks them."""
     found = subprocess.run(
@@ -381,6 +387,7 @@ _PROPERTY_FILES = [file for file in _TEST_FILES if b"hypothesis" in (ROOT / file
 _HEAVY = (
     *_divide(_HEAVY_PARTS, "heavy and not hosts and not alone"),
     *(_seeds(f"more-seeds-{first}", 245, first) for first in range(20, 1_000, 245)),
+    _partner_seeds("partner-seeds", 200, first=0),
     Check("mutants", "the simulator detects every mutant", _module("tests.simulation.mutants")),
     _pytest(
         PROPERTIES_PART,

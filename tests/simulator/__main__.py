@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from tests.simulator.swarm.fuzz import fuzz, replay, report
 from tests.simulator.swarm.generate import plan_of
+from tests.simulator.swarm.partners import partner_plan_of
 
 EXIT_VIOLATED = 1
 
@@ -33,12 +34,23 @@ def main(arguments: Sequence[str] | None = None) -> int:
     replay_parser.add_argument(
         "--shrink", action="store_true", help="on failure, find the smallest set of faults"
     )
+    for each in (fuzz_parser, replay_parser):
+        each.add_argument(
+            "--partners", action="store_true", help="simulate two federations that share regions"
+        )
     options = parser.parse_args(arguments)
     if options.command == "fuzz":
         seeds = range(options.first_seed, options.first_seed + options.seeds)
-        total = fuzz(seeds, jobs=options.jobs, write=_print_line, shrink_plan=not options.no_shrink)
+        total = fuzz(
+            seeds,
+            jobs=options.jobs,
+            write=_print_line,
+            shrink_plan=not options.no_shrink,
+            partners=options.partners,
+        )
         return EXIT_VIOLATED if total.failed else 0
-    result = replay(plan_of(options.seed), _print_line, trace=options.trace)
+    plan = partner_plan_of(options.seed) if options.partners else plan_of(options.seed)
+    result = replay(plan, _print_line, trace=options.trace)
     if result.violations:
         report(result, _print_line, shrink_plan=options.shrink)
     return EXIT_VIOLATED if result.violations else 0

@@ -6,6 +6,7 @@ from tests.simulation.mutants import (
     federation,
     home_leases,
     isolation,
+    partners,
     projects,
     queue_moves,
     region,
@@ -24,4 +25,5 @@ MUTANTS = (
     *catalog.MUTANTS,
     *queue_moves.MUTANTS,
     *waiting.MUTANTS,
+    *partners.MUTANTS,
 )

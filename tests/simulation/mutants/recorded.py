@@ -122,4 +122,13 @@ DETECTIONS: Mapping[str, Detection] = {
     "never_retry_copy": Detection("L8"),
     "leave_queues_without_delay": Detection("L9", "task_stays_longer_in_each_queue"),
     "believe_every_promise": Detection("L9", "region_promises_a_start_and_keeps_the_run"),
+    "grant_shortest_lease": Detection("L2"),
+    "share_leader": Detection("L2"),
+    "list_runs_of_all_federations": Detection("I24"),
+    "resync_runs_of_all_federations": Detection("I24"),
+    "share_residency_policy": Detection("I24"),
+    "share_restore_marker": Detection("L1"),
+    "wait_for_dead_partner": Detection("L1"),
+    "share_metering_log": Detection("I8"),
+    "give_partner_the_own_lease": Detection("I2b"),
 }

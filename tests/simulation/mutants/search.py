@@ -2,13 +2,23 @@
 
 from collections.abc import Callable, Sequence
 
-from tests.simulation.mutants import catalog, home_leases, isolation, projects, queue_moves, waiting
+from tests.simulation.mutants import (
+    catalog,
+    home_leases,
+    isolation,
+    partners,
+    projects,
+    queue_moves,
+    waiting,
+)
 from tests.simulation.mutants.recorded import DETECTIONS, SEEDS
 from tests.simulation.mutants.rewriting import Mutant, mutated
 from tests.simulator.checkers.base import Violation
 from tests.simulator.swarm.faulty_parties import generate_faulty_plan
 from tests.simulator.swarm.generate import generate_base_plan, generate_plan, plan_of
 from tests.simulator.swarm.lying_regions import generate_lying_plan
+from tests.simulator.swarm.partners import partner_plan_of
+from tests.simulator.swarm.plan import Plan
 from tests.simulator.swarm.run import simulate
 from tests.simulator.swarm.waiting import WaitingRun
 
@@ -20,13 +30,15 @@ def detect(mutant: Mutant, seed: int) -> Violation | None:
     expected = (detection.invariant,) if detection and not detection.scenario else mutant.invariants
     # A new feature leaves the base plans as they are, so their recorded seeds stay valid.
     needs_projects = mutant in (*projects.MUTANTS, *home_leases.MUTANTS)
-    generate = generate_plan if needs_projects else generate_base_plan
+    generate: Callable[[int], Plan] = generate_plan if needs_projects else generate_base_plan
     if mutant in isolation.MUTANTS:
         generate = generate_faulty_plan
     elif mutant in queue_moves.MUTANTS:
         generate = generate_lying_plan
     elif mutant in catalog.MUTANTS:
         generate = plan_of
+    elif mutant in partners.MUTANTS:
+        generate = partner_plan_of
     with mutated(mutant):
         if mutant in waiting.MUTANTS:
             violations = tuple(WaitingRun(seed).run())

@@ -10,6 +10,7 @@ from tests.simulator.checkers.isolation import IsolationChecker
 from tests.simulator.checkers.leases import LeaseChecker
 from tests.simulator.checkers.liveness import LivenessChecker
 from tests.simulator.checkers.message_storms import MessageStormChecker
+from tests.simulator.checkers.partners import FormerPartnerChecker, PartnerChecker
 from tests.simulator.checkers.pool.capacity import CapacityChecker
 from tests.simulator.checkers.pool.exclusion import ExclusionChecker
 from tests.simulator.checkers.pool.priority import PriorityChecker
@@ -73,4 +74,6 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         IsolationChecker(),
         CopyChecker(federation),
         QueueMoveChecker(),
+        PartnerChecker(),
+        FormerPartnerChecker(),
     )

@@ -281,6 +281,8 @@ class LivenessChecker(Checker):
         is_home = self._homes.get(task.project) == region and task.project in policy.home_projects
         if spec.workspace is not None and policy.reclaims_for_home and not is_home:
             return False  # A workspace does not borrow machines that can be taken back.
+        if region in healed.borrowed and (spec.workspace or spec.payload):
+            return False  # These stay in the task's own federation.
         excluded = {n for run in task.runs if run.region == region for n in run.excluded}
         residency = spec.residency
         eligible = []

@@ -7,12 +7,14 @@ fences, check claims, then apply all changes atomically. Latency and failures ar
 
 from collections.abc import Callable, Mapping, Sequence
 
+from intertie.base.codec import encode
 from intertie.base.interfaces import (
     ConflictError,
     Delete,
     FencedError,
     NameClaim,
     Put,
+    Row,
     ShardCommit,
     ShardHead,
 )
@@ -171,3 +173,27 @@ class Disk:
         head = self.heads[commit.shard]
         last_seq = head.last_seq + len(commit.events)
         self.heads[commit.shard] = ShardHead(head.shard, head.epoch, last_seq)
+
+
+class DiskReader:
+    """The reads of `Store` that production adapters need, on a `Disk`. They never wait."""
+
+    def __init__(self, disk: Disk) -> None:
+        self._disk = disk
+
+    async def get(self, _shard: int, kind: str, key: str) -> bytes | None:
+        """Return an encoded row, or None."""
+        value = self._disk.get(kind, key)
+        return None if value is None else encode(value)
+
+    async def list_rows(self, kind: str, scope: str, *, after: str, limit: int) -> list[Row]:
+        """Return the rows of a scope, sorted by their sort keys."""
+        listed = sorted(
+            (ord_, key)
+            for (its_kind, key), (its_scope, ord_) in self._disk.listing.items()
+            if (its_kind, its_scope) == (kind, scope) and ord_ > after
+        )
+        return [
+            Row(0, kind, key, scope, ord_, encode(self._disk.get(kind, key)))
+            for ord_, key in listed[:limit]
+        ]

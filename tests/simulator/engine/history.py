@@ -91,6 +91,15 @@ class MessageSent(Value, frozen=True):
     message: object
 
 
+class MessageRefused(Value, frozen=True):
+    """A region's edge refused to send a message, because it names another federation's things."""
+
+    at_ms: int
+    region: str
+    message: object
+    reason: str
+
+
 class ProcessEvent(Value, frozen=True, kw_only=True):
     """The state of a task's process changed.
 
@@ -172,11 +181,15 @@ class FaultEvent(Value, frozen=True, kw_only=True):
 
 
 class ClusterHealed(Value, frozen=True):
-    """From now on the federation and the listed regions and nodes have no faults."""
+    """From now on the federation and the listed regions and nodes have no faults.
+
+    `borrowed` are the regions that belong to another federation.
+    """
 
     at_ms: int
     regions: frozenset[str]
     nodes: frozenset[str]
+    borrowed: frozenset[str] = frozenset()
 
 
 class TaskStartable(Value, frozen=True):
@@ -204,6 +217,13 @@ class InternalError(Value, frozen=True):
     error: str
 
 
+class OfSecondLab(Value, frozen=True):
+    """Marks an entry of the second federation in a trace, because both use the same names."""
+
+    at_ms: int
+    entry: "Entry"
+
+
 Entry = (
     NodeJoined
     | TaskAcknowledged
@@ -211,6 +231,7 @@ Entry = (
     | StoreRestored
     | ShardAccessed
     | MessageSent
+    | MessageRefused
     | ProcessEvent
     | FilesChanged
     | ItemLost
@@ -220,4 +241,5 @@ Entry = (
     | TaskStartable
     | BreakerEvent
     | InternalError
+    | OfSecondLab
 )

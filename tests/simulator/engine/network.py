@@ -107,6 +107,13 @@ class Endpoint:
     last_received_ns: int = 0
     last_delivery_ns: int = 0
     buffered: list[object] = field(default_factory=list)
+    alias: str = ""
+    """The host's name in this network, if it has another one in its own federation."""
+
+    @property
+    def name(self) -> str:
+        """The host's name in this network."""
+        return self.alias or self.host.name
 
 
 class Stream:
@@ -114,7 +121,7 @@ class Stream:
 
     def __init__(self, network: Network, client: Endpoint, server: Endpoint) -> None:
         self.endpoints = (client, server)
-        one, other = client.host.name, server.host.name
+        one, other = client.name, server.name
         self._paths = ((one, other), (other, one))
         """The (source, target) pair for messages sent from each endpoint."""
         self._network = network
@@ -171,7 +178,7 @@ class Stream:
         endpoint = self.endpoints[index]
         if endpoint.is_open:
             endpoint.last_received_ns = self._network.loop.now_ns
-            arrived = self._network.intercept(self.endpoints[1 - index].host.name, message)
+            arrived = self._network.intercept(self.endpoints[1 - index].name, message)
             if arrived is None:
                 self.close(index)
             else:

@@ -94,7 +94,7 @@ class AgentService:
         self.supervisor = supervisor
         self.site = site
         self.staging_failure_rate = 0.0
-        self._region = region
+        self.region = region
         self._network = network
         self._capability = capability
         self._recorder = recorder
@@ -143,7 +143,7 @@ class AgentService:
     # --- Session with the region -----------------------------------------------------------------
 
     def _connect(self) -> None:
-        host, region = self.host, self._region
+        host, region = self.host, self.region
         if self._stream is not None:
             return
         is_reachable = self._network.is_reachable(host.name, region.host.name)
@@ -245,7 +245,7 @@ class AgentService:
     def _send(self, session: int, message: FromAgent) -> None:
         if session == self._session_id and self._stream is not None:
             recorder = self._recorder
-            recorder.add(MessageSent(recorder.now_ms, self.host.name, self._region.region, message))
+            recorder.add(MessageSent(recorder.now_ms, self.host.name, self.region.region, message))
             self._stream.send(0, message)
 
     # --- Effects ---------------------------------------------------------------------------------

@@ -1,40 +1,20 @@
-"""Simulated region server: the production core, its federation session and its agent sessions.
+"""Simulated region server: the production core, its memberships and its agent sessions.
 
-Replaces the production server and adapters, and contains no decision logic. It connects, renews the
-lease, numbers sessions and decodes assignments. Pending usage records are never appended to a
-metering log: they stay in the store, where the checkers read them.
+Replaces the production server and adapters, and contains no decision logic.
 """
 
-import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import Protocol, assert_never
+from typing import assert_never
 
 from intertie.base.interfaces import Now
-from intertie.base.values import changed
-from intertie.billing.metering.grant import SignedGrant
 from intertie.model.agent_session import AgentHello, FromRegionToAgent
 from intertie.model.circuit_breaker import CircuitBreakerChanged
-from intertie.model.copies import CopyRequest, ReleaseCopy
-from intertie.model.features import declared_features
-from intertie.model.federation_session import (
-    FederationHello,
-    FromRegion,
-    LeaseGrant,
-    LeaseRenew,
-    RegionHello,
-    ResyncPage,
-    ResyncRequest,
-    ResyncRun,
-)
-from intertie.model.gateway import Gateway
 from intertie.model.grid import GridData
 from intertie.model.health import CheckDevices
-from intertie.model.pool import Summary
 from intertie.rules.scheduling.order import OrderPolicy
 from intertie.rules.scheduling.settings import PlacementPolicy, QueuePolicy
 from regional.adapters.rows import DECODERS, UNCACHED_KINDS
-from regional.domain.bulkhead import internal_refusal
 from regional.domain.core import RegionCore
 from regional.domain.effects import (
     Alarm,
@@ -50,70 +30,29 @@ from regional.domain.effects import (
     WakeProvider,
 )
 from regional.domain.events import (
-    Assigned,
-    FederationConnected,
-    FederationDisconnected,
-    FederationMessage,
     GridChanged,
-    ImportEnded,
-    ImportProgressed,
-    LogReplayed,
     NodeConnected,
     NodeDisconnected,
     NodeMessage,
-    RenewalSent,
     SchedulerStopping,
 )
-from regional.domain.restore.replay import LogReplay
 from regional.domain.rows import (
-    DONE,
-    GRANT,
-    PENDING,
-    RUN,
     SHARD,
 )
-from regional.domain.runs.gangs import build_update
-from regional.domain.runs.run import RegionRank, key_of
 from regional.domain.settings import Site, Timing
 from serverlib.runtime.runtime import Core, LoadedRow
 from tests.simulator.engine.history import BreakerEvent, MessageSent
 from tests.simulator.engine.host import Host
 from tests.simulator.engine.loop import MS
-from tests.simulator.engine.network import Endpoint, Network, Stream
+from tests.simulator.engine.network import Network, Stream
 from tests.simulator.engine.recorder import Recorder
-from tests.simulator.services.copies import SimulatedHolder
-from tests.simulator.services.federation import FederationService
-from tests.simulator.services.files import SimulatedFiles
-from tests.simulator.services.messages import VerifiedAssignment
+from tests.simulator.services.membership import SimulatedMembership
 
-MIN_BACKOFF_MS, MAX_BACKOFF_MS = 200, 1_000
-RENEWALS = 6
-GATEWAY = Gateway(address="gateway.example:443", trust_pem="")
 STOP_TIMEOUT_MS = 2_000
 MAX_MISSED_HEARTBEATS = 3
-RESYNC_PAGE_SIZE = 3
-"""Runs per resync page. It is small so that many events happen between pages."""
 
 QUEUE = QueuePolicy(order=OrderPolicy(level_limits_ms=(500, 5_000)), quantum_ms=5_000)
 """Simulated tasks run for seconds, so the levels and the quantum are that short too."""
-
-
-class Replica(Protocol):
-    """A federation server that a region can connect to."""
-
-    host: Host
-
-    def accept(self, stream: Stream, hello: RegionHello) -> None:
-        """Handle a new session."""
-        ...
-
-    def on_message(self, stream: Stream, message: object) -> None:
-        """Handle a message from the region."""
-        ...
-
-    def on_close(self, stream: Stream) -> None:
-        """Handle the end of the session."""
-        ...
 
 
 @dataclass(slots=True)
@@ -136,7 +75,6 @@ class RegionService:
         jurisdiction: str,
         timing: Timing,
         network: Network,
-        replicas: Sequence[FederationService],
         recorder: Recorder,
     ) -> None:
         self.host = host
@@ -145,41 +83,18 @@ class RegionService:
         self.jurisdiction = jurisdiction
         self.timing = timing
         self._network = network
-        self._replicas: Sequence[Replica] = replicas
-        self._replica_index = 0
         self._recorder = recorder
-        self._stream: Stream | None = None
-        self._session_id = 0
-        self._last_session_id = 0
-        self._seq = 0
-        self._renew_ms = 1_000.0
-        self._renewing = 0
-        self._backoff_ms = MIN_BACKOFF_MS
         self._nodes: dict[str, _AgentSession] = {}
         self._last_agent_session_id = 0
-        self._replayed_core: RegionCore | None = None
-        self.peers: Mapping[str, RegionService] = {}
-        """All regions, by ID."""
-        self.has_copies = False
-        self.refusal = ""
-        """If set, the reason with which it refuses every assignment."""
+        self._last_session_id = 0
         self._grid: GridData | None = None
-        self.files = SimulatedFiles(self.region, recorder)
-        self.copies = SimulatedHolder(host, self.files, self._files_of, self.send_to_federation)
-        self.mirrored = 0
-        """Number of metering records in the mirror: those written before the last lease grant."""
-        self.fetched: Sequence[bytes] = ()
-        """Metering records that are in the mirror but not in the restored backup."""
+        self.memberships: dict[str, SimulatedMembership] = {}
+        """By the name of their federation."""
 
     @property
     def incarnation(self) -> str:
         """ID of the current process incarnation."""
         return f"{self.region}-{self.host.start_count}"
-
-    @property
-    def is_connected(self) -> bool:
-        """Whether it has a session with the federation."""
-        return bool(self._session_id)
 
     # --- Process lifecycle -----------------------------------------------------------------------
 
@@ -205,10 +120,15 @@ class RegionService:
         self.host.push(GridChanged(grid))
 
     def on_start(self) -> None:
-        """Start connecting to the federation."""
-        self._last_session_id = self._last_agent_session_id = self._seq = self._renewing = 0
-        self._backoff_ms = MIN_BACKOFF_MS
-        self.host.call_later(50 * self.host.rng.random(), self._connect)
+        """Start connecting to the federations."""
+        self._last_session_id = self._last_agent_session_id = 0
+        for membership in self.memberships.values():
+            membership.start()
+
+    def next_session_id(self) -> int:
+        """Return the ID of a new session with any federation."""
+        self._last_session_id += 1
+        return self._last_session_id
 
     def on_stop(self) -> None:
         """Close all sessions."""
@@ -227,186 +147,13 @@ class RegionService:
             self.host.request(lambda id_: SchedulerStopping(correlation_id=id_), on_response)
 
     def _close_sessions(self) -> None:
-        if self._stream is not None:
-            self._stream.close(0)
+        for membership in self.memberships.values():
+            membership.close()
         self._close_nodes()
 
     def _close_nodes(self) -> None:
         for session in list(self._nodes.values()):
             session.stream.close(1)
-
-    # --- Session with the federation -------------------------------------------------------------
-
-    def switch_replicas(self, replicas: Sequence[Replica]) -> Sequence[Replica]:
-        """Reconnect to a different list of replicas. Return the previous list."""
-        before, self._replicas = self._replicas, replicas
-        if self._stream is not None:
-            self._stream.close(0)
-        return before
-
-    @property
-    def _federation(self) -> Replica:
-        """The current replica. The region moves to the next one after each connection failure."""
-        return self._replicas[self._replica_index % len(self._replicas)]
-
-    def _connect(self) -> None:
-        host, federation = self.host, self._federation
-        if self._stream is not None:
-            return
-        is_reachable = self._network.is_reachable(host.name, federation.host.name)
-        is_running = federation.host.is_up and not federation.host.is_frozen
-        core = host.runtime.core
-        if not isinstance(core, RegionCore) or not is_reachable or not is_running:
-            self._reconnect_later()
-            return
-        stream = Stream(
-            self._network,
-            Endpoint(host, self._on_message, self._on_close, 10_000),
-            Endpoint(
-                federation.host,
-                lambda m: federation.on_message(stream, m),
-                lambda: federation.on_close(stream),
-                6_000,
-            ),
-        )
-        self._stream, self._session_id = stream, 0
-        hello = RegionHello(
-            region=self.region,
-            incarnation=self.incarnation,
-            jurisdiction=self.jurisdiction,
-            software="1",
-            protocol_min=1,
-            protocol_max=1,
-            high_water=core.sessions.own.high_water,
-            copy_bytes=1 << 30 if self.has_copies else None,
-            gateway=GATEWAY if self.has_copies else None,
-            features=declared_features(),
-        )
-        self._network.loop.after(
-            self._network.delay_ms, federation.host.call, federation.accept, stream, hello
-        )
-
-    def _reconnect_later(self) -> None:
-        self._replica_index += 1
-        self.host.call_later(self._backoff_ms * (0.5 + self.host.rng.random() / 2), self._connect)
-        self._backoff_ms = min(self._backoff_ms * 2, MAX_BACKOFF_MS)
-
-    def _on_close(self) -> None:
-        session_id, self._stream, self._session_id = self._session_id, None, 0
-        self.copies.stop()
-        if not self.host.is_up:
-            return
-        if session_id:
-            self._backoff_ms = MIN_BACKOFF_MS
-            self.host.push(FederationDisconnected(session_id=session_id))
-        self._reconnect_later()
-
-    def _on_message(self, message: object) -> None:
-        host = self.host
-        match message:
-            case FederationHello():
-                self._last_session_id += 1
-                self._session_id = self._last_session_id
-                host.push(
-                    FederationConnected(
-                        session_id=self._session_id,
-                        replica=message.replica,
-                        generation=message.generation,
-                        shard_epoch=message.shard_epoch,
-                    )
-                )
-            case _ if not self._session_id:
-                return
-            case VerifiedAssignment() if self.refusal:
-                refused = internal_refusal(self._session_id, message.assignment)
-                host.push(changed(refused, reason=self.refusal))
-            case VerifiedAssignment():
-                host.push(
-                    Assigned(
-                        session_id=self._session_id,
-                        assignment=message.assignment,
-                        spec=message.spec,
-                        budget_ms=message.budget_ms,
-                        grant_sha256=message.grant_sha256,
-                        signed=SignedGrant(message.grant, 0, (), b""),
-                    )
-                )
-            case CopyRequest() | ReleaseCopy():
-                self.copies.serve(message)
-            case ResyncRequest():
-                self.send_to_federation(self._resync_page(message.page))
-            case _:
-                if isinstance(message, LeaseGrant) and message.lease_ms > 0:
-                    self._renew_ms = max(100.0, message.lease_ms / RENEWALS)
-                    self._sync_mirror()
-                host.push(
-                    FederationMessage(session_id=self._session_id, message=message)  # type: ignore[arg-type] # the federation sends only those
-                )
-
-    def _sync_mirror(self) -> None:
-        """Push the metering log to the mirror. After a restore, replay the mirror's records."""
-        self.mirrored = len(self.host.disk.rows.get(PENDING, ()))
-        core = self.host.runtime.core
-        if (
-            not isinstance(core, RegionCore)
-            or not core.restore.is_restoring("")
-            or core.restore.is_replayed("")
-        ):
-            return
-        if self._replayed_core is core:
-            return
-        self._replayed_core, replay = core, LogReplay(core.runs.values())
-        for body in self.fetched:
-            replay.add(json.loads(body))
-        self.host.push(
-            LogReplayed(
-                correlation_id=0,
-                known_runs=replay.known_runs(),
-                unknown_runs=replay.unknown_runs(),
-                metered_until_ms=replay.metered_until_ms,
-            )
-        )
-
-    def _resync_page(self, page: str) -> ResyncPage:
-        """Return a page of open and closed guest runs. `page` is the previous page's last key."""
-        disk = self.host.disk
-        stored = {r.key: r.value for r in disk.load((DONE, RUN)) if isinstance(r.value, RegionRank)}
-        grants = [row for row in disk.load((GRANT,)) if row.key > page][:RESYNC_PAGE_SIZE]
-        runs = []
-        for row in grants:
-            assert isinstance(row.value, SignedGrant), "unexpected row type"
-            head = stored[row.key]
-            ranks = [
-                stored[key_of(head.task, head.token.epoch, n)] for n in range(head.resources.nodes)
-            ]
-            runs.append(
-                ResyncRun(
-                    update=build_update(ranks),
-                    variant=head.request.variant,
-                    at_home=head.request.at_home,
-                    reclaimable=head.request.reclaimable,
-                    default_on_disconnect=head.request.default_on_disconnect,
-                    grant=row.value.grant,
-                )
-            )
-        return ResyncPage(page=page, runs=tuple(runs), next=grants[-1].key if grants else "")
-
-    def _renew(self, session_id: int) -> None:
-        if session_id != self._session_id or self._stream is None:
-            return
-        self._seq += 1
-        self.host.push(RenewalSent(seq=self._seq, sent_ns=self.host.clock.boot_ns))
-        self.send_to_federation(LeaseRenew(seq=self._seq))
-        self.host.call_later(self._renew_ms, self._renew, session_id)
-
-    def send_to_federation(self, message: FromRegion) -> None:
-        """Send a message on the current session, if there is one."""
-        if self._stream is not None:
-            recorder = self._recorder
-            recorder.add(
-                MessageSent(recorder.now_ms, self.region, self._federation.host.name, message)
-            )
-            self._stream.send(0, message)
 
     # --- Sessions with agents --------------------------------------------------------------------
 
@@ -454,22 +201,20 @@ class RegionService:
         assert isinstance(effect, ExternalEffect), f"unknown effect {type(effect).__name__}"
         match effect:
             case ToFederation(session_id=session_id, message=message):
-                if session_id == self._session_id:
-                    self.send_to_federation(message)
-                    if isinstance(message, Summary) and session_id != self._renewing:
-                        self._renewing = session_id  # All runs are reported before the summary.
-                        self._renew(session_id)
+                for membership in self._with_session(session_id):
+                    membership.send_from_core(message)
             case ToNode(message=CheckDevices()):
                 pass  # Simulated devices have no errors.
             case ToNode(node=node, session_id=session_id, message=to_node):
                 self._send_to_node(node, session_id, to_node)
             case CloseFederationSession(session_id=session_id):
-                if session_id == self._session_id and self._stream is not None:
-                    self._stream.close(0)
+                for membership in self._with_session(session_id):
+                    membership.close()
             case ReconnectNodes():
                 self._close_nodes()
             case ImportCheckpoint(run=run):
-                self.host.call_later(20 + 400 * self.host.rng.random(), self._import, run)
+                fetch = self.memberships[run.federation].import_checkpoint
+                self.host.call_later(20 + 400 * self.host.rng.random(), fetch, run)
             case UsagePending() | Alarm() | HealthChanged() | WakeProvider():
                 pass
             case CircuitBreakerChanged(is_open=frozen):
@@ -482,22 +227,8 @@ class RegionService:
             case _:
                 assert_never(effect)
 
-    def _files_of(self, region: str) -> SimulatedFiles | None:
-        """Return the files of a region, if it is up and reachable."""
-        source = self.peers[region]
-        can_read = source.host.is_up and self._network.is_reachable(self.region, region)
-        return source.files if can_read else None
-
-    def _import(self, run: RegionRank) -> None:
-        """Fetch a checkpoint if its region is up and reachable. The core repeats its request."""
-        origin = run.request.checkpoint_origin
-        assert origin is not None, "the checkpoint has an origin"
-        assert run.checkpoint is not None, "the run has a checkpoint"
-        source = self.peers[origin.region].host
-        if source.is_up and self._network.is_reachable(self.region, source.name):
-            self.host.push(ImportEnded(key=run.key, snapshot=run.checkpoint.snapshots[0]))
-        else:
-            self.host.push(ImportProgressed(key=run.key, problem=f"{source.name} is unreachable"))
+    def _with_session(self, session_id: int) -> list[SimulatedMembership]:
+        return [each for each in self.memberships.values() if each.session_id == session_id]
 
     def _send_to_node(self, node: str, session_id: int, message: FromRegionToAgent) -> None:
         session = self._nodes.get(node)

@@ -23,7 +23,7 @@ from federation.domain.regions.registry import RegionRecord
 from federation.domain.rows import DONE, LIVE, PROJECT, REGION, REQUESTS
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import SignedPrices
-from intertie.errors import InfrastructureError
+from intertie.errors import InfrastructureError, IntertieError, Reason
 from intertie.model.arrays import new_array_id
 from intertie.model.dependencies import task_uri, upstreams_of
 from intertie.model.gateway import PAYLOAD_COPIES
@@ -31,19 +31,24 @@ from intertie.model.grid import GridData, GridPoint
 from intertie.model.lending import Lending, Quantity
 from intertie.model.money import Money
 from intertie.model.names import TaskName, shard_of, task_id
+from intertie.model.partners import Partner
 from intertie.model.retry import RetryLimits
 from intertie.model.spec import Budget, DataItem, Placement, Resources, TaskSpec
 from intertie.model.states import FailureClass, RegionState, TaskState
 from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.units import DAY_MS
+from intertie.rules.residency import Policy
 from intertie.rules.residency.paths import check_path_bounds
 from regional.domain.events import (
+    AddPartner,
     CreateNative,
     CreateReclaim,
     EvictRun,
     FenceRun,
+    LeavePartner,
     QuarantineNode,
     RemoveNode,
+    RemovePartner,
     SetLending,
 )
 from regional.domain.rows import REQUESTS as REGION_REQUESTS
@@ -54,7 +59,7 @@ from tests.simulator.engine.host import EventFactory, IdempotencyKey, OnResponse
 from tests.simulator.services.federation import FEDERATION, read_task
 from tests.simulator.services.files import payload_item
 from tests.simulator.swarm.cluster import Cluster, tariff
-from tests.simulator.swarm.plan import ClientRequest, request_number
+from tests.simulator.swarm.plan import PARTNER, ClientRequest, request_number
 
 TIMEOUT_MS = 4_000
 RETRY_MS = 1_500
@@ -130,6 +135,19 @@ class Clients:
                 self._drain(name, request)
             case "cordon":
                 self._cordon(request)
+            case "policy":
+                description = f"revision {request.n} of plan {self._cluster.plan.seed}"
+                for membership in self._cluster.memberships.values():
+                    membership.publish_policy(request.n, Policy(description=description))
+            case "add_partner":
+                partner = Partner(name=PARTNER, region=self._cluster.plan.borrowed)
+                make_event = _factory(AddPartner, name, partner=partner)
+                self._operator_request(request.region, name, make_event)
+            case "remove_partner":
+                self._operator_request(
+                    request.region, name, _factory(LeavePartner, name, name=PARTNER)
+                )
+                self._cluster.loop.after(request.ms, self._remove_partner, name, request.region)
 
     # --- Users -----------------------------------------------------------------------------------
 
@@ -191,6 +209,7 @@ class Clients:
             for record in records
             if isinstance(record, RegionRecord)
             and record.state is RegionState.ACTIVE
+            and record.id != self._cluster.plan.borrowed  # It has no gateway in this federation.
             and self._cluster.hosts[record.id].is_up
             and check_path_bounds(record.jurisdiction, *bounds).allowed
         ]
@@ -202,7 +221,7 @@ class Clients:
         name = TaskName(project, new_array_id(id_) if spec.array else id_)
         if (payload := spec.payload) is not None:
             for region in payload.regions:
-                files = self._cluster.regions[region].files
+                files = self._cluster.memberships[region].files
                 files.put(str(name), payload.sha256, [payload_item(payload.sha256)])
 
     def _stop_long_running(self, number: int, request: ClientRequest) -> None:
@@ -340,6 +359,17 @@ class Clients:
 
     def _operator_request(self, region: str, name: str, make_event: EventFactory) -> None:
         self._retry(region, make_event, _ignore_response, (REGION_REQUESTS, name, name))
+
+    def _remove_partner(self, name: str, region: str) -> None:
+        """Ask until the partner's runs have ended."""
+
+        def on_response(response: object) -> None:
+            if isinstance(response, IntertieError) and response.reason is Reason.WRONG_STATE:
+                self._cluster.loop.after(TIMEOUT_MS, self._remove_partner, name, region)
+
+        self._retry(
+            region, _factory(RemovePartner, f"{name}/remove", name=PARTNER), on_response, None
+        )
 
     def _remove(self, name: str, request: ClientRequest) -> None:
         """Remove a node, but only while it has no power. Operators never attest something false."""

@@ -11,6 +11,7 @@ from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.schedule import WEEK_MINUTES, Schedule
 from intertie.model.features import declared_features
 from intertie.model.money import Money
+from intertie.model.partners import OWN_FEDERATION, federation_of_task, unqualified_task
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.token import Token
 from regional.domain.settings import Timing as RegionTiming
@@ -21,14 +22,24 @@ from tests.simulator.engine.host import EventFactory, Host, IdempotencyKey, OnRe
 from tests.simulator.engine.loop import Loop
 from tests.simulator.engine.network import Network
 from tests.simulator.engine.recorder import Recorder
+from tests.simulator.engine.views import rows_of
 from tests.simulator.replicas.replica_set import ReplicaSet
 from tests.simulator.services.agent import OLD_CUDA, AgentService
+from tests.simulator.services.edge import SimulatedEdge
 from tests.simulator.services.federation import FEDERATION, FederationService
+from tests.simulator.services.membership import SimulatedMembership
 from tests.simulator.services.processes import Kernel
 from tests.simulator.services.region import RegionService
 from tests.simulator.services.supervisor import Supervisor
 from tests.simulator.services.workload import Behaviour, sample_behaviour
-from tests.simulator.swarm.plan import DEVICE_MODELS, NodePlan, Plan, RegionPlan, request_number
+from tests.simulator.swarm.plan import (
+    DEVICE_MODELS,
+    PARTNER,
+    NodePlan,
+    Plan,
+    RegionPlan,
+    request_number,
+)
 
 KILL_MS, DELTA_MS, AGENT_LEASE_MS = 2_000, 1_000, 6_000
 FEDERATION_TIMING = FederationTiming(
@@ -47,6 +58,7 @@ REGION_TIMING = RegionTiming(
     unknown_after_ms=3_000,
     forecast_step_ms=10_000,
     import_stall_ms=20_000,
+    partner_wait_ms=15_000,
 )
 LONG_RUNNING_MS = 3_600_000
 GIB = 1 << 30
@@ -77,16 +89,21 @@ class Cluster:
         observe: Receives each history entry.
         behaviour_of: Returns the behaviour of a run. By default it is sampled from the plan's
             workload.
+        loop: The time line, if another federation shares it.
     """
 
     def __init__(
-        self, plan: Plan, observe: Callable[[Entry], None], behaviour_of: BehaviourOf | None = None
+        self,
+        plan: Plan,
+        observe: Callable[[Entry], None],
+        behaviour_of: BehaviourOf | None = None,
+        loop: Loop | None = None,
     ) -> None:
         self.plan = plan
-        self._behaviour_of = behaviour_of or self._sample_behaviour
+        self._behaviours = {OWN_FEDERATION: behaviour_of or self._sample_behaviour}
         self._long_running = {request.n for request in plan.requests if request.kind == "end"}
         self._durations = {n: r.ms for n, r in enumerate(plan.requests) if r.kind == "submit"}
-        self.loop = Loop()
+        self.loop = loop or Loop()
         self.recorder = Recorder(self.loop, observe)
         self.network = Network(self.loop, self._rng("network"), delay_ms=plan.delay_ms)
         self.hosts: dict[str, Host] = {}
@@ -102,10 +119,23 @@ class Cluster:
         for federation in self._federations:
             federation.prices = Prices(default, tariffs)
         self.regions: dict[str, RegionService] = {}
+        """The regions that belong to this federation."""
+        self.memberships: dict[str, SimulatedMembership] = {}
+        """Those regions, and the one that it borrows."""
         for region in plan.regions:
-            self._add_region(region)
+            if region.id != plan.borrowed:
+                self._add_region(region)
         for host in self.hosts.values():
             host.start()
+
+    def borrow(self, lender: "Cluster") -> None:
+        """Prepare another federation's first region to attach, once its operator adds a partner."""
+        region = lender.regions[lender.plan.regions[0].id]
+        self.hosts[self.plan.borrowed] = region.host
+        self._add_membership(region, self.plan.borrowed, PARTNER).start()
+        lender._behaviours[PARTNER] = self._behaviours[OWN_FEDERATION]
+        for federation, membership in region.memberships.items():
+            membership.edge = SimulatedEdge(federation)
 
     def _rng(self, stream: str) -> random.Random:
         return random.Random(f"{self.plan.seed}/{stream}")
@@ -127,7 +157,7 @@ class Cluster:
     @property
     def events(self) -> int:
         """Total number of events that the cores have handled."""
-        return sum(host.events for host in self.hosts.values())
+        return sum(host.events for name, host in self.hosts.items() if name != self.plan.borrowed)
 
     def _on_internal_error(self, host: str, error: str) -> None:
         self.recorder.add(InternalError(self.loop.now_ms, host, error))
@@ -175,18 +205,27 @@ class Cluster:
         def on_commit(rows: Rows, events: Sequence[object]) -> None:
             record_commit(rows, events)
             if self.plan.has_copies:
-                region.files.on_commit(rows)
+                for federation, membership in region.memberships.items():
+                    membership.files.on_commit(rows_of(federation, rows))
 
         host = self._host(plan.id, plan.ppm, plan.offset_ms, Disk(on_commit))
-        region = RegionService(
-            host, plan.jurisdiction, REGION_TIMING, self.network, self._federations, self.recorder
-        )
+        region = RegionService(host, plan.jurisdiction, REGION_TIMING, self.network, self.recorder)
         host.service = region
-        region.peers = self.regions
-        region.has_copies = self.plan.has_copies
+        self._add_membership(region, plan.id, OWN_FEDERATION)
         self.regions[plan.id] = region
         for node in plan.nodes:
             self.add_node(region, node)
+
+    def _add_membership(
+        self, region: RegionService, region_id: str, federation: str
+    ) -> SimulatedMembership:
+        membership = SimulatedMembership(
+            region, region_id, self.network, self._federations, self.recorder, federation
+        )
+        membership.peers = self.memberships
+        membership.has_copies = self.plan.has_copies
+        region.memberships[federation] = self.memberships[region_id] = membership
+        return membership
 
     def add_node(self, region: RegionService, plan: NodePlan) -> None:
         """Add a machine to a region. The caller starts its host."""
@@ -208,6 +247,9 @@ class Cluster:
         self.machines[plan.id] = Machine(plan, region.region, host, agent, supervisor)
         site = region.jurisdiction
         self.recorder.add(NodeJoined(0, region.region, plan.id, site, capability))
+
+    def _behaviour_of(self, task: str, token: Token) -> Behaviour:
+        return self._behaviours[federation_of_task(task)](unqualified_task(task), token)
 
     def _sample_behaviour(self, task: str, token: Token) -> Behaviour:
         sampled = sample_behaviour(self.plan.seed, self.plan.workload, task, token)

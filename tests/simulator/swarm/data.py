@@ -125,7 +125,7 @@ def _long_outage(rng: random.Random, plan: Plan) -> Plan:
 
     Minutes of virtual time are cheap only in the smallest federations.
     """
-    if len(plan.regions) > 2 or plan.replicas > 1:
+    if len(plan.regions) > 2 or plan.replicas > 1 or plan.borrowed:
         return plan
     at_ms = rng.randint(2_000, plan.safety_ms // 2)
     outage = Fault(kind="long_outage", at_ms=at_ms, target=rng.choice(plan.regions).id)

@@ -6,7 +6,7 @@ Each kind is a function that injects the fault and returns a function that heals
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
-from regional.domain.rows import LEADER
+from regional.domain.rows import LEADER, federation_key
 from regional.domain.session import Leader
 from tests.simulator.engine.history import FaultEvent
 from tests.simulator.engine.network import Conditions
@@ -213,8 +213,8 @@ def _leader_pause(cluster: Cluster, _: Fault) -> Undo:
 
 def _stale_leader(cluster: Cluster, fault: Fault) -> Undo:
     """Route a region to a stale leader, if the region has already seen a newer one."""
-    region = cluster.regions[fault.target]
-    known_leader = region.host.disk.get(LEADER, "only")
+    region = cluster.memberships[fault.target]
+    known_leader = region.host.disk.get(LEADER, federation_key(region.federation))
     if not isinstance(known_leader, Leader) or not known_leader.is_after(FIRST_LEADER):
         return _no_op
     before = region.switch_replicas([StaleLeader(cluster.hosts[FEDERATION])])

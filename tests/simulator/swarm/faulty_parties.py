@@ -140,7 +140,7 @@ class FaultyPartyInjector:
         self._cluster = cluster
         self._faulty = faulty
         self._rng = random.Random(f"{cluster.plan.seed}/false numbers")
-        cluster.regions[faulty.region].refusal = faulty.refusal
+        cluster.memberships[faulty.region].refusal = faulty.refusal
         for node in faulty.failing_nodes:
             cluster.machines[node].agent.staging_failure_rate = 1.0
         for name in (FEDERATION, *cluster.regions):
@@ -170,7 +170,7 @@ class FaultyPartyInjector:
         hello = RegionHello(
             region=region,
             incarnation="-",
-            jurisdiction=self._cluster.regions[region].jurisdiction,
+            jurisdiction=self._cluster.memberships[region].service.jurisdiction,
             software="1",
             protocol_min=1,
             protocol_max=1,

@@ -6,10 +6,12 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 
 from tests.simulator.checkers.transitions import Transition, format_coverage
 from tests.simulator.swarm.features import FEATURES
 from tests.simulator.swarm.generate import plan_of
+from tests.simulator.swarm.partners import partner_plan_of, seed_of
 from tests.simulator.swarm.plan import Plan
 from tests.simulator.swarm.run import Result, simulate
 from tests.simulator.swarm.shrink import shrink
@@ -40,18 +42,33 @@ class Totals:
         self.features.update(name for name, count in result.occurrences.items() if count)
         self.transitions.update(result.transitions)
         if result.violations:
-            self.failed.append(result.plan.seed)
+            self.failed.append(_seed(result.plan))
 
 
-def run_seed(seed: int) -> Result:
-    """Generate and simulate the plan of one seed."""
-    return simulate(plan_of(seed))
+def run_seed(seed: int, *, partners: bool = False) -> Result:
+    """Generate and simulate the plan of one seed, with two federations if `partners` is set."""
+    return simulate(partner_plan_of(seed) if partners else plan_of(seed))
 
 
-def fuzz(seeds: Iterable[int], *, jobs: int, write: Writer, shrink_plan: bool = True) -> Totals:
+def _seed(plan: Plan) -> int:
+    return plan.seed if plan.partner is None else seed_of(plan)
+
+
+def _replay_command(seed: int, *, partners: bool) -> str:
+    return f"python -m tests.simulator replay {seed}{' --partners' if partners else ''} --trace"
+
+
+def fuzz(
+    seeds: Iterable[int],
+    *,
+    jobs: int,
+    write: Writer,
+    shrink_plan: bool = True,
+    partners: bool = False,
+) -> Totals:
     """Run the seeds in `jobs` processes. Write a report for each failure, then a summary."""
     total, started = Totals(), time.perf_counter()
-    for result in _results(seeds, jobs):
+    for result in _results(partial(run_seed, partners=partners), seeds, jobs):
         total.add(result)
         if result.violations:
             report(result, write, shrink_plan=shrink_plan)
@@ -67,23 +84,23 @@ def fuzz(seeds: Iterable[int], *, jobs: int, write: Writer, shrink_plan: bool = 
         write(f"{total.features[name]:>7}  {name}")
     write(format_coverage(total.transitions))
     for seed in total.failed:
-        write(f"seed {seed} failed; reproduce: python -m tests.simulator replay {seed} --trace")
+        write(f"seed {seed} failed; reproduce: {_replay_command(seed, partners=partners)}")
     return total
 
 
-def _results(seeds: Iterable[int], jobs: int) -> Iterator[Result]:
+def _results(run: Callable[[int], Result], seeds: Iterable[int], jobs: int) -> Iterator[Result]:
     if jobs == 1:
-        yield from map(run_seed, seeds)
+        yield from map(run, seeds)
         return
     with ProcessPoolExecutor(jobs) as pool:
-        yield from pool.map(run_seed, seeds, chunksize=4)
+        yield from pool.map(run, seeds, chunksize=4)
 
 
 def report(result: Result, write: Writer, *, shrink_plan: bool = True) -> None:
     """Write the first violation, the history before it and, optionally, a minimal set of faults."""
-    seed, first = result.plan.seed, result.violations[0]
+    seed, first = _seed(result.plan), result.violations[0]
     write(f"seed {seed} fails at commit {git_commit()}: {first}")
-    write(f"  reproduce: python -m tests.simulator replay {seed} --trace")
+    write(f"  reproduce: {_replay_command(seed, partners=result.plan.partner is not None)}")
     for entry in result.tail:
         if line := format_entry(entry):
             write("  " + line[:240])
@@ -92,6 +109,8 @@ def report(result: Result, write: Writer, *, shrink_plan: bool = True) -> None:
         write(f"  the failure needs {len(plan.faults)} of {len(result.plan.faults)} faults:")
         for fault in plan.faults:
             write(f"    {fault}")
+        for fault in plan.partner.faults if plan.partner else ():
+            write(f"    and in the second lab: {fault}")
 
 
 def replay(plan: Plan, write: Writer, *, trace: bool) -> Result:

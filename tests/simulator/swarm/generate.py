@@ -79,11 +79,15 @@ def generate_plan(seed: int) -> Plan:
     return add_projects(generate_base_plan(seed))
 
 
-def generate_base_plan(seed: int) -> Plan:
-    """Return the layout, faults and plain tasks of a seed, in one project."""
-    regions = _regions(_random_stream(seed, "layout"))
+def generate_base_plan(seed: int, regions: tuple[RegionPlan, ...] = (), safety_ms: int = 0) -> Plan:
+    """Return the layout, faults and plain tasks of a seed, in one project.
+
+    `regions` and `safety_ms` replace those of the seed, if they are given.
+    """
+    regions = regions or generate_regions(_random_stream(seed, "layout"))
     rng = _random_stream(seed, "plan")
-    safety_ms = rng.choice((30_000, 45_000, 60_000))
+    sampled_ms = rng.choice((30_000, 45_000, 60_000))
+    safety_ms = safety_ms or sampled_ms
     workload = Workload(
         min_duration_ms=rng.choice((200, 2_000)),
         max_duration_ms=rng.choice((3_000, 15_000, 40_000)),
@@ -118,7 +122,8 @@ def _random_stream(seed: int, name: str) -> random.Random:
     return random.Random(f"{seed}/{name}")
 
 
-def _regions(rng: random.Random) -> tuple[RegionPlan, ...]:
+def generate_regions(rng: random.Random) -> tuple[RegionPlan, ...]:
+    """Return two to four regions, with their nodes and clocks."""
     drifts = rng.random() < 0.5
     has_offsets = rng.random() < 0.3
 

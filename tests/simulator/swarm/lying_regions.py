@@ -86,7 +86,8 @@ def _has_cached_data(message: object) -> object:
 def _inject(lie: Lie, cluster: Cluster, fault: Fault) -> Callable[[], None]:
     network, core = cluster.network, cluster.hosts[fault.target].runtime.core
     assert isinstance(core, RegionCore), "a lying region must be up"
-    holding = patch.object(core.sessions.own, "may_start", lambda _: False)
+    session = core.sessions.get(cluster.memberships[fault.target].federation)
+    holding = patch.object(session, "may_start", lambda _: False)
     holding.start()
     deliver = network.intercept
 

@@ -14,6 +14,8 @@ from tests.simulator.services.workload import Workload
 
 PROJECT = "vision"
 PROJECTS = (PROJECT, "speech", "robots")
+PARTNER = "east"
+"""What a region calls the other federation. Both use the same name."""
 DEVICE_MODELS = {"nvidia": "h200", "amd": "mi300x"}
 
 
@@ -75,6 +77,8 @@ class ClientRequest:
     - "tariff", "grid": `n` is in euros per core-hour, or in grams of CO2e per kWh.
     - "name_home" is the side of a project's manager. "accept_home" and "refuse_home" are the
       side of the region's operator.
+    - "add_partner" and "remove_partner": the operator of `region` begins or stops to lend it.
+    - "policy": the federation sends all its regions revision `n` of its residency policy.
     """
 
     kind: str
@@ -133,6 +137,10 @@ class Plan:
     liveness_ms: int = 900_000
     sample_ms: int = 60_000
     """The length of a usage sample. Short ones let short runs sum several into one record."""
+    borrowed: str = ""
+    """The ID of one of `regions` that belongs to the other federation, with its nodes."""
+    partner: "Plan | None" = None
+    """The plan of that federation, which in turn borrows this one's first region."""
 
     @property
     def federations(self) -> tuple[str, ...]:

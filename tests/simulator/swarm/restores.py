@@ -11,9 +11,10 @@ from federation.domain.restore.generation import (
     next_generation,
 )
 from federation.domain.rows import REGION
+from intertie.model.partners import OWN_FEDERATION
 from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
 from regional.domain.restore.status import RestoreMarker
-from regional.domain.rows import METERED, PENDING, REMOVED, RESTORED, SINGLETON_KEY
+from regional.domain.rows import METERED, PARTNER, PENDING, REMOVED, RESTORED, federation_key
 from tests.simulator.engine.history import StoreRestored
 from tests.simulator.services.federation import FEDERATION
 from tests.simulator.swarm.cluster import Cluster
@@ -31,7 +32,7 @@ def federation_restore(cluster: Cluster, _: Fault) -> Callable[[], None]:
     backup = disk.copy()
 
     def restore() -> None:
-        if backup.rows.get(REGION, {}).keys() != cluster.regions.keys():
+        if backup.rows.get(REGION, {}).keys() != cluster.memberships.keys():
             # Simulated regions do not enroll, so etcd would not list the missing ones (ADR 10).
             return
         for host in hosts:
@@ -81,12 +82,15 @@ def region_restore(cluster: Cluster, fault: Fault) -> Callable[[], None]:
             return  # The region only waits for nodes that are active in the backup (ADR 10).
         was_up = host.is_up
         host.crash()
-        region.files.on_restore()
-        log = backup.rows.setdefault(PENDING, {})
-        newer = list(host.disk.rows.get(PENDING, {}).items())[len(log) : region.mirrored]
-        log.update(newer)
-        region.fetched = [body for _, body in newer if isinstance(body, bytes)]
-        backup.rows[RESTORED] = {SINGLETON_KEY: RestoreMarker()}
+        for membership in region.memberships.values():
+            membership.files.on_restore()
+            in_backup = len(membership.records(backup))
+            newer = membership.records(host.disk)[in_backup : membership.mirrored]
+            backup.rows.setdefault(PENDING, {}).update(newer)
+            membership.fetched = [body for _, body in newer if isinstance(body, bytes)]
+        marker = RestoreMarker(detected_ms=host.clock.now().utc_ms)
+        federations = (OWN_FEDERATION, *backup.rows.get(PARTNER, {}))
+        backup.rows[RESTORED] = dict.fromkeys(map(federation_key, federations), marker)
         cluster.recorder.add(
             StoreRestored(cluster.loop.now_ms, host.name, host.disk.restore(backup))
         )

@@ -1,33 +1,53 @@
 """Simulates a plan in three phases: fault injection, healing, and liveness."""
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from itertools import permutations
 from unittest.mock import patch
 
 from intertie.base.garbage_collection import reduced_frequency
+from intertie.model.partners import OWN_FEDERATION, federation_of_task
 from intertie.model.spec import IfUnavailable
-from intertie.model.states import TaskState
+from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task
+from regional.domain.events import EvictRun
+from regional.domain.rows import RUN
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.all import all_checkers
 from tests.simulator.checkers.base import CheckerSet, Violation
 from tests.simulator.checkers.data.copies import CopyChecker
 from tests.simulator.checkers.liveness import LivenessChecker
+from tests.simulator.checkers.partners import FormerPartnerChecker
 from tests.simulator.checkers.pool.capacity import CapacityChecker
+from tests.simulator.checkers.pool.priority import PriorityChecker
+from tests.simulator.checkers.pool.reclaims import ReclaimChecker
 from tests.simulator.checkers.pool.usage import UsageChecker
 from tests.simulator.checkers.projects.budgets import BudgetChecker
+from tests.simulator.checkers.projects.preemption import PreemptionChecker
 from tests.simulator.checkers.transitions import Transition, TransitionCoverage
-from tests.simulator.engine.history import ClusterHealed, Entry
-from tests.simulator.engine.loop import MS
+from tests.simulator.engine.history import ClusterHealed, Entry, OfSecondLab
+from tests.simulator.engine.loop import MS, Loop
+from tests.simulator.engine.views import RegionView
 from tests.simulator.services.federation import FEDERATION, read_task
 from tests.simulator.swarm.clients import Clients
-from tests.simulator.swarm.cluster import KILL_MS, Cluster
+from tests.simulator.swarm.cluster import KILL_MS, LONG_RUNNING_MS, Cluster
 from tests.simulator.swarm.faults import KINDS, Injector
 from tests.simulator.swarm.faulty_parties import FaultyPartyInjector
-from tests.simulator.swarm.plan import Fault, Plan
+from tests.simulator.swarm.partners import is_dead
+from tests.simulator.swarm.plan import PARTNER, Fault, Plan
 
 _NEED_TRUE_REPORTS = (BudgetChecker, CapacityChecker, LivenessChecker, UsageChecker)
 """These compare the reports of all parties with the truth."""
+_OF_THE_POOL = (
+    CapacityChecker,
+    FormerPartnerChecker,
+    PreemptionChecker,
+    PriorityChecker,
+    ReclaimChecker,
+)
+"""These compare the runs of all federations that share a region."""
 CATALOG_PAGE = 3
 """It is small so that many events happen between the pages of a walk."""
 TAIL = 60
@@ -73,53 +93,132 @@ def simulate(plan: Plan, *, watch: Callable[[Entry], None] | None = None) -> Res
         patch("intertie.billing.metering.intervals.INTERVAL_MS", plan.sample_ms),
         patch("federation.domain.copies.catalog.PAGE", CATALOG_PAGE),
         patch("federation.domain.copies.attempts.PAGE", CATALOG_PAGE),
+        patch("regional.adapters.resync.PAGE_ROWS", CATALOG_PAGE),
     ):
         return _simulate(plan, watch)
 
 
+class _Lab:
+    """One federation of a simulation, with its own regions, its clients and its checkers.
+
+    Args:
+        plan: The federation's plan.
+        loop: The time line.
+        observe: Receives each entry of the hosts that belong to the lab.
+        has_liars: Whether a party in the simulation sends false numbers.
+    """
+
+    def __init__(
+        self, plan: Plan, loop: Loop, observe: Callable[["_Lab", Entry], None], *, has_liars: bool
+    ) -> None:
+        self.plan = plan
+        self.transitions = TransitionCoverage()
+        selected = [*all_checkers(FEDERATION, KILL_MS), self.transitions]
+        if has_liars:
+            selected = [each for each in selected if not isinstance(each, _NEED_TRUE_REPORTS)]
+        of_pool = [each for each in selected if plan.borrowed and isinstance(each, _OF_THE_POOL)]
+        self.pool_checkers = CheckerSet(of_pool)
+        """These see the lab's own hosts, with the runs of both federations."""
+        self.checkers = CheckerSet(each for each in selected if each not in of_pool)
+        region = plan.regions[0]
+        nodes = [node.id for node in region.nodes]
+        self.own_view = RegionView(OWN_FEDERATION, region.id, region.id, nodes)
+        self.lent_view = RegionView(PARTNER, region.id, plan.borrowed, nodes)
+        self._loop = loop
+        self._observe = observe
+
+    def start(self) -> None:
+        """Start the hosts, and schedule the requests and the faults."""
+        self.cluster = Cluster(self.plan, partial(self._observe, self), loop=self._loop)
+        self.clients = Clients(self.cluster)
+        self.injector = Injector(self.cluster)
+
+    @property
+    def violations(self) -> list[Violation]:
+        """All violations so far."""
+        return [*self.checkers.violations, *self.pool_checkers.violations]
+
+    @property
+    def is_done(self) -> bool:
+        """Whether all requests have been sent and answered."""
+        last_request_ms = max((request.at_ms for request in self.plan.requests), default=0)
+        return not self.clients.pending and self._loop.now_ms > last_request_ms
+
+
 def _simulate(plan: Plan, watch: Callable[[Entry], None] | None) -> Result:
-    transitions = TransitionCoverage()
-    selected = all_checkers(FEDERATION, KILL_MS)
-    if plan.faulty is not None:
-        selected = tuple(each for each in selected if not isinstance(each, _NEED_TRUE_REPORTS))
-    checkers = CheckerSet((*selected, transitions))
+    loop = Loop()
     tail: deque[Entry] = deque(maxlen=TAIL)
-    stop: list[Callable[[], None]] = []
 
-    def observe(entry: Entry) -> None:
-        tail.append(entry)
+    def observe(lab: _Lab, entry: Entry) -> None:
+        shown = entry if lab is labs[0] else OfSecondLab(entry.at_ms, entry)
+        tail.append(shown)
         if watch is not None:
-            watch(entry)
-        checkers.observe(entry)
-        if checkers.violations and stop:
-            stop[0]()
+            watch(shown)
+        if plan.partner is None:
+            lab.checkers.observe(entry)
+        else:
+            _observe_shared(lab, next(other for other in labs if other is not lab), entry)
+        if any(each.checkers.violations or each.pool_checkers.violations for each in labs):
+            loop.is_stopped = True
 
-    cluster = Cluster(plan, observe)
-    stop.append(lambda: setattr(cluster.loop, "is_stopped", True))
-    clients, injector = Clients(cluster), Injector(cluster)
+    plans = (plan,) if plan.partner is None else (plan, plan.partner)
+    labs = [_Lab(each, loop, observe, has_liars=plan.faulty is not None) for each in plans]
+    for lab in labs:
+        lab.start()
+    for lab, other in permutations(labs, 2):
+        lab.cluster.borrow(other.cluster)
     if plan.faulty is not None:
-        FaultyPartyInjector(cluster, plan.faulty)
-    loop = cluster.loop
+        FaultyPartyInjector(labs[0].cluster, plan.faulty)
     loop.run_until(plan.safety_ms * MS)
-    if not checkers.violations:
-        _heal(cluster, injector)
-        _run_liveness_phase(cluster, clients)
-        if plan.has_copies:
-            _wait_for_copies(cluster, next(c for c in selected if isinstance(c, CopyChecker)))
-    if not checkers.violations:
-        checkers.finish(loop.now_ms)
-    disk = cluster.hosts[FEDERATION].disk
+    if not loop.is_stopped:
+        _settle(labs)
+    if not loop.is_stopped:
+        for lab in labs:
+            lab.checkers.finish(loop.now_ms)
+            lab.pool_checkers.finish(loop.now_ms)
+    return _result(plan, labs, tuple(tail))
+
+
+def _observe_shared(lab: _Lab, other: _Lab, entry: Entry) -> None:
+    lab.pool_checkers.observe(entry)
+    if (own := lab.own_view.project(entry)) is not None:
+        lab.checkers.observe(own)
+    if (lent := lab.lent_view.project(entry)) is not None:
+        other.checkers.observe(lent)
+
+
+def _result(plan: Plan, labs: Sequence[_Lab], tail: tuple[Entry, ...]) -> Result:
+    violations = labs[0].violations
+    for lab in labs[1:]:
+        violations += (replace(v, text=f"in the second lab, {v.text}") for v in lab.violations)
+    checkers = [c for lab in labs for c in (*lab.checkers.checkers, *lab.pool_checkers.checkers)]
     return Result(
         plan=plan,
-        violations=tuple(checkers.sorted_violations),
-        tail=tuple(tail),
-        events=cluster.events,
-        faults=injector.counts,
-        tasks=len(clients.tasks),
-        ended=len(disk.rows.get("done", {})),
-        transitions=frozenset(transitions.transitions),
-        occurrences=sum((checker.occurrences for checker in checkers.checkers), Counter()),
+        violations=tuple(sorted(violations, key=lambda violation: violation.at_ms)),
+        tail=tail,
+        events=sum(lab.cluster.events for lab in labs),
+        faults=dict(sum((Counter(lab.injector.counts) for lab in labs), Counter())),
+        tasks=sum(len(lab.clients.tasks) for lab in labs),
+        ended=sum(len(lab.cluster.hosts[FEDERATION].disk.rows.get("done", {})) for lab in labs),
+        transitions=frozenset(each for lab in labs for each in lab.transitions.transitions),
+        occurrences=sum((checker.occurrences for checker in checkers), Counter()),
     )
+
+
+def _settle(labs: Sequence[_Lab]) -> None:
+    """Heal the faults, and let the federations that are not dead finish their work."""
+    for lab in labs:
+        _heal(lab.cluster, lab.injector)
+    alive = [lab for lab in labs if not is_dead(lab.plan)]
+    for lab in alive:
+        regions, nodes = _healthy_hosts(lab, [other.plan for other in labs if other is not lab])
+        borrowed = regions & {lab.plan.borrowed}
+        lab.cluster.recorder.add(ClusterHealed(lab.cluster.loop.now_ms, regions, nodes, borrowed))
+    _run_liveness_phase(labs, alive)
+    for lab in alive:
+        if lab.plan.has_copies:
+            checker = next(c for c in lab.checkers.checkers if isinstance(c, CopyChecker))
+            _wait_for_copies(lab.cluster, checker)
 
 
 def _heal(cluster: Cluster, injector: Injector) -> None:
@@ -137,12 +236,18 @@ def _heal(cluster: Cluster, injector: Injector) -> None:
     for host in cluster.hosts.values():
         for stream, index in cluster.network.streams_of(host):
             stream.close(index)
-    regions, nodes = _healthy_hosts(cluster.plan)
-    cluster.recorder.add(ClusterHealed(cluster.loop.now_ms, regions, nodes))
 
 
-def _healthy_hosts(plan: Plan) -> tuple[frozenset[str], frozenset[str]]:
+def _healthy_hosts(lab: _Lab, lenders: Sequence[Plan]) -> tuple[frozenset[str], frozenset[str]]:
+    plan = lab.plan
     lost = {fault.target for fault in plan.faults if _is_for_good(fault)}
+    for lender in lenders:
+        down = {f.target for f in lender.faults if _is_for_good(f) and not f.other}
+        lost |= down - {region.id for region in lender.regions}
+        has_left = any(request.kind == "remove_partner" for request in lender.requests)
+        is_member = lab.cluster.memberships[plan.borrowed].is_member
+        if lender.regions[0].id in down or has_left or not is_member:
+            lost.add(plan.borrowed)
     regions = frozenset(region.id for region in plan.regions if region.id not in lost)
     nodes = frozenset(
         node.id
@@ -157,25 +262,69 @@ def _is_for_good(fault: Fault) -> bool:
     return fault.is_permanent and fault.kind != "full_store"  # That region still runs tasks.
 
 
-def _run_liveness_phase(cluster: Cluster, clients: Clients) -> None:
+def _run_liveness_phase(labs: Sequence[_Lab], alive: Sequence[_Lab]) -> None:
     """Run until all work is done or nothing has changed for `STUCK_MS`, then for `QUIET_MS`."""
-    loop, plan = cluster.loop, cluster.plan
-    end_ns = loop.now_ns + plan.liveness_ms * MS
-    last_request_ms = max((request.at_ms for request in plan.requests), default=0)
-    before, since_ms = _versions(cluster), loop.now_ms
+    loop = labs[0].cluster.loop
+    end_ns = loop.now_ns + labs[0].plan.liveness_ms * MS
+    before = [_versions(lab.cluster) for lab in alive]
+    since_ms = loop.now_ms
     while loop.now_ns < end_ns and not loop.is_stopped:
         loop.run_until(min(end_ns, loop.now_ns + POLL_MS * MS))
-        versions = _versions(cluster)
+        for lab in labs:
+            _evict_endless_runs(lab, labs)
+        versions = [_versions(lab.cluster) for lab in alive]
         if versions != before:
             before, since_ms = versions, loop.now_ms
-        is_done = not versions and not clients.pending and loop.now_ms > last_request_ms
+        is_done = not any(versions) and all(lab.is_done for lab in alive)
         # A slow commit can outlast its fault.
-        is_committing = any(host.is_writing for host in cluster.hosts.values())
+        is_committing = any(h.is_writing for lab in alive for h in lab.cluster.hosts.values())
         idle_ms = loop.now_ms - since_ms
-        is_stuck = idle_ms > STUCK_MS and idle_ms > _restart_wait_ms(cluster, versions)
+        waits = (
+            _restart_wait_ms(lab.cluster, ids) for lab, ids in zip(alive, versions, strict=True)
+        )
+        is_stuck = idle_ms > STUCK_MS and idle_ms > max(waits)
         if (is_done and not is_committing) or is_stuck:
             loop.run_until(min(end_ns, loop.now_ns + QUIET_MS * MS))
             return
+
+
+def _evict_endless_runs(lab: _Lab, labs: Sequence[_Lab]) -> None:
+    """Evict the runs that only their federation would end, from regions that it has lost for good.
+
+    The operator of a shared region would do that. It has no effect on runs that the region lacks.
+    """
+    if len(labs) == 1:
+        return
+    for region in {fault.target for fault in lab.plan.faults if fault.is_permanent and fault.other}:
+        membership = lab.cluster.memberships[region]
+        machines = (m for each in labs for m in each.cluster.machines.values())
+        tasks = [
+            process.command.task
+            for machine in machines
+            if machine.agent.region is membership.service
+            for process in machine.supervisor.kernel.running
+            if process.behaviour.duration_ms > LONG_RUNNING_MS // 100
+        ]
+        for run in membership.host.disk.rows.get(RUN, {}).values():
+            assert isinstance(run, RegionRank), "unexpected row type"
+            if run.state is RunState.STARTING and run.federation == OWN_FEDERATION:
+                tasks.append(run.task)  # It waits for a lease, for as long as its owner wants.
+        for task in tasks:
+            if federation_of_task(task) == membership.federation:
+                membership.host.request(
+                    partial(_eviction, task, lab.cluster.loop.now_ms), lambda _: None
+                )
+
+
+def _eviction(task: str, at_ms: int, correlation_id: int) -> EvictRun:
+    name = f"evict {task} at {at_ms}/{correlation_id}"
+    return EvictRun(
+        correlation_id=correlation_id,
+        request_id=name,
+        request_digest=name,
+        task=task,
+        reason="its federation is gone",
+    )
 
 
 def _restart_wait_ms(cluster: Cluster, task_ids: Iterable[str]) -> int:

@@ -23,6 +23,15 @@ def shrink(plan: Plan, invariant: str, *, max_runs: int = 200) -> Plan:
         runs_left[0] -= 1
         return any(v.invariant == invariant for v in simulate(candidate).violations)
 
+    plan = _shrink_lab(plan, fails)
+    if plan.partner is None:
+        return plan
+    first = plan
+    partner = _shrink_lab(plan.partner, lambda other: fails(replace(first, partner=other)))
+    return replace(plan, partner=partner)
+
+
+def _shrink_lab(plan: Plan, fails: Callable[[Plan], bool]) -> Plan:
     faults = _minimize(plan.faults, lambda subset: fails(replace(plan, faults=tuple(subset))))
     plan = replace(plan, faults=tuple(faults))
     requests = _minimize(plan.requests, lambda subset: fails(replace(plan, requests=tuple(subset))))

@@ -10,7 +10,7 @@ from intertie.model.names import TaskName
 from intertie.model.snapshot_choice import written_by
 from intertie.model.stored_items import ItemKind
 from intertie.model.task import Task
-from regional.domain.rows import LEADER, SINGLETON_KEY
+from regional.domain.rows import LEADER, federation_key
 from regional.domain.session import Leader
 from tests.simulator.engine.history import ItemLost
 from tests.simulator.services.federation import FEDERATION, read_task
@@ -24,14 +24,14 @@ REPEAT_MS = 60_000
 
 def failing_copies(cluster: Cluster, fault: Fault) -> Callable[[], None]:
     """Let a share of a region's transfers fail or hang."""
-    holder = cluster.regions[fault.target].copies
+    holder = cluster.memberships[fault.target].copies
     holder.failure_rate = fault.magnitude
     return lambda: setattr(holder, "failure_rate", 0.0)
 
 
 def full_store(cluster: Cluster, fault: Fault) -> Callable[[], None]:
     """Make a region drop its spare copies, and refuse new ones. Its own runs still have space."""
-    region = cluster.regions[fault.target]
+    region = cluster.memberships[fault.target]
     for loss in region.files.drop_spare():
         _LossReport(cluster, loss).send()
     region.copies.is_full = True
@@ -41,7 +41,7 @@ def full_store(cluster: Cluster, fault: Fault) -> Callable[[], None]:
 def damaged_files(cluster: Cluster, fault: Fault) -> Callable[[], None]:
     """Damage a share of a region's items. Its scrub finds them a moment later."""
     rng = random.Random(f"{cluster.plan.seed}/damage in {fault.target}")
-    for loss in cluster.regions[fault.target].files.damage(rng, fault.magnitude):
+    for loss in cluster.memberships[fault.target].files.damage(rng, fault.magnitude):
         cluster.loop.after(REPORT_MS * rng.random(), _LossReport(cluster, loss).send)
     return lambda: None
 
@@ -58,11 +58,11 @@ class _LossReport:
 
     def send(self) -> None:
         cluster, loss = self._cluster, self._loss
-        region = cluster.regions[loss.region]
+        region = cluster.memberships[loss.region]
         if loss.item in region.files.items_of(loss.task):
             return
         cluster.loop.after(REPORT_MS, self.send)
-        leader = region.host.disk.get(LEADER, SINGLETON_KEY)
+        leader = region.host.disk.get(LEADER, federation_key(region.federation))
         generation = leader.generation if isinstance(leader, Leader) else 0
         if generation == self._informed_generation:
             return

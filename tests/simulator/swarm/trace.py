@@ -2,6 +2,7 @@
 
 from intertie.model.agent_session import AgentLease, Heartbeat
 from intertie.model.federation_session import LeaseGrant, LeaseRenew, OfferRelease, RunInventory
+from intertie.model.partners import federation_of_task, qualified_project
 from intertie.model.pool import Summary
 from tests.simulator.engine.history import (
     BreakerEvent,
@@ -12,8 +13,10 @@ from tests.simulator.engine.history import (
     FilesChanged,
     InternalError,
     ItemLost,
+    MessageRefused,
     MessageSent,
     NodeJoined,
+    OfSecondLab,
     ProcessEvent,
     ShardAccessed,
     StoreRestored,
@@ -43,6 +46,11 @@ def _text(entry: Entry) -> str:  # noqa: C901 - one case per entry
         case MessageSent():
             name = type(entry.message).__name__
             return f"{entry.source} -> {entry.target} {name} {_value(entry.message)}"
+        case OfSecondLab():
+            text = _text(entry.entry)
+            return text and f"[second lab] {text}"
+        case MessageRefused():
+            return f"** {entry.region} refuses to send {type(entry.message).__name__}"
         case ProcessEvent():
             run_name = f"{short_name(entry.task)}@{entry.token}"
             return f"{entry.node}: process {run_name}: {entry.kind}"
@@ -75,7 +83,9 @@ def _text(entry: Entry) -> str:  # noqa: C901 - one case per entry
 def short_name(key: str) -> str:
     """Shorten a task name or run key to the end of the task ID and the token."""
     head, at, token = key.partition("@")
-    return head.rpartition("/")[2].rpartition("-")[2].lstrip("0") + at + token
+    partner = federation_of_task(head) if head.startswith("projects/") else ""
+    id_ = head.rpartition("/")[2].rpartition("-")[2].lstrip("0")
+    return qualified_project(id_, partner) + at + token
 
 
 def _value(value: object) -> str:

@@ -115,7 +115,7 @@ class WaitingRun:
     def run(self) -> list[Violation]:
         """Simulate the seed, and return the violations."""
         cluster = self._cluster
-        region = cluster.regions[_TARGET]
+        region = cluster.memberships[_TARGET]
         send = region.send_to_federation
 
         def send_unless_lost(message: FromRegion) -> None:
@@ -169,7 +169,9 @@ class WaitingRun:
         assert self._summary is not None, "the region has connected"
         first, *rest = self._summary.classes
         classes = changed(first, free_disk=(1 << 30) + number), *rest
-        self._cluster.regions[_TARGET].send_to_federation(changed(self._summary, classes=classes))
+        self._cluster.memberships[_TARGET].send_to_federation(
+            changed(self._summary, classes=classes)
+        )
 
     # --- Obstacles -------------------------------------------------------------------------------
 

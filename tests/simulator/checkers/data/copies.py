@@ -24,6 +24,7 @@ class CopyChecker(DataChecker):
     def __init__(self, federation: str) -> None:
         super().__init__(federation)
         self._healthy = frozenset[str]()
+        self._borrowed = frozenset[str]()
         self._full: set[str] = set()
         self._has_clock_step = False
         self._forgotten: set[tuple[str, str]] = set()
@@ -35,6 +36,7 @@ class CopyChecker(DataChecker):
 
     def _on_healed(self, entry: ClusterHealed) -> None:
         self._healthy = entry.regions
+        self._borrowed = entry.borrowed
 
     def _on_fault(self, entry: FaultEvent) -> None:
         if entry.kind == "full_store":
@@ -128,9 +130,11 @@ class CopyChecker(DataChecker):
     def _destinations(self, item: ListedItem) -> set[str]:
         assert item.task.spec is not None, "a listed task has its spec"
         bounds = item.task.spec.residency.within, item.task.spec.residency.not_within
+        stays_in_federation = item.task.spec.payload or item.task.spec.workspace
+        eligible = self._healthy - self._borrowed if stays_in_federation else self._healthy
         return {
             region
-            for region in self._in_state(RegionState.ACTIVE) & self._healthy
+            for region in self._in_state(RegionState.ACTIVE) & eligible
             if check_path_bounds(self._regions[region].jurisdiction, *bounds).allowed
         }
 

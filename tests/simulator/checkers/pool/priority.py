@@ -101,6 +101,8 @@ def _overtakes(run: RegionRank, other: RegionRank) -> bool:
     """Return whether `run` took resources that `other`, with higher priority, could have used."""
     if other.priority >= run.priority or run.node in other.attempts.excluded:
         return False
+    if other.federation != run.federation and not other.native:
+        return False  # `other` may be waiting for the lease or the resync of its own federation.
     if run.placement.backfill_for:  # `other` may not have been allowed to use a reservation.
         return False
     if run.is_autonomous and not (other.is_autonomous or other.native):

@@ -59,6 +59,8 @@ class PreemptionChecker(Checker):
             if isinstance(row, Project):
                 self._weights[key].add(row.weight)
             elif kind == "run" and isinstance(row, RegionRank):
+                if row.federation:
+                    self._weights[row.project] = {1}
                 self._runs[entry.store][key] = row
                 if row.node:
                     self._placed_ms.setdefault(row.placement_id, entry.at_ms)

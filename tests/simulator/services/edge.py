@@ -1,0 +1,41 @@
+"""Passes the messages of a simulated session through the production edge of a region."""
+
+from dataclasses import replace
+from typing import Any
+
+from intertie.model.federation_session import Assign, FromRegion
+from intertie.model.partners import OWN_FEDERATION
+from regional.adapters.edge.translator import Translator
+from serverlib.wire.federation_session import (
+    federation_message_from_pb,
+    federation_message_to_pb,
+    region_message_from_pb,
+    region_message_to_pb,
+)
+from tests.simulator.services.messages import VerifiedAssignment
+
+
+class SimulatedEdge:
+    """Translates the names of one federation. Raises IntertieError for a refused message."""
+
+    def __init__(self, federation: str) -> None:
+        self._translator = Translator(federation)
+        self._is_own = federation == OWN_FEDERATION
+
+    def incoming(self, message: Any) -> object:
+        """Return a federation's message with the region's names."""
+        if self._is_own:
+            return message
+        if not isinstance(message, VerifiedAssignment):
+            translated = self._translator.incoming(federation_message_to_pb(message))
+            return federation_message_from_pb(translated)
+        assign = self.incoming(
+            Assign(assignment=message.assignment, grant=b"", grant_index=0, proof=(), envelope=b"")
+        )
+        assert isinstance(assign, Assign), "translation keeps the type"
+        return replace(message, assignment=assign.assignment)
+
+    def outgoing(self, message: FromRegion) -> FromRegion:
+        """Return a region's message with the federation's names."""
+        translated = self._translator.outgoing(region_message_to_pb(message))
+        return message if self._is_own else region_message_from_pb(translated)
