@@ -57,9 +57,24 @@ def harness(
     tokens and identities in a real etcd.
     """
     assert log_file.exists(), "servers log into it"
+    yield from _running(tmp_path, pki, getattr(request, "param", ""), federation_flags)
+
+
+@pytest.fixture
+def partner(tmp_path: Path, log_file: Path) -> Iterator[JoinHarness]:
+    """Start a second federation, which has the same trust domain and another root."""
+    assert log_file.exists(), "servers log into it"
+    path = tmp_path / "partner"
+    path.mkdir()
+    yield from _running(path, federation_pki(path / "pki", regions=["legacy"]), "", [])
+
+
+def _running(
+    tmp_path: Path, pki: FederationPki, variant: str, federation_flags: list[str]
+) -> Iterator[JoinHarness]:
     pki.directory("federation/r1", path=tmp_path / "identity")
     signer = pki.root
-    if getattr(request, "param", "") == "intermediate":
+    if variant == "intermediate":
         signer = create_intermediate(pki.root, pki.clock.now())
     write_authority(tmp_path / "ca", signer)
     flags = [
@@ -74,7 +89,7 @@ def harness(
         *federation_flags,
     ]
     etcd = ExitStack()
-    if getattr(request, "param", "") == "etcd":
+    if variant == "etcd":
         if etcd_binary() is None:
             pytest.skip("etcd is not installed")
         servers = etcd.enter_context(running_etcd(tmp_path / "etcd"))
