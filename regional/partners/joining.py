@@ -159,7 +159,6 @@ class PartnerCertificates:
         self._directory = directory
         self._membership = membership
         self._clock = clock
-        self._is_clock_trusted = is_clock_trusted
         self._ca = load_authority(directory.ca, membership.trust_domain, membership.region)
         self._renewal = self_renewal(
             membership.identity, lambda: self._ca, clock, rng, is_clock_trusted
@@ -169,7 +168,7 @@ class PartnerCertificates:
     def start(self) -> None:
         """Start renewing in the background."""
         self._renewal.start()
-        self._ca_renewal.start(self._is_clock_trusted)
+        self._ca_renewal.start()
 
     async def stop(self) -> None:
         """Stop renewing. Idempotent."""

@@ -78,12 +78,14 @@ async def test_every_part_of_a_capability_is_checked(cluster: RealCluster, calle
     )
     caller.access.capability = sign_capability(valid, signer)
     assert await caller.read() == b"hello\n"
+    of_partner = caller.task.replace(PROJECT, f"{PROJECT}.east")
     refusals = {
         "not signed": sign_capability(valid, StatementSigner.from_seed(bytes(32))),
         "not issued to": sign_capability(changed(valid, subject=valid.subject + "2"), signer),
         "for region other": sign_capability(changed(valid, region="other"), signer),
         "scope upload": sign_capability(changed(valid, scope=Scope.UPLOAD), signer),
         "is for projects": sign_capability(changed(valid, resource=caller.task[:-1]), signer),
+        "own federation": sign_capability(changed(valid, resource=of_partner), signer),
         "has expired": sign_capability(changed(valid, expires_ms=now_ms), signer),
     }
     for message, capability in refusals.items():

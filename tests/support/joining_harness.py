@@ -23,11 +23,11 @@ from intertie.base.values import changed
 from intertie.cli.app import app
 from intertie.identity.ca_files import load_authority
 from intertie.identity.issue import issue
-from intertie.identity.load import KEY, write_identity
+from intertie.identity.load import CERT, KEY, write_identity
 from intertie.identity.load import load as load_identity
 from intertie.identity.pending_key import load_or_create_key
-from intertie.identity.spiffe import SERVING_ROLES
 from intertie.sdk.contexts import Context, Contexts, load_contexts
+from intertie.transport.renewal import hosts_of
 from regional.app import Application as RegionalApplication
 from regional.config import Config as RegionalConfig
 from serverlib.config import load
@@ -203,7 +203,7 @@ def expire(identity: Path, ca: Path, days: int = 31) -> str:
     key, _ = load_or_create_key(identity / KEY)
     authority = load_authority(ca, "intertie.example", own.region)
     then = changed(now, utc_ms=now.utc_ms - days * 86_400_000)
-    hosts = ("localhost",) if own.role in SERVING_ROLES else ()
+    hosts = ("localhost",) if "localhost" in hosts_of((identity / CERT).read_bytes()) else ()
     issued = issue(
         authority,
         own.spiffe_id,

@@ -75,6 +75,7 @@ async def lender(harness: RegionHarness, monkeypatch: pytest.MonkeyPatch) -> Asy
     monkeypatch.setattr(region.memberships.own.peers, "check_runs", own.check_runs)
     peers = Mock(check_runs=east.check_runs, claimed_payloads=AsyncMock(return_value=()))
     region.memberships.add(Mock(federation="east", peers=peers))
+    await harness.agent()  # Nothing expires until a peer has confirmed the clock.
     await harness.wait_connected()
     assert region.data is not None
     yield Lender(region.data, own, east)
