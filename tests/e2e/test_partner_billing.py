@@ -103,7 +103,7 @@ class Lab:
 
     async def verify_bill(self) -> None:
         (invoice,) = (await self.json("bill", "close", "--early", context=BILLING))["invoices"]
-        document = await self.cli("bill", "invoice", invoice["number"], "-o=json", context=BILLING)
+        document = await self.cli("bill", "invoice", invoice["number"], "-ojson", context=BILLING)
         (self.directory / "invoice.json").write_text(document)
         keys = await self.cli("bill", "metering", "trust", "--grant-keys", context=BILLING)
         (self.directory / "grant.keys").write_text(keys)
