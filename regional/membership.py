@@ -140,6 +140,11 @@ class Membership:
         return any(client.number for client in self.clients)
 
     @property
+    def is_dismissed(self) -> bool:
+        """Whether the federation says that the region is no longer a member."""
+        return not self.is_connected and any(client.is_dismissed for client in self.clients)
+
+    @property
     def session_problem(self) -> str:
         """Why the region has no session with the federation, or empty if it has one."""
         if self.is_connected:

@@ -48,6 +48,7 @@ from intertie.model.federation_session import (
 from intertie.model.partners import OWN_FEDERATION
 from intertie.model.pool import Summary
 from intertie.model.service_routes import ServiceRoutes
+from intertie.model.states import RegionState
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_of_call, preserve_status
@@ -154,6 +155,8 @@ class FederationClient:
         self._copying: set[asyncio.Task[None]] = set()
         self._jobs: set[asyncio.Task[None]] = set()
         self._task: asyncio.Task[None] | None = None
+        self.is_dismissed = False
+        """Whether the last attempt was refused because the region has left, or was removed."""
         self._renew_s = FIRST_RENEWAL_S
         self._seq = 0
         self._regions_trust_pem = ""
@@ -217,6 +220,7 @@ class FederationClient:
 
     def _log_end(self, exc: IntertieError) -> None:
         """Log why a session ended. The same error on consecutive attempts is logged once."""
+        self.is_dismissed = exc.metadata.get("state") in (RegionState.LEFT, RegionState.REMOVED)
         ending = (self._number, str(exc))
         if ending != self._last_logged:
             log = _log.error if exc.reason is Reason.SESSION_TAKEN else _log.warning

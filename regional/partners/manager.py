@@ -248,6 +248,9 @@ class PartnerManager:
             is_stuck = stuck_ns >= PROBLEM_AFTER_MS * NS_PER_MS
             return PartnerState.LEAVING, removal.problem if is_stuck else ""
         if membership := self._memberships.get(name):
+            if membership.is_dismissed:
+                remedy = f"To delete its data here, run: intertie pool partner remove {name}"
+                return PartnerState.ENDED, f"{name} has ended the membership. {remedy}"
             return PartnerState.ACTIVE, membership.session_problem
         discard = f"intertie pool partner remove {name} --discard"
         if cause := self._open_errors.get(name):

@@ -69,6 +69,8 @@ def _session(name: str, core: RegionCore, membership: Membership | None) -> Cond
     have = "connected" if session.id else "unreachable"
     if membership is None:
         have = "no usable keys"
+    elif membership.is_dismissed:
+        have = "ended by the partner"
     have += f", lease ends in {sources.format_age(lease_ms)}" if lease_ms else ", no lease"
     if core.sessions.is_leaving(name):
         have += ", leaving"

@@ -74,7 +74,7 @@ class SharingLab:
         """Disconnect the head, and kill its servers. `Host.power_off` would be for good."""
         self.head.run(f"""
             ip link set eth0 down
-            systemctl kill --signal=KILL {SERVERS}
+            systemctl kill --kill-whom=main --signal=KILL {SERVERS}
             systemctl stop {SERVERS}""")
         try:
             yield
@@ -83,6 +83,7 @@ class SharingLab:
                 ip link set eth0 up
                 ip route add default via {self.head.site.router.address}
                 systemctl start {SERVERS}""")
+        wait_until_prints(self.head, "intertie task list -o json", "tasks")
 
     def task(self, name: str) -> Any:
         return self.head.json(f"intertie task show {name}")
@@ -243,7 +244,7 @@ def test_a_borrower_gets_its_secret_log_and_shell_and_sees_nothing_else(labs: La
     for context in ("lab", "lab-admin"):
         client = f"intertie --context {context}"
         assert "run 1" not in refusal(north.head, f"{client} task logs {task}")
-        assert task not in north.head.run(f"{client} task list -o json")
+        assert task not in north.head.run(f"{client} task list --project lab-team -o json")
     assert f"lab-team.{north.name}" in east.head.run("intertie pool run list")
 
 
@@ -375,6 +376,7 @@ def test_one_command_ends_both_directions_and_the_labs_can_share_again(labs: Lab
         assert lab.head.run("intertie task logs result") == "from afar\n"
         assert "LEFT" in lab.head.json(f"intertie region show {other.name}")["state"]
     assert [lab.pid_of(name) for lab, name in untouched] == pids
+    wait_until_prints(east.head, "intertie server init", f"--stop-sharing {north.name}")
     assert "shares nothing" in north.head.run(STOP_SHARING)
     assert north.hours()["east"]["borrowed"] == east.hours()[north.name]["lent"] > 0
 

@@ -42,6 +42,7 @@ class PartnerState(StrEnum):
     LEAVING = "LEAVING"
     BROKEN = "BROKEN"
     REMOVED = "REMOVED"
+    ENDED = "ENDED"
 
 
 class PartnerStatus(Value, frozen=True, kw_only=True):

@@ -10,8 +10,9 @@ from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.router import Router
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.interfaces import NS_PER_MS
+from intertie.base.values import changed
 from intertie.model.copies import CopyRequest
-from intertie.model.spec import CheckpointSpec, TaskSpec
+from intertie.model.spec import CheckpointSpec, Placement, TaskSpec
 from intertie.model.states import RegionState
 from intertie.model.stored_items import (
     PRIMARY_STATES,
@@ -124,15 +125,29 @@ class CopyRegions:
 
     def may_store(self, task: Task, region: str) -> bool:
         """Return whether the project's trust and the task's placement allow a copy in a region."""
-        return not self._router.refusal(task.project, region, spec_of(task).placement)
+        placement = self._placement_of_copies(task.project, spec_of(task).placement)
+        return not self._router.refusal(task.project, region, placement)
+
+    def _placement_of_copies(self, project: str, placement: Placement) -> Placement:
+        """Add the project's home to `only`, if that names a lender that leaves or has left.
+
+        A lender belongs to another federation, and must be able to leave without the consent of
+        each task's owner. All of its data has passed through this federation already.
+        """
+        records = self._registry.records
+        departing = (records[each] for each in placement.only if not self.stays(each))
+        if any(each.only_lends for each in departing) and (home := self._router.home_of(project)):
+            return changed(placement, only=(*placement.only, home))
+        return placement
 
     def eligible(self, project: str, spec: TaskSpec, source: str) -> list[str]:
         """Return the regions that may get a copy from `source`, whether or not they can now."""
         router, day = self._router, day_of(self._effects.now.utc_ms)
         constraints = constraints_of(spec)
+        placement = self._placement_of_copies(project, spec.placement)
 
         def is_eligible(region: str) -> bool:
-            if self.is_gone(region) or router.refusal(project, region, spec.placement):
+            if self.is_gone(region) or router.refusal(project, region, placement):
                 return False
             if spec.workspace is not None and self._registry.records[region].only_lends:
                 return False  # A workspace stays in its own federation, and so does its home.

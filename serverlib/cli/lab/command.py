@@ -224,8 +224,9 @@ def _change_sharing(lab: LabSettings, request: _SharingRequest) -> dict[str, obj
     bypass_proxy(lab.host)
     token = sys.stdin.readline().strip() if request.token == "-" else request.token  # noqa: S105 - stdin
 
-    async def change() -> dict[str, object]:
+    async def change() -> tuple[dict[str, object], bool]:
         async with sharing.open_sharing(lab) as labs:
+            before = sharing.memberships(await labs.other_labs())
             line = ""
             if request.stop_sharing:
                 await labs.stop(request.stop_sharing, discard=request.discard, yes=request.yes)
@@ -235,10 +236,13 @@ def _change_sharing(lab: LabSettings, request: _SharingRequest) -> dict[str, obj
                 # Without a home, the lab's people would compete with guests.
                 await home.set_home_once(lab)
                 line = await labs.share_with(request.share_with, token, lend_only=request.lend_only)
-            return {"lab": line, "partners": sharing.describe(await labs.other_labs())}
+            others = await labs.other_labs()
+        result: dict[str, object] = {"lab": line, "partners": sharing.describe(others)}
+        return result, sharing.memberships(others) != before
 
-    result = run(change(), lambda: "To continue, repeat the command.")
-    _back_up_keys(lab)
+    result, has_changed = run(change(), lambda: "To continue, repeat the command.")
+    if has_changed:  # Each backup displaces the oldest one.
+        _back_up_keys(lab)
     return result
 
 

@@ -141,21 +141,17 @@ class LabSharing:
 
     async def invite(self, name: str) -> str:
         """Trust another lab, and print and return the line with which it lends to this one."""
-        other = await self._find("--invite-lab", name)
+        other = await self._find_for_start("--invite-lab", name)
         if other.is_member:
             print_lines([f"{other.name} already lends to this lab, and needs no line"])
             return ""
-        if other.has_left:
-            raise self._half_ended_error("--invite-lab", other)
         self._explain_borrowing(other.name)
         return await self._invite(other)
 
     async def share_with(self, name: str, token: str, *, lend_only: bool) -> str:
         """Lend to the federation of a token. Return the line that invites it in return, or ""."""
-        other = await self._find("--share-with", name)
+        other = await self._find_for_start("--share-with", name)
         _check_token(token)
-        if other.has_left:
-            raise self._half_ended_error("--share-with", other)
         if other.is_member and not (other.partner or lend_only):
             # The line of a lab that already lends here has --lend-only, so this is another one.
             raise invalid(
@@ -198,9 +194,7 @@ class LabSharing:
         drain = await self._start_removal(other, discard=discard) if other.is_member else None
         try:
             if other.partner:
-                await self._pool.remove_partner(other.name, discard=discard)
-                await wait_for_removal(self._pool, other.name)
-                print_lines([f"this lab no longer lends to {other.name}"])
+                await self._stop_lending(other.name, discard=discard)
             if drain:
                 await self._wait_for_drain(drain)
         except IntertieError as exc:
@@ -227,16 +221,28 @@ class LabSharing:
         if other.is_member and not other.is_invited:
             problem = f"{other.name} is an ordinary region of this lab's federation."
             raise invalid(option, problem, remedy=tenants.sharing_commands(other.name))
-        if other.name != name and option != "--stop-sharing":
+        return other
+
+    async def _find_for_start(self, option: str, name: str) -> OtherLab:
+        """Return the lab to share with, after removing what is left of an earlier sharing."""
+        other = await self._find(option, name)
+        if other.partner and other.partner.state is PartnerState.ENDED:
+            await self._stop_lending(other.name, discard=False)
+            other = await self._find(option, name)
+        if other.has_left:
+            raise invalid(
+                option,
+                f"{other.name} has left this lab's federation, but is still its partner.",
+                remedy=f"First run: {self._lab.init_command} --stop-sharing {other.name}",
+            )
+        if other.name != name:
             print_notice(f"notice: bills keep the name {name}, so that lab is now {other.name}.")
         return other
 
-    def _half_ended_error(self, option: str, other: OtherLab) -> IntertieError:
-        return invalid(
-            option,
-            f"{other.name} has left this lab's federation, but is still its partner.",
-            remedy=f"First run: {self._lab.init_command} --stop-sharing {other.name}",
-        )
+    async def _stop_lending(self, name: str, *, discard: bool) -> None:
+        await self._pool.remove_partner(name, discard=discard)
+        await wait_for_removal(self._pool, name)
+        print_lines([f"this lab no longer lends to {name}"])
 
     def _explain_borrowing(self, name: str) -> None:
         settings = read_config(self._lab.config("federation"))
@@ -260,11 +266,12 @@ class LabSharing:
         trust = policies.trust_with((await self._projects.get(lab.project)).trust, other.name)
         await self._projects.set_trust(lab.project, trust, reason=f"borrow from {other.name}")
         # If this lab lends there, the other lab has named it already, and must not invite it again.
-        own_name = f"{other.partner.region} --lend-only" if other.partner else suggested_name(lab)
+        known_as = other.partner.region if other.partner else ""
+        own_name = f"{known_as} --lend-only" if known_as else suggested_name(lab)
         # The pipe hides the token from `ps`. Version 0.6 refuses the line, as it lacks --token.
         line = f"echo {token.token} | intertie server init --token - --share-with {own_name}"
         title = f"On the head of {other.name}, which needs Intertie 0.7, as root, within an hour"
-        if not other.partner:
+        if not known_as:
             title += ". If it is behind NAT, or does not want to borrow, add --lend-only"
         print_lines(
             [
@@ -365,6 +372,15 @@ def _confirm_loss(other: OtherLab, *, yes: bool) -> None:
     confirm(f"Stop sharing with {other.name}, and discard that data?", yes=yes)
 
 
+def memberships(labs: Mapping[str, OtherLab]) -> set[tuple[str, ...]]:
+    """Return a value that changes whenever a direction is offered, starts or ends."""
+    return {
+        *(("lend", name, other.partner.region) for name, other in labs.items() if other.partner),
+        *(("borrow", name) for name, other in labs.items() if other.is_member),
+        *(("invite", name) for name, other in labs.items() if other.is_expected),
+    }
+
+
 def describe(labs: Mapping[str, OtherLab]) -> dict[str, str]:
     """Return the state of both directions, for each lab with which this one shares."""
     return {
@@ -377,6 +393,9 @@ def describe(labs: Mapping[str, OtherLab]) -> dict[str, str]:
 def _describe_lending(partner: PartnerStatus | None) -> str:
     if partner is None:
         return "you do not lend"
+    if partner.state is PartnerState.ENDED:
+        command = f"intertie server init --stop-sharing {partner.name}"
+        return f"it has stopped borrowing (to delete its data here: {command})"
     if partner.state is PartnerState.ACTIVE:
         state = "connected" if partner.connected else "not connected"
     else:

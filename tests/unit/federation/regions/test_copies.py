@@ -6,7 +6,13 @@ import pytest
 
 from federation.domain.copies.items import find_item
 from federation.domain.copies.snapshots import locations_of
-from federation.domain.events import ChangeRegion, CreateDrain, DataLost, DeleteTasks
+from federation.domain.events import (
+    ChangeRegion,
+    CreateDrain,
+    DataLost,
+    DeleteTasks,
+    SetProjectHome,
+)
 from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.federation_session import DeleteData
 from intertie.model.pool import LendingTerms
@@ -23,7 +29,15 @@ from intertie.model.stored_items import ItemKind
 from intertie.model.task import CheckpointRef, OutputTree, Plan, Task
 from intertie.model.token import Token
 from serverlib.runtime.effects import Fail, Tick
-from tests.support.federation import CoreHarness, make_node_class, make_spec, messages, one, present
+from tests.support.federation import (
+    PROJECT,
+    CoreHarness,
+    make_node_class,
+    make_spec,
+    messages,
+    one,
+    present,
+)
 
 MINUTE_MS = 60_000
 OUTPUT = OutputTree(sha256="a" * 64, size=7)
@@ -490,6 +504,29 @@ def test_region_leaves_only_after_the_handover() -> None:
     assert present(scene.current.checkpoint_origin).region == "us"
     assert scene.shown.runs[0].stored_at == "us"
     assert scene.events("DATA_LEFT_BEHIND") == []
+
+
+@pytest.mark.parametrize(
+    ("only_lends", "never", "leaves"),
+    [(True, (), True), (True, ("us",), False), (False, (), False)],
+)
+def test_data_that_is_pinned_to_a_lender_goes_home_when_it_leaves(
+    only_lends: bool, never: tuple[str, ...], leaves: bool
+) -> None:
+    scene = Scene("asia", placement=Placement(only=("eu",), never=never))
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    scene.harness.lending_regions = ("eu",) if only_lends else ()
+    scene.harness.restart()
+    for region in ("eu", "asia"):
+        scene.harness.connect(region)
+    scene.harness.connect("us", lending=LendingTerms(home_projects=(PROJECT,)))
+    scene.harness.handle(SetProjectHome(correlation_id=2, id=PROJECT, home="us"))
+    assert not scene.requests()
+    scene.leave()
+    scene.hand_over()
+
+    assert scene.has_left() is leaves
+    assert (scene.shown.runs[0].stored_at == "us") is leaves
 
 
 def test_task_that_is_deleted_during_the_handover_stays_deleted() -> None:

@@ -15,12 +15,14 @@ class PartnerState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     PARTNER_STATE_LEAVING: _ClassVar[PartnerState]
     PARTNER_STATE_BROKEN: _ClassVar[PartnerState]
     PARTNER_STATE_REMOVED: _ClassVar[PartnerState]
+    PARTNER_STATE_ENDED: _ClassVar[PartnerState]
 PARTNER_STATE_UNSPECIFIED: PartnerState
 PARTNER_STATE_JOINING: PartnerState
 PARTNER_STATE_ACTIVE: PartnerState
 PARTNER_STATE_LEAVING: PartnerState
 PARTNER_STATE_BROKEN: PartnerState
 PARTNER_STATE_REMOVED: PartnerState
+PARTNER_STATE_ENDED: PartnerState
 
 class PartnerStatus(_message.Message):
     __slots__ = ("name", "state", "region", "trust_domain", "endpoints", "connected", "runs", "stored_bytes", "handover_tasks", "handover_bytes", "unwitnessed_records", "problem")
