@@ -15,6 +15,7 @@ from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.grant import Grant, SignedGrant, verify_grant
 from intertie.billing.metering.record_ids import ID
+from intertie.billing.metering.schema import MAX_TEXT
 from intertie.errors import IntertieError, PeerError, Reason, error
 from intertie.model.federation_session import Assign, Assignment
 from intertie.model.names import TaskName
@@ -31,6 +32,7 @@ from regional.storage.peers import Peers
 from serverlib.rpc.slices import Slices
 
 MAX_RETRIES = 1_000
+_MAX_EPOCH = 2**31 - 1
 
 LARGE_SPEC_BYTES = 16 << 10
 
@@ -121,6 +123,10 @@ class AssignmentVerifier:
                 raise _invalid(f"grant.{field}: is for {granted!r}, not {expected!r}")
         if self._region in (grant.payer, grant.project):  # The usage would count as native work.
             raise _invalid(f"grant.payer: {self._region} is this region, which cannot be a payer")
+        if grant.budget_ms < 0:
+            raise _invalid("grant.budget_ms: is negative")
+        if len(grant.price_minutes) > 60 or not all(0 <= m < 60 for m in grant.price_minutes):
+            raise _invalid("grant.price_minutes: are not minutes of an hour")
         was_accepted = assignment.last_seen is not None and assignment.last_seen.accepted
         if utc_ms >= grant.not_after_ms and not was_accepted:
             raise _invalid(f"grant.not_after_ms: expired {utc_ms - grant.not_after_ms} ms ago")
@@ -216,11 +222,31 @@ def _check_assignment(assignment: Assignment, spec: TaskSpec) -> None:
     commit = assignment.git_commit
     if len(commit) > limits.MAX_ANNOTATION_BYTES or "\0" in commit:
         raise _invalid("assign.git_commit: is not the value of an annotation")
+    _check_recorded_fields(assignment)
     if assignment.queue.weight < 1:
         raise _invalid("assign.queue.weight: must be at least 1")
     last_seen = assignment.last_seen
     if last_seen is not None and last_seen.token.epoch != assignment.epoch:
         raise _invalid(f"assign.last_seen: {last_seen.token} belongs to another run")
+
+
+def _check_recorded_fields(assignment: Assignment) -> None:
+    """The core writes these into usage records, where an invalid value is an internal error."""
+    epoch = assignment.epoch
+    if not (0 <= epoch.generation <= _MAX_EPOCH and 0 <= epoch.n <= _MAX_EPOCH):
+        raise _invalid(f"assign.epoch: {epoch} is out of range")
+    if ID.fullmatch(assignment.payer) is None:
+        raise _invalid("assign.payer: is not the ID of an account")
+    texts = {
+        "relays": assignment.relays,
+        "places": (*assignment.places, *assignment.places.values()),
+        "checkpoint.manifest": (assignment.checkpoint.manifest,) if assignment.checkpoint else (),
+    }
+    for field, values in texts.items():
+        if not all(each.isprintable() and len(each) <= MAX_TEXT for each in values):
+            raise _invalid(f"assign.{field}: is too long, or has a control character")
+    if len(assignment.relays) > limits.MAX_LIST:
+        raise _invalid(f"assign.relays: has more than {limits.MAX_LIST} entries")
 
 
 def _invalid(what: str) -> IntertieError:

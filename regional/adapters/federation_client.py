@@ -446,7 +446,11 @@ class FederationClient:
             case _:
                 if isinstance(message, LeaseGrant) and message.lease_ms > 0:
                     self._renew_s = max(0.1, message.lease_ms / 1000 / RENEWALS)
-                deps.core.post(FederationMessage(session_id=number, message=message))
+                deps.core.post(
+                    FederationMessage(
+                        session_id=number, message=message, federation=deps.federation
+                    )
+                )
 
     async def _serve_read(self, request: ReadBytes, number: int) -> None:
         response = await self._deps.reader.read(request)

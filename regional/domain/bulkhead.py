@@ -12,12 +12,15 @@ from intertie.model.agent_session import (
 )
 from intertie.model.evidence import Evidence
 from intertie.model.federation_session import Assignment
+from intertie.model.partners import federation_of_task
 from intertie.model.states import RunState
 from regional.domain.events import (
     Assigned,
     AssignRefused,
+    FederationMessage,
     NodeConnected,
     NodeMessage,
+    PolicyReceived,
     RegionEvent,
     ReportFailed,
 )
@@ -29,7 +32,9 @@ _FENCING_EVIDENCE = (Evidence.LOST, Evidence.UNKILLABLE)
 
 
 def origin_of(event: RegionEvent) -> Origin | None:
-    """Return the origin of an assignment or of a node's message."""
+    """Return the origin of an assignment, or of a message of a node or a partner."""
+    if isinstance(event, FederationMessage | PolicyReceived) and event.federation:
+        return Origin(kind="partner's message", subject=event, owner=event.federation)
     if isinstance(event, Assigned):
         task = event.assignment.task
         assigned = (task, event.assignment.epoch, event.assignment.preparation)
@@ -81,4 +86,5 @@ def internal_refusal(session_id: int, assignment: Assignment) -> AssignRefused:
 
 
 def _project(task: str) -> str:
-    return task.partition("/tasks/")[0]
+    """A partner can invent projects, so its errors count together."""
+    return federation_of_task(task) or task.partition("/tasks/")[0]

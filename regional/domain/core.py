@@ -66,6 +66,7 @@ from regional.domain.admission.assignments import Assignments
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.partner_rules import (
     LEAVING,
+    is_valid_offer_request,
     partner_classes,
     partner_offer_request,
     projects_of,
@@ -613,6 +614,8 @@ class RegionCore:
         if self.sessions.is_leaving(session.federation):
             return self._offers.decline(request, LEAVING)
         if session.federation:
+            if not is_valid_offer_request(request):
+                return self._offers.decline(request, "the request is out of range")
             request = partner_offer_request(request)
         return self._offers.make_offer(request, is_resyncing=session.awaits_resync)
 

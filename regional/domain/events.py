@@ -51,6 +51,7 @@ class FederationMessage(Value, frozen=True, kw_only=True):
 
     session_id: int
     message: FromFederation
+    federation: str = OWN_FEDERATION
 
 
 class PolicyReceived(Value, frozen=True, kw_only=True):

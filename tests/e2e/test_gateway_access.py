@@ -86,6 +86,7 @@ async def test_every_part_of_a_capability_is_checked(cluster: RealCluster, calle
         "scope upload": sign_capability(changed(valid, scope=Scope.UPLOAD), signer),
         "is for projects": sign_capability(changed(valid, resource=caller.task[:-1]), signer),
         "own federation": sign_capability(changed(valid, resource=of_partner), signer),
+        "only the projects": sign_capability(changed(valid, resource="projects"), signer),
         "has expired": sign_capability(changed(valid, expires_ms=now_ms), signer),
     }
     for message, capability in refusals.items():

@@ -4,7 +4,7 @@ import asyncio
 import json
 import os
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -225,7 +225,10 @@ def commit_loop_of(application: Application) -> CommitLoop:
 
 @asynccontextmanager
 async def open_harness(
-    path: Path, *, has_short_leases: bool = False
+    path: Path,
+    *,
+    has_short_leases: bool = False,
+    add_services: Callable[[Server], None] = lambda _: None,
 ) -> AsyncIterator[RegionHarness]:
     """Start a fake federation, and yield a harness whose regions connect to it."""
     clock = SystemClock()
@@ -239,6 +242,7 @@ async def open_harness(
     metering_service_pb2_grpc.add_MeteringServiceServicer_to_server(witness, server)
     served = open_service(blobs)
     blob_service_pb2_grpc.add_BlobServiceServicer_to_server(served, server)
+    add_services(server)
     port = server.listen("127.0.0.1:0")
     await server.start()
     created = RegionHarness(path, pki, federation, witness, blobs, server, f"127.0.0.1:{port}")

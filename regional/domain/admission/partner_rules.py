@@ -9,12 +9,15 @@ from intertie.model.features import PARTNER_RUNS
 from intertie.model.federation_session import Assignment, OfferRequest
 from intertie.model.inputs import VOLUME, items_of
 from intertie.model.partners import federation_of
-from intertie.model.pool import LendingTerms, NodeClass, ResourceRequest
+from intertie.model.pool import LEVELS, WHOLE, LendingTerms, NodeClass, ResourceRequest
 from intertie.model.queueing import QueueInfo
-from intertie.model.spec import Priority, TaskSpec
+from intertie.model.spec import Isolation, Priority, TaskSpec
+from intertie.model.validate.limits import MAX_DEVICES, MAX_GANG, MAX_REQUIREMENTS, MAX_VARIANTS
 
 LEAVING = "the region no longer lends to this federation"
 _MAX_HOLD_MS = 10_000
+_MAX_OFFERED_UNITS = 1_024
+"""A federation asks for at most a quarter of that."""
 
 
 def partner_refusal(assignment: Assignment, spec: TaskSpec) -> str:
@@ -31,6 +34,33 @@ def partner_refusal(assignment: Assignment, spec: TaskSpec) -> str:
         if is_used:
             return f"the region belongs to another federation, and offers only that one {name}"
     return ""
+
+
+def is_valid_offer_request(request: OfferRequest) -> bool:
+    """Return whether valid specs can lead to a request. The scheduler relies on that."""
+    requests = request.resource_requests
+    return (
+        0 < len(requests) <= MAX_VARIANTS
+        and 0 <= request.count <= _MAX_OFFERED_UNITS
+        and all(map(_is_valid_resource_request, requests))
+    )
+
+
+def _is_valid_resource_request(request: ResourceRequest) -> bool:
+    if request.sharing:
+        has_size = request.fraction > 0 or request.device_memory > 0
+        has_devices = request.sharing in tuple(Isolation) and request.devices == 1 and has_size
+    else:
+        has_devices = 0 <= request.devices <= MAX_DEVICES and not request.fraction
+    return (
+        has_devices
+        and min(request.cpu, request.memory) > 0
+        and min(request.disk, request.device_memory, request.link_bandwidth) >= 0
+        and all(0 <= share <= WHOLE for share in (request.fraction, request.max_share))
+        and 0 < request.nodes <= MAX_GANG
+        and {request.topology, request.preferred_topology} <= {"", *LEVELS}
+        and len(request.requires) + len(request.software) <= 2 * MAX_REQUIREMENTS
+    )
 
 
 def partner_queue_info(info: QueueInfo) -> QueueInfo:

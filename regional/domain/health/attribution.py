@@ -8,6 +8,7 @@ import hashlib
 from collections.abc import Sequence
 
 from intertie.model.failure import Failure
+from intertie.model.partners import tenant_of
 from intertie.model.units import HOUR_MS
 from intertie.rules.failure.recovery import is_hardware_fault
 from regional.domain.health.score import Incident
@@ -42,7 +43,7 @@ def attribute(run: RegionRank, failure: Failure, now_ms: int) -> tuple[Incident,
         reason=f"{what} of project {run.project} failed with {failure_class.value}{detail}",
         weight=min(1 / nodes, _MAX_FORGEABLE_WEIGHT if is_forgeable else 1),
         proven=proven,
-        project="" if run.native or proven else run.project,
+        project="" if run.native or proven else tenant_of(run.project),
         source=run.placement_id,
         task=hashlib.sha256(task.encode()).hexdigest()[:16],
         signature=failure.signature,

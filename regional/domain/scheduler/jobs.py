@@ -188,13 +188,16 @@ def job_of(ranks: Sequence[RegionRank], notice_ms: int) -> Job:
     """Return the job of a run. `notice_ms` is the region's default grace period."""
     run = ranks[0]
     spec = run.variant_spec
+    principal = run.request.principal
+    if run.federation:  # It knows the pseudonyms of the owner's users whose guests it has hosted.
+        principal += f" of {run.federation}"
     return Job(
         key=run.key,
         project=run.project,
         priority=run.priority,
         resources=run.resources,
         queued_ms=run.request.queued_ms,
-        info=with_spec(changed(run.request.queue, principal=run.request.principal), spec),
+        info=with_spec(changed(run.request.queue, principal=principal), spec),
         excluded=excluded_nodes(ranks),
         interruptible=spec.tolerance.interruptible,
         reclaimable=run.request.reclaimable,

@@ -3,6 +3,7 @@
 A capability is a DSSE envelope over JSON, signed with the key that also signs grants.
 """
 
+import re
 from collections.abc import Callable, Container, Mapping
 from contextvars import ContextVar
 from dataclasses import replace
@@ -16,8 +17,7 @@ from intertie.billing.metering.dsse import StatementKey, StatementSigner, open_e
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.spiffe import Role
 from intertie.model.gateway import Capability, Scope
-from intertie.model.names import project_of
-from intertie.model.partners import federation_of
+from intertie.model.names import PROJECT
 from intertie.transport.metadata import CAPABILITY_KEY
 from intertie.wire.strictness import unknown_error
 from serverlib.rpc.call import Call, set_caller
@@ -26,6 +26,8 @@ from serverlib.rpc.layers.identity import Pairs
 from serverlib.rpc.methods import RUN_GATEWAY_METHODS
 
 PAYLOAD_TYPE = "application/vnd.intertie.capability+json"
+_OWN_RESOURCE = re.compile(rf"projects/{PROJECT.pattern}(/tasks/[^/]+)?")
+"""A shorter resource, such as `projects`, would cover the tasks of the region's partners."""
 
 _current: ContextVar[Capability] = ContextVar("intertie_capability")
 
@@ -78,7 +80,7 @@ class CapabilityLayer:
             raise denied(f"The capability was not issued to {call.peer}.")
         if granted.region != self._region:
             raise denied(f"The capability is for region {granted.region}, not {self._region}.")
-        if not (project := project_of(granted.resource)) or federation_of(project):
+        if not _OWN_RESOURCE.fullmatch(granted.resource):
             raise denied("A gateway serves only the projects of the region's own federation.")
         if granted.scope not in self._scopes.get(call.method, ()):
             raise denied(f"A capability of scope {granted.scope} does not permit {call.method}.")
@@ -89,6 +91,7 @@ class CapabilityLayer:
         if granted.run is not None:
             if call.method not in RUN_GATEWAY_METHODS:
                 raise denied_to_run(f"call {call.method}")
+            project = granted.project
             set_caller(replace(call.peer, role=Role.PROJECT, project=project, run=granted.run))
         _current.set(granted)
         self._check_expiry(granted)

@@ -115,12 +115,13 @@ class FakeFederation(Peer[FromRegion], pb_grpc.FederationSessionServiceServicer)
     ) -> Submitted:
         """Assign a task to a region. `altered` can modify the message before it is sent."""
         task = task or self.new_task()
-        id_ = TaskName.parse(task).id
+        name = TaskName.parse(task)
+        id_ = name.id
         grant = Grant(
             task=id_,
             epoch=str(epoch),
             region=region,
-            project=PROJECT,
+            project=name.project,
             payer=PROJECT,
             spec_sha256=spec_sha256(spec),
             resources=resources_of(resource_requests(spec)[0]),
