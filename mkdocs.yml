@@ -136,6 +136,7 @@ nav:
           - Home first: operate/home.md
           - Limit run times: operate/time-limits.md
           - Lend to other federations: operate/partners.md
+          - Reserve nodes: operate/reservations.md
           - See who uses the devices: operate/device-use.md
           - Use a machine that you lend: operate/owner-first.md
           - Size the machines: operate/sizing.md

@@ -141,6 +141,7 @@ class PlanTask(Value, frozen=True, kw_only=True):
     source_digests: Mapping[str, str] | None = None
     payload_features: tuple[str, ...] = ()
     principal: str = ""
+    user: str = ""
 
 
 class GrantRead(Value, frozen=True, kw_only=True):

@@ -7,6 +7,7 @@ from intertie.model.federation_session import HighWater
 from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.partners import OWN_FEDERATION, Partner
 from intertie.model.pilots import PilotRecord
+from intertie.model.reservations import NodeReservation
 from regional.domain.admission.residency import KnownPolicy
 from regional.domain.core import RegionCore
 from regional.domain.forecasts import SeriesHistory
@@ -41,6 +42,7 @@ from regional.domain.rows import (
     QUARANTINED,
     RECLAIM,
     REMOVED,
+    RESERVATION,
     RESTORED,
     RUN,
     UNFENCED,
@@ -62,6 +64,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     HEALTH: decoder(HealthRecord),
     LENDING: decoder(Lending),
     RECLAIM: decoder(Reclaim),
+    RESERVATION: decoder(NodeReservation),
     USAGE: decoder(ProjectUsage),
     HISTORY: decoder(SeriesHistory),
     POOL: decoder(Quantity),

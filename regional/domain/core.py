@@ -57,6 +57,7 @@ from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.partners import OWN_FEDERATION, Partner, federation_of, federation_of_task
 from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.pool import NodeClass, Summary
+from intertie.model.reservations import NodeReservation
 from intertie.model.service_routes import ServiceRoutes
 from intertie.model.states import RunState
 from intertie.model.task import KeepSnapshots
@@ -69,6 +70,7 @@ from regional.domain.admission.partner_rules import (
     is_valid_offer_request,
     partner_classes,
     partner_offer_request,
+    partner_unavailable,
     projects_of,
     terms_for,
 )
@@ -84,6 +86,8 @@ from regional.domain.events import (
     AssignRefused,
     CreateNative,
     CreateReclaim,
+    CreateReservation,
+    DeleteReservation,
     DropPreviousSnapshot,
     EvictRun,
     FederationConnected,
@@ -145,6 +149,8 @@ from regional.domain.nodes.pilots import Pilots
 from regional.domain.nodes.pool import NodePool, NodeRecord, PoolNode
 from regional.domain.nodes.reconciler import RunReconciler
 from regional.domain.nodes.removal import NodeRemoval, Removed
+from regional.domain.nodes.reservations import NodeReservations
+from regional.domain.nodes.unavailable import unavailable_nodes
 from regional.domain.operator import RunRequests
 from regional.domain.provisioning.controller import PilotController
 from regional.domain.provisioning.record import ProviderRecord
@@ -223,6 +229,17 @@ class RegionCore:
         self._init_nodes(site, timing)
         self._init_restore()
         self._init_scheduling(site, timing)
+        self.reservations = NodeReservations(
+            timing.notice_ms,
+            effects,
+            pool,
+            runs,
+            self._scheduling.running,
+            restore,
+            self._controller,
+            self._drains,
+            self.lender,
+        )
 
         for row in loaded:
             self._load(row)
@@ -449,6 +466,7 @@ class RegionCore:
             self.sessions.deadline,
             self.monitor.deadline,
             self.lender.deadline,
+            self.reservations.deadline,
             self._stops.deadline,
             self._last_uploads.deadline,
             self._preparations.active.deadline,
@@ -585,6 +603,10 @@ class RegionCore:
                 self._partnerships.leave(request)
             case RemovePartner():
                 self._partnerships.remove(request)
+            case CreateReservation():
+                self.reservations.create(request)
+            case DeleteReservation():
+                self.reservations.delete(request)
             case _:
                 assert_never(request)
 
@@ -757,6 +779,7 @@ class RegionCore:
         self.monitor.tick()
         if not self.restore.is_waiting:
             self._pilots.tick()
+        self.reservations.tick()
         self.lender.tick()
         self._stops.tick()
         self._last_uploads.tick()
@@ -805,6 +828,8 @@ class RegionCore:
                 self.restore.awaited_nodes.add(value.node)
             case Lending() | Reclaim() | Quantity():
                 self.lender.load(value)
+            case NodeReservation():
+                self.reservations.load(value)
             case ProjectUsage():
                 self._tracker.load(value)
             case SeriesHistory():
@@ -821,6 +846,7 @@ class RegionCore:
         self._stops.on_run_change(run)
         self._preparations.on_run_change(run)
         self.monitor.on_run_change(run)
+        self.reservations.on_run_change(run)
         self._budgets.watch(run, self._effects.now)
         if run.state is RunState.QUEUED:
             self._deadlines.watch(run)
@@ -856,6 +882,8 @@ class RegionCore:
         federation = session.federation
         classes = partner_classes(self.classes()) if federation else self.classes()
         terms = self.lender.terms()
+        quarantines = self.health.store.quarantines.values()
+        unavailable = unavailable_nodes(self.pool, quarantines, self.site.declared)
         return Summary(
             region=self.sessions.region_id(federation),
             incarnation=self.site.incarnation,
@@ -873,6 +901,8 @@ class RegionCore:
             device_pressure=self.forecasts.pressure["devices"],
             grid=self.grid and self.grid.since(self.now.utc_ms - _GRID_SKEW_MS),
             checkpoint_rates=self._rates.current(federation),
+            reservations_digest=self.reservations.digest,
+            unavailable=partner_unavailable(unavailable) if federation else unavailable,
         )
 
     def classes(self) -> tuple[NodeClass, ...]:

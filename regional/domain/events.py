@@ -19,6 +19,7 @@ from intertie.model.federation_session import Assignment, FromFederation
 from intertie.model.grid import GridData
 from intertie.model.lending import Lending, Quantity
 from intertie.model.partners import OWN_FEDERATION, Partner
+from intertie.model.reservations import NodeReservation
 from intertie.model.spec import TaskSpec
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.rules.residency import Policy
@@ -325,6 +326,19 @@ class RemovePartner(_Request, frozen=True, kw_only=True):
     name: str
 
 
+class CreateReservation(_Request, frozen=True, kw_only=True):
+    """Reserve nodes. Without `may_interrupt`, fail if that would stop a run."""
+
+    reservation: NodeReservation
+    may_interrupt: bool
+
+
+class DeleteReservation(_Request, frozen=True, kw_only=True):
+    """End or withdraw a reservation."""
+
+    name: str
+
+
 class RemoveNode(_Request, frozen=True, kw_only=True):
     """Declare a node dead. The operator attests that no task process is alive on it."""
 
@@ -399,6 +413,8 @@ OperatorRequest = (
     | AddPartner
     | LeavePartner
     | RemovePartner
+    | CreateReservation
+    | DeleteReservation
 )
 RegionEvent = (
     FederationConnected

@@ -134,6 +134,10 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
         details=("quantity", "deadline", "duration")
     ),
     _REGIONAL + "PoolService/CancelReclaim": _DEFAULT,
+    _REGIONAL + "PoolService/CreateReservation": AuditRule(
+        details=("reservation", "may_interrupt")
+    ),
+    _REGIONAL + "PoolService/DeleteReservation": _DEFAULT,
     _REGIONAL + "EnrollmentService/CreateNodeToken": AuditRule(
         details=("max_uses", "networks", "ttl", "node")
     ),

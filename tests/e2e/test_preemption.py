@@ -149,7 +149,7 @@ async def test_reservation_is_visible_and_only_safe_tasks_backfill(
     listed = json.loads(gpu_cluster.cli("pool", "-o", "json").stdout)["queue"]
     assert [run["task"] for run in listed["runs"]] == [str(large.name), str(unbounded.name)]
     overview = gpu_cluster.cli("pool").stdout
-    assert all(text in overview for text in ("H100", "Reservations: 1", large.project))
+    assert all(text in overview for text in ("H100", "are kept for: 1", large.project))
 
     await user.client.cancel_task(str(blocker.name))
     first, second = await user.wait_all([large, unbounded], 60)

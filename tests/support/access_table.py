@@ -217,6 +217,8 @@ REGION_RPCS = [
     *_rows("PoolService", "GetQueue ListForecasts ListProviders", NOBODY),
     *_rows("PoolService", "GetLendingPolicy SetLendingPolicy", NOBODY),
     *_rows("PoolService", "CreateReclaim GetReclaim ListReclaims CancelReclaim", NOBODY),
+    *_rows("PoolService", "PlanReservation CreateReservation", NOBODY),
+    *_rows("PoolService", "ListReservations DeleteReservation", NOBODY),
     *_rows("EnrollmentService", "CreateNodeToken ListNodeTokens RevokeNodeToken", NOBODY),
     *_rows("EnrollmentService", "Enroll Refresh Renew RevokeIdentity ListBans", NOBODY),
     *_rows("PayloadService", "StorePayload GetPayload", NOBODY),

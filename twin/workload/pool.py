@@ -32,6 +32,8 @@ class SimulatedPool(SimulatedCluster):
     """A cluster with a lending `policy`. It implements the protocols of `scheduler.offers`."""
 
     timing = Timing()
+    reservations = ()
+    """Snapshots do not have the operator's reservations."""
     saturated: tuple[str, ...] = ()
     """The readings that saturate the nodes that are added from now on."""
 

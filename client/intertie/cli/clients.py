@@ -12,7 +12,7 @@ from intertie.cli.options import GlobalOptions
 from intertie.cli.printing import print_notice
 from intertie.errors import IntertieError
 from intertie.model.units import parse_millis
-from intertie.sdk.connection import OnRetry, Timeouts
+from intertie.sdk.connection import Endpoint, OnRetry, Timeouts
 from intertie.sdk.contexts import Context
 from intertie.sdk.current_context import select_context
 
@@ -103,6 +103,30 @@ def open_admin(ctx: typer.Context) -> "AdminClient":
     )
 
 
+def open_region_admin(ctx: typer.Context, region: str) -> "AdminClient":
+    """Return a client that may cordon or drain a region."""
+    from intertie.sdk.membership.admin import AdminClient
+
+    endpoint = _federation_for(ctx, region)
+    return AdminClient(endpoint, timeouts=_timeouts(ctx), on_retry=_retry_notifier())
+
+
+def _federation_for(ctx: typer.Context, region: str) -> Endpoint:
+    """Return the federation's endpoint, with the context's identity that may act on a region.
+
+    The context of a lab's head has a project's identity, and that of the region's operator.
+    """
+    from intertie.identity.load import load
+    from intertie.identity.spiffe import Role
+
+    context = select_context(_context(ctx))
+    endpoint = context.federation()
+    is_own = context.region is not None and context.region.id == region.removeprefix("regions/")
+    if is_own and load(endpoint.identity, context.trust_domain).identity.role is not Role.ADMIN:
+        return replace(endpoint, identity=context.pool().identity)
+    return endpoint
+
+
 def open_audit(ctx: typer.Context, *, region: bool) -> "AuditClient":
     """Return an audit client for the federation or, with `region`, the context's region."""
     from intertie.sdk.audit.client import AuditClient
@@ -112,12 +136,14 @@ def open_audit(ctx: typer.Context, *, region: bool) -> "AuditClient":
     return AuditClient(endpoint, timeouts=_timeouts(ctx), on_retry=_retry_notifier())
 
 
-def open_changes(ctx: typer.Context, *, region: bool) -> "ChangeClient":
-    """Return a settings client for the federation or, with `region`, the context's region."""
+def open_changes(ctx: typer.Context, *, region: bool, about: str = "") -> "ChangeClient":
+    """Return a settings client for the federation or, with `region`, the context's region.
+
+    `about` is the region that a change at the federation concerns, if any.
+    """
     from intertie.sdk.changes import ChangeClient
 
-    context = select_context(_context(ctx))
-    endpoint = context.pool() if region else context.federation()
+    endpoint = select_context(_context(ctx)).pool() if region else _federation_for(ctx, about)
     return ChangeClient(endpoint, timeouts=_timeouts(ctx), on_retry=_retry_notifier())
 
 

@@ -66,6 +66,8 @@ class GatedChange:
     force: str | None
     dry_run: bool
     region: bool = False
+    drained: str = ""
+    """The region of a drain. Its operator may read the rehearsal."""
 
     def __post_init__(self) -> None:
         if self.force == "" or (self.force or "").startswith("--"):
@@ -99,7 +101,7 @@ class GatedChange:
 
     async def _show(self, *, is_applied: bool) -> None:
         try:
-            async with open_changes(self.ctx, region=self.region) as client:
+            async with open_changes(self.ctx, region=self.region, about=self.drained) as client:
                 rehearsal = await client.get_rehearsal(self.gate.request_id)
         except IntertieError as exc:
             if exc.reason is not Reason.NOT_FOUND:

@@ -37,6 +37,7 @@ CONDITION_TEXTS: Mapping[ConditionKind, str] = {
     ),
     ConditionKind.ONLY_SERVING: "it has succeeded, and serves files to the ranks that still run",
     ConditionKind.MOVING_SOON: "it must move, and runs until its next node is prepared",
+    ConditionKind.NODE_RESERVED: "it will be stopped and queued again, unless it ends first",
     ConditionKind.DELAYS_GANG: "the other ranks wait for it to finish staging",
     ConditionKind.HOME_NOT_SAVED: "it ended without a final save, so its last changes may be lost",
     ConditionKind.HOME_INCOMPLETE: "not everything was saved",

@@ -110,6 +110,8 @@ class Offer(Value, frozen=True, kw_only=True):
     destroyed_ms: int = 0
     """The victims' unsaved device time, divided by the devices of the units that preempt them."""
     node_warning: str = ""
+    reservation: str = ""
+    """The reservations that close suitable nodes to it, or may stop it if it starts now."""
 
 
 class AssignAck(Value, frozen=True, kw_only=True):
@@ -350,6 +352,9 @@ class OfferRequest(Value, frozen=True, kw_only=True):
     write_ms: int = 0
     at_home: bool = False
     wants_known_wait: bool = False
+    estimate_ms: int = 0
+    checkpoint_ms: int = 0
+    user: str = ""
 
 
 class OfferRelease(Value, frozen=True, kw_only=True):

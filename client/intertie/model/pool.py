@@ -298,6 +298,16 @@ class LendingTerms(Value, frozen=True, kw_only=True):
     limits: tuple[LendingLimit, ...] = ()
     default_run_ms: int = 0
     longest_home_run_ms: int = 0
+    booked_projects: tuple[str, ...] = ()
+    """With `booked_users`, the holders of the active reservations. The API shows neither."""
+    booked_users: tuple[str, ...] = ()
+
+
+class UnavailableNodes(Value, frozen=True, kw_only=True):
+    """Hardware that is quarantined, or off for maintenance. `classes` is empty if unknown."""
+
+    reason: str
+    classes: tuple[NodeClass, ...] = ()
 
 
 class Summary(Value, frozen=True, kw_only=True):
@@ -323,3 +333,5 @@ class Summary(Value, frozen=True, kw_only=True):
     device_pressure: Pressure = Pressure()
     grid: GridData | None = None
     checkpoint_rates: CheckpointRates | None = None
+    reservations_digest: int = 0
+    unavailable: tuple[UnavailableNodes, ...] = ()

@@ -51,11 +51,12 @@ class OverviewDevice(Value, frozen=True, kw_only=True):
     availability: Availability
     utilization_percent: int | None = None
     holders: tuple[OverviewRun, ...] = ()
+    is_reserved: bool = False
 
     @property
     def is_free(self) -> bool:
-        """Whether a run could get the whole device."""
-        return self.availability is Availability.READY and not self.holders
+        """Whether any run could get the whole device."""
+        return self.availability is Availability.READY and not (self.holders or self.is_reserved)
 
     @property
     def is_idle(self) -> bool:
@@ -71,6 +72,7 @@ class OverviewNode(Value, frozen=True, kw_only=True):
     seen_ms: int = 0
     runs: int = 0
     devices: tuple[OverviewDevice, ...] = ()
+    reservation: str = ""
 
     @property
     def has_problem(self) -> bool:

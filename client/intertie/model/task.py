@@ -706,6 +706,7 @@ class Verdict(Value, frozen=True, kw_only=True):
     """The expected time to fetch and install what the region lacks. `cost` excludes it."""
     variants: tuple[VariantVerdict, ...] = ()
     score: Score | None = None
+    reservation: str = ""
 
     def factor(self, name: str) -> float:
         """Return the value of a weight factor, or 0 if it is missing."""
@@ -721,6 +722,7 @@ class CheckReason(StrEnum):
     LINK_UNMEASURED = "LINK_UNMEASURED"
     UNTRUSTED = "UNTRUSTED"
     UNUSUAL_PRICE = "UNUSUAL_PRICE"
+    UNAVAILABLE_NODES = "UNAVAILABLE_NODES"
     STORAGE = "STORAGE"
     ONLY_LENDS = "ONLY_LENDS"
 

@@ -23,6 +23,7 @@ from intertie.model.pool_overview import (
 )
 from intertie.model.providers import ProviderStatus
 from intertie.model.queueing import QueueStatus
+from intertie.model.reservations import InterruptedRun, NodeReservation
 from intertie.model.spec import TaskSpec
 from intertie.model.storage import StorageReport
 from intertie.sdk.calls.client import ServiceClient
@@ -34,7 +35,14 @@ from intertie.sdk.connection import Endpoint
 from intertie.sdk.contexts import Context
 from intertie.sdk.resources import LENDING, NODE, POOL_RUN, QUANTITY, RECLAIM, Node, PoolRun
 from intertie.wire.failures import circuit_breaker_from_pb
-from intertie.wire.pool import FORECAST, PARTNER_STATUS, PROVIDER_STATUS, QUEUE_STATUS
+from intertie.wire.pool import (
+    FORECAST,
+    INTERRUPTED_RUN,
+    NODE_RESERVATION,
+    PARTNER_STATUS,
+    PROVIDER_STATUS,
+    QUEUE_STATUS,
+)
 from intertie.wire.tasks import spec_to_pb
 
 PAGE = 200
@@ -301,6 +309,40 @@ class PoolClient(ServiceClient):
             name=full_name("reclaims", name), request_id=self._ids.uuid7()
         )
         return RECLAIM.from_pb(await self._unary("CancelReclaim", request))
+
+    async def plan_reservation(self, reservation: NodeReservation) -> list[InterruptedRun]:
+        """Check a reservation, and return the runs that it would interrupt."""
+        request = pb.PlanReservationRequest(reservation=NODE_RESERVATION.to_pb(reservation))
+        response = await self._unary("PlanReservation", request)
+        return [INTERRUPTED_RUN.from_pb(run) for run in response.interrupted]
+
+    async def create_reservation(
+        self, reservation: NodeReservation, *, may_interrupt: bool = False
+    ) -> NodeReservation:
+        """Reserve whole nodes. A `since_ms` of 0 means now.
+
+        Raises:
+            IntertieError: WRONG_STATE if it overlaps another reservation, or if it would interrupt
+                a run and `may_interrupt` is false.
+        """
+        request = pb.CreateReservationRequest(
+            reservation=NODE_RESERVATION.to_pb(reservation),
+            may_interrupt=may_interrupt,
+            request_id=self._ids.uuid7(),
+        )
+        return NODE_RESERVATION.from_pb(await self._unary("CreateReservation", request))
+
+    async def list_reservations(self) -> list[NodeReservation]:
+        """Return the current and future reservations, ordered by start."""
+        response = await self._unary("ListReservations", pb.ListReservationsRequest())
+        return [NODE_RESERVATION.from_pb(each) for each in response.reservations]
+
+    async def delete_reservation(self, name: str) -> None:
+        """End a reservation now, or withdraw one that has not begun."""
+        request = pb.DeleteReservationRequest(
+            name=full_name("reservations", name), request_id=self._ids.uuid7()
+        )
+        await self._unary("DeleteReservation", request)
 
     async def create_adjustment(
         self, seq: int, quantity: int, reason: str, *, partner: str = ""

@@ -11,7 +11,7 @@ from intertie.sdk.resources import DeviceUser, Node
 
 
 class PoolDevice(Value, frozen=True, kw_only=True):
-    """One device. `state` is free, shared, allocated, owner, or why it is out of service."""
+    """One device. `state` is free, shared, allocated, owner, reserved, or a fault."""
 
     node: str
     device: Device
@@ -53,7 +53,9 @@ def _state(node: Node, device: Device, used: int) -> str:
         return "allocated" if device.partition or used == WHOLE else "shared"
     if device.index in node.owner_devices:
         return "owner"
-    return "quarantined" if node.quarantine else "free"
+    if node.quarantine:
+        return "quarantined"
+    return "reserved" if node.is_reserved else "free"
 
 
 def natural_order(node: Node) -> str:

@@ -19,6 +19,7 @@ from intertie.model.pool_overview import (
 from intertie.model.project import Project
 from intertie.model.providers import PilotInfo
 from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, ReservedNodes
+from intertie.model.reservations import NodeReservation
 from intertie.model.secrets import Secret
 from intertie.model.service_routes import KeyUsage
 from intertie.model.services import Service, ServiceKey
@@ -56,6 +57,7 @@ from intertie.wire.changes import REHEARSAL, SETTING
 from intertie.wire.mapping import Mapper
 from intertie.wire.pool import (
     FORECAST,
+    NODE_RESERVATION,
     PARTNER_STATUS,
     PILOT_INFO,
     PROJECT_SHARE,
@@ -103,6 +105,7 @@ MAPPERS: Mapping[type[Any], Mapper[Any, Any]] = {
     Forecast: FORECAST,
     Lending: LENDING,
     Reclaim: RECLAIM,
+    NodeReservation: NODE_RESERVATION,
     ServiceStatus: STATUS,
     PoolOverview: POOL_OVERVIEW,
     StorageReport: STORAGE,

@@ -99,6 +99,8 @@ class Node(Value, frozen=True, kw_only=True):
     owner_devices: tuple[int, ...] = ()
     saturated: tuple[str, ...] = ()
     missing_devices: tuple[str, ...] = ()
+    reservation: str = ""
+    is_reserved: bool = False
     version: str = ""
 
     @property

@@ -10,13 +10,15 @@ from collections.abc import Callable
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.fitting import (
+    first_fit,
+    fits,
     format_classes,
     format_domains,
     format_request,
     missing_on_all,
 )
 from federation.domain.routing.latency import Estimated, round_trip
-from federation.domain.routing.lending import is_home, lending_rejection
+from federation.domain.routing.lending import guest_terms, is_home, lending_rejection
 from federation.domain.routing.links import failed_latency, failed_residency
 from federation.domain.routing.partner_regions import only_lends_check
 from federation.domain.routing.quote import Quote, quote, typical_nanos
@@ -26,7 +28,7 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
 from intertie.model.features import format_features, missing_features
 from intertie.model.money import Money
-from intertie.model.pool import NodeClass
+from intertie.model.pool import NodeClass, ResourceRequest, Summary
 from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.states import RegionState, WaitReason
 from intertie.model.task import Check, CheckReason
@@ -156,7 +158,7 @@ def _lending(s: FilterInput) -> tuple[str, str, bool] | Check:
         return need, f"an owner that {rejection}", False
     if is_home(s.scheduling_class, s.region, terms):
         return need, "the project's home", True
-    if terms.reclaims_for_home:
+    if (own := guest_terms(s.scheduling_class, s.member)) and own.reclaims_for_home:
         return need, "an owner that lends to them until its own people need the machine", True
     return need, "an owner that lends to them", True
 
@@ -174,7 +176,7 @@ def _data(s: FilterInput) -> tuple[str, str, bool] | Check:
     return ", ".join(item.name for item in s.scheduling_class.inputs), have, not missing
 
 
-def _capability(s: FilterInput) -> tuple[str, str, bool]:
+def _capability(s: FilterInput) -> tuple[str, str, bool] | Check:
     (request,) = s.scheduling_class.requests
     summary = s.member.summary
     classes = s.member.classes
@@ -185,9 +187,24 @@ def _capability(s: FilterInput) -> tuple[str, str, bool]:
         return format_features(missing), f"version {s.member.hello.software}", False
     if classes and (missing := missing_on_all(request, classes)):
         return format_features(missing), "agents of an older version", False
+    if summary is not None and (reasons := _unavailable_reasons(request, summary)):
+        have = shortened(f"none in service: {reasons}", MAX_DETAIL_BYTES)
+        need = format_request(request)
+        return Check("capability", need, have, False, CheckReason.UNAVAILABLE_NODES)
     have = format_classes(classes) if summary is not None else "no node summary yet"
     have += format_domains(request, classes)
     return format_request(request), have or "no nodes", False
+
+
+def _unavailable_reasons(request: ResourceRequest, summary: Summary) -> str:
+    """Return why the nodes that a request needs are out of service, or "" if there are none."""
+    groups = summary.unavailable
+    returning = tuple(each for group in groups for each in group.classes)
+    if first_fit(request, (*summary.classes, *returning)) is None:
+        # A node that has been off since its scheduler started may be of any kind.
+        return "; ".join(group.reason for group in groups if not group.classes)
+    useful = (group for group in groups if any(fits(request, each) for each in group.classes))
+    return "; ".join(group.reason for group in useful)
 
 
 def _latency(s: FilterInput) -> tuple[str, str, bool] | Check:

@@ -9,8 +9,11 @@ from collections.abc import Mapping, Sequence
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.fitting import format_count
 from federation.domain.routing.scheduling_class import SchedulingClass
+from intertie.base.values import changed
+from intertie.model.lending import UNLIMITED
 from intertie.model.pool import WHOLE, LendingLimit, LendingTerms, ResourceRequest
 from intertie.model.requires import BUCKET_MOUNTS, INTERNET, LINKS
+from intertie.model.reservations import is_holder
 from intertie.model.run_limits import RunLimits, run_limits
 from intertie.model.spec import Kind
 from intertie.model.task import Verdict
@@ -27,7 +30,36 @@ def is_home(scheduling_class: SchedulingClass, region: str, terms: LendingTerms 
 
 def guest_terms(scheduling_class: SchedulingClass, member: FleetMember) -> LendingTerms | None:
     """Return the terms that limit a class in a region. At home there are none."""
-    return None if is_home(scheduling_class, member.hello.region, member.terms) else member.terms
+    region, terms = member.hello.region, member.terms
+    if terms is None or is_home(scheduling_class, region, terms):
+        return None
+    return _with_booking(scheduling_class, region, terms)
+
+
+def _with_booking(
+    scheduling_class: SchedulingClass, region: str, terms: LendingTerms
+) -> LendingTerms:
+    """Drop the terms that a reservation replaces for its holder. The region's offer decides."""
+    if not (terms.booked_projects or terms.booked_users) or not is_holder(
+        terms.booked_projects,
+        terms.booked_users,
+        project=scheduling_class.project,
+        user=scheduling_class.name_at(region),
+        principal=scheduling_class.principal,
+    ):
+        return terms
+    return changed(
+        terms,
+        open=True,
+        projects=(),
+        models=(),
+        closes_in_ms=0,
+        left_cpu=UNLIMITED.cpu,
+        left_memory=UNLIMITED.memory,
+        left_devices=UNLIMITED.devices,
+        reclaims_for_home=False,
+        limits=(),
+    )
 
 
 def lending_rejection(scheduling_class: SchedulingClass, region: str, terms: LendingTerms) -> str:
@@ -36,6 +68,7 @@ def lending_rejection(scheduling_class: SchedulingClass, region: str, terms: Len
         return f"has banned the user {scheduling_class.principal}"
     if is_home(scheduling_class, region, terms):
         return run_time_rejection(scheduling_class, region, terms)
+    terms = _with_booking(scheduling_class, region, terms)
     return (
         policy_rejection(scheduling_class, terms)
         or run_time_rejection(scheduling_class, region, terms)

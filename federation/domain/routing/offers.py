@@ -46,9 +46,11 @@ from intertie.model.decision import Decision, OfferPart
 from intertie.model.federation_session import Offer, OfferRelease, OfferRequest
 from intertie.model.names import order_of_id
 from intertie.model.queueing import UNKNOWN_WAIT_MS
+from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.spec import Priority
 from intertie.model.states import RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
+from intertie.model.texts import shortened
 from intertie.model.units import format_millis
 from intertie.rules.scheduling.order import service_rate
 from serverlib.runtime.timers import earliest
@@ -596,7 +598,10 @@ class OfferRounds:
     def _why_empty(
         self, queue: ClassQueue, round_: OfferRound, ranked: Sequence[OfferPart]
     ) -> tuple[WaitReason, str]:
-        reasons = {region: o.refusal or o.saturated for region, o in round_.offers.items()}
+        reasons = {
+            region: ("" if o.units_now else o.reservation) or o.refusal or o.saturated
+            for region, o in round_.offers.items()
+        }
         refusals = "; ".join(f"{region}: {why}" for region, why in reasons.items() if why)
         detail = refusals or _NOTHING_FREE
         if waits := [(o.expected_wait_ms, r) for r, o in round_.offers.items() if o.position]:
@@ -664,6 +669,9 @@ def for_region(
         resource_requests=tuple(request.resource_requests[i] for i in variants),
         at_home=region == scheduling_class.home,
         wants_known_wait=region == scheduling_class.checkpoint_region,
+        estimate_ms=scheduling_class.work.ms if scheduling_class.work.source == "estimate" else 0,
+        checkpoint_ms=scheduling_class.checkpoint_ms,
+        user=scheduling_class.name_at(region),
     )
 
 
@@ -672,6 +680,7 @@ def clamp_offer(offer: Offer, asked: Sequence[int]) -> Offer:
 
     The region names a position in `asked`. The result has the index in the task's variants.
     """
+    offer = changed(offer, reservation=shortened(offer.reservation, MAX_DETAIL_BYTES))
     if not -1 <= offer.variant < len(asked):  # -1 stands for a spec without variants.
         refusal = offer.refusal or "no variant of the task"
         return changed(

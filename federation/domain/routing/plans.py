@@ -101,7 +101,9 @@ class Planner:
             price_epoch=self._router.prices.epoch,
             source_digests=event.source_digests,
         )
-        scheduling_class = self._router.classes.of_user(scheduling_class, event.principal)
+        scheduling_class = self._router.classes.of_user(
+            scheduling_class, event.principal, event.user
+        )
         scheduling_class = scheduling_class.with_features(event.payload_features)
         facts = self._router.facts(now, what_if)
         members = sorted(what_if.members(self._fleet.members).items())
@@ -212,6 +214,12 @@ class Planner:
         warnings = (*plan.warnings, *run_time_warnings(scheduling_class, verdicts, members))
         if plan.chosen:
             warnings += _reclaim_warnings(scheduling_class, members[plan.chosen])
+            warnings += tuple(
+                f"in {v.region}, {v.reservation}. The task would be stopped before that, and "
+                "queued again."
+                for v in verdicts
+                if v.region == plan.chosen and v.units_now and v.reservation
+            )
         remedy = plan.remedy
         if not any(v.feasible and (v.units_now or v.preempts) for v in verdicts):
             timed_out = pending.regions - pending.offers.keys()
@@ -281,7 +289,7 @@ def _with_offer(pending: _PendingPlan, v: Verdict) -> Verdict:
     offer = pending.offers.get(v.region)
     if offer is None:
         return changed(v, units_now=0, assumed=(*v.assumed, "offer timed out: start time unknown"))
-    v = changed(v, position=offer.position, preempts=offer.preempts)
+    v = changed(v, position=offer.position, preempts=offer.preempts, reservation=offer.reservation)
     v = changed(v, saturated=offer.saturated or v.saturated)
     v = changed(v, staging_allowance_ms=offer.staging_allowance_ms)
     wait_ms = offer.expected_wait_ms if offer.expected_wait_ms < UNKNOWN_WAIT_MS else None

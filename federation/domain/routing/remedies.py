@@ -72,6 +72,10 @@ def remedy_for(
     if best.feasible:
         if best.region in timed_out:
             return f"{best.region} can run it, but did not report a start time before the timeout."
+        if best.reservation:
+            return (
+                f"In {best.region}, {best.reservation}. The task starts when a node is free for it."
+            )
         if _is_lending_exhausted(scheduling_class, best, members.get(best.region)):
             owner = f"The owner of {best.region} does not lend enough now. The task starts when"
             if guests.get(best.region):
@@ -102,8 +106,9 @@ def _difficulty(v: Verdict, member: FleetMember) -> tuple[float, ...]:
     cost = 0.0
     if "budget" in failed:
         cost = math.inf if v.cost is None else v.cost.total_nanos
-    is_gone = member.state in _GONE
-    return "residency" in failed, is_gone, "placement" in failed, _only_lends(v), len(failed), cost
+    is_barred = ("residency" in failed, member.state in _GONE, "placement" in failed)
+    is_lasting = all(check.reason is not CheckReason.UNAVAILABLE_NODES for check in v.checks)
+    return *is_barred, _only_lends(v), len(failed), is_lasting, cost
 
 
 def _only_lends(v: Verdict) -> bool:
@@ -236,7 +241,7 @@ def _placement(scheduling_class: SchedulingClass, region: str) -> str:
 
 def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
     region = member.hello.region
-    terms = member.terms
+    terms = guest_terms(scheduling_class, member) or member.terms
     assert terms is not None, "a region without lending terms accepts all tasks"
     refusal = f"The owner of {region} {lending_rejection(scheduling_class, region, terms)}"
     if scheduling_class.principal in terms.banned_users:
@@ -260,7 +265,9 @@ def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
     return f"{refusal}. To accept interruptions, set `tolerance.reclaimable: true`."
 
 
-def _capability_advice(scheduling_class: SchedulingClass, member: FleetMember) -> str:
+def _capability_advice(check: Check, scheduling_class: SchedulingClass, member: FleetMember) -> str:
+    if check.reason is CheckReason.UNAVAILABLE_NODES:
+        return f"Of the nodes that fit, it has {check.have}. The task starts when they return."
     region = member.hello.region
     requests = [scheduling_class.requests[index] for index in scheduling_class.variants]
     if missing := missing_features(requests[0].features, member.hello.features):
@@ -312,4 +319,4 @@ def _advice(
             return _state_advice(check, region)
         case "offer":
             return f"The region rejects the task: {check.have}."
-    return _capability_advice(scheduling_class, member)
+    return _capability_advice(check, scheduling_class, member)

@@ -166,6 +166,8 @@ class SchedulingClass:
     user: str = ""
     principal: str = ""
     """The pseudonym of the submitter."""
+    submitter: str = ""
+    """The submitter's name, for which a region may have reserved nodes."""
     priority: Priority = Priority.NORMAL
     level: int = 0
     needs_gateway: bool = False
@@ -248,6 +250,10 @@ class SchedulingClass:
     def uses_devices(self) -> bool:
         """Whether the first usable variant needs devices."""
         return self.requests[self.pinned or 0].devices > 0
+
+    def name_at(self, region: str) -> str:
+        """Return the submitter's name if the project lists a region as trusted, or else ""."""
+        return self.submitter if region in self.trust.regions else ""
 
     def has_left_twice(self, region: str) -> bool:
         """Return whether the tasks have repeatedly waited in vain in a region's queue."""
@@ -332,7 +338,7 @@ class SchedulingClasses:
             task_id=task.id,
         )
         shared = self._with_history(self._with_checkpoint(shared, task), task)
-        return self.of_user(shared, task.principal, self._lookups.limited_user(task))
+        return self.of_user(shared, task.principal, task.user, self._lookups.limited_user(task))
 
     def _with_checkpoint(self, shared: SchedulingClass, task: Task) -> SchedulingClass:
         """Replace `checkpoint.size` with the real size, in steps of 10%. No filter reads it."""
@@ -364,12 +370,14 @@ class SchedulingClasses:
             self._interned.put(key, own)
         return own
 
-    def of_user(self, shared: SchedulingClass, principal: str, user: str = "") -> SchedulingClass:
+    def of_user(
+        self, shared: SchedulingClass, principal: str, name: str, user: str = ""
+    ) -> SchedulingClass:
         """Return a submitter's own class, so that their tasks do not queue behind a colleague's."""
-        own = self._interned.get((shared, principal, user))
+        own = self._interned.get((shared, principal, name, user))
         if own is None:
-            own = replace(shared, principal=principal, user=user)
-            self._interned.put((shared, principal, user), own)
+            own = replace(shared, principal=principal, submitter=name, user=user)
+            self._interned.put((shared, principal, name, user), own)
         return own
 
     def _preferred_regions(self, task: Task) -> tuple[str, ...]:

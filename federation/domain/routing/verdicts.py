@@ -21,7 +21,7 @@ from federation.domain.routing.variants import (
 from intertie.base.values import changed
 from intertie.model.spec import Objective
 from intertie.model.states import WaitReason
-from intertie.model.task import Verdict, Weight
+from intertie.model.task import CheckReason, Verdict, Weight
 
 _FORECASTS = {
     "saturation": "forecast: {:.0%} likely to saturate",
@@ -138,12 +138,14 @@ _NEAREST_FIRST = (
 )
 
 
-def _distance(v: Verdict) -> tuple[int, int, bool, str]:
+def _distance(v: Verdict) -> tuple[int, int, bool, bool, str]:
     """Return a sort key: the number of failed filters, then how hard the failure is to fix."""
     assert v.reason is not None, "an infeasible region has a reason"
     failed = [check.name for check in v.checks if not check.passed]
     # The user already knows why the task does not run in a region that its placement excludes.
-    return len(failed), _NEAREST_FIRST.index(v.reason), "placement" in failed, v.region
+    is_excluded = "placement" in failed
+    is_lasting = all(check.reason is not CheckReason.UNAVAILABLE_NODES for check in v.checks)
+    return len(failed), _NEAREST_FIRST.index(v.reason), is_excluded, is_lasting, v.region
 
 
 def describe(v: Verdict) -> str:

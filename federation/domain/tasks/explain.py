@@ -33,7 +33,7 @@ from intertie.model.decision import Decision
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.spec import Objective
 from intertie.model.states import RunState, TaskState, WaitReason
-from intertie.model.task import Plan, Run, Task, Verdict, Wait
+from intertie.model.task import CheckReason, Plan, Run, Task, Verdict, Wait
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_millis
 from intertie.model.variants import declared_speed, required_variant, with_variant
@@ -189,6 +189,9 @@ class Explainer:
         """
         scheduling_class = self._router.classes.of_task(task)
         verdicts = tuple(self._router.verdicts(scheduling_class, now))
+        if (queue := self._queue.class_queue_of(task.id)) is not None:
+            reserved = {r: offer.reservation for r, offer in queue.offers if not offer.units_now}
+            verdicts = tuple(changed(v, reservation=reserved.get(v.region, "")) for v in verdicts)
         wait = self._explained_wait(task, now, with_users=with_users)
         remedy = ""
         if task.state is not TaskState.PENDING:
@@ -205,7 +208,9 @@ class Explainer:
                 remedy = _FREE_STORAGE
             elif not any(v.feasible and v.saturated for v in verdicts):
                 remedy = remedy_for(scheduling_class, verdicts, members, at_region)
-            if task.runs and wait and wait.reason is WaitReason.NO_MATCHING_REGION:
+            reasons = {check.reason for v in verdicts for check in v.checks}
+            is_unexplained = task.runs and CheckReason.UNAVAILABLE_NODES not in reasons
+            if is_unexplained and wait and wait.reason is WaitReason.NO_MATCHING_REGION:
                 remedy = f"{_RAN_BEFORE} {remedy}"
             verdicts = tuple(changed(v, units_now=0) for v in verdicts)
         plan = Plan(

@@ -163,7 +163,9 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
             if member.session:
                 message.beacon = member.hello.beacon
             if member.summary is not None:
-                terms = member.summary.lending and changed(member.summary.lending, limits=())
+                terms = member.summary.lending and changed(
+                    member.summary.lending, limits=(), booked_projects=(), booked_users=()
+                )
                 public = changed(member.summary, profile="", lending=terms)
                 message.summary.CopyFrom(summary_to_pb(public))
         measured = self._latencies.measured_bandwidth(record.id)

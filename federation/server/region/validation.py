@@ -39,7 +39,7 @@ from intertie.model.images import DIGEST
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.move_cost import RunInterruption
 from intertie.model.names import REGION, TaskName
-from intertie.model.pool import WHOLE, Summary
+from intertie.model.pool import WHOLE, NodeClass, Summary
 from intertie.model.position import parse_position
 from intertie.model.runtimes import runtime_requirement
 from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceTraffic
@@ -259,8 +259,13 @@ def _check_location(summary: Summary, hello: RegionHello) -> None:
             )
 
 
+def _unavailable_classes(summary: Summary) -> list[NodeClass]:
+    return [each for group in summary.unavailable for each in group.classes]
+
+
 def _check_summary_size(summary: Summary) -> None:
-    if len(summary.classes) > MAX_CLASSES:
+    unavailable = _unavailable_classes(summary)
+    if max(len(summary.classes), len(summary.unavailable), len(unavailable)) > MAX_CLASSES:
         raise _protocol_error(f"summary.classes: at most {MAX_CLASSES}")
     if len(msgspec.msgpack.encode(summary)) > MAX_SUMMARY_BYTES:
         raise _protocol_error(f"summary: at most {MAX_SUMMARY_BYTES} bytes")
@@ -278,7 +283,7 @@ def _check_summary_size(summary: Summary) -> None:
             if len(names) > MAX_LENDING_NAMES:
                 raise _protocol_error(f"summary.lending: a list has over {MAX_LENDING_NAMES} names")
             texts += names
-    for c in summary.classes:
+    for c in (*summary.classes, *unavailable):
         texts += (c.architecture, c.vendor, c.model, *c.declared, *c.features)
         texts += (*c.software, *c.software.values(), *c.tags, *c.tags.values())
         texts += (name for at in c.locations for name in msgspec.structs.astuple(at.location))
@@ -303,7 +308,7 @@ def _check_summary(summary: Summary) -> None:
         run_times = (terms.longest_run_ms, terms.longest_home_run_ms, terms.default_run_ms)
         if min(*left, *limits, *run_times, terms.closes_in_ms, terms.notice_ms) < 0:
             raise _protocol_error("summary.lending: numbers must not be negative")
-    for c in summary.classes:
+    for c in (*summary.classes, *_unavailable_classes(summary)):
         numbers = (
             *(c.nodes, c.max_cpu, c.max_memory, c.max_disk, c.max_devices, c.device_memory),
             *(c.free_cpu, c.free_memory, c.free_disk, c.saturated, c.startable),

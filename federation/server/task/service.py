@@ -292,6 +292,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
                 source_digests=dict(request.source_digests),
                 payload_features=tuple(request.payload_features),
                 principal=self._principal_of(caller()),
+                user=caller().name,
             )
         )
         assert isinstance(plan, Plan), "expected a Plan"

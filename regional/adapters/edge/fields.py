@@ -55,7 +55,7 @@ _PROJECTS: Fields = {
     "DeleteData": "project",
     "LeaseGrant": "weights",
     "LendingLimit": "project",
-    "LendingTerms": "projects home_projects",
+    "LendingTerms": "projects home_projects booked_projects",
     "QueueInfo": "project",
     "ServiceLoad": "project",
     "ServiceRoute": "project",
@@ -116,12 +116,13 @@ _TEXTS: Fields = {
     "DeviceStats": "error",
     "Diagnosis": "summary evidence action",
     "Failure": "message",
-    "Offer": "refusal saturated",
+    "Offer": "refusal saturated reservation",
     "RankStats": "error",
     "RunCondition": "detail",
     "RunUpdate": "message placement_reasons update_refusal save_warning",
     "StagingProgress": "detail",
     "Status": "message",
+    "UnavailableNodes": "reason",
     "Wait": "detail next",
 }
 _SOFTWARE: Fields = {
@@ -148,6 +149,7 @@ _WITHHELD: Fields = {
     "FederationMessage": "ban_list beacons service_routes set_idle_timeout",
     "GridData": "problem",  # It may quote the address of the feed.
     "Offer": "node_warning",
+    "LendingTerms": "booked_users",
     "RegionHello": "beacon gateway",
     "RegionMessage": "rtt_report service_load_report",
 }
@@ -176,6 +178,7 @@ _WITHIN_A_PROJECT: Fields = {
     "DeleteData": "secret_versions payloads",
     "GetCiphertextRequest": "version",
     "KeepSnapshots": "manifests",
+    "OfferRequest": "user",
     "OutputTree": "sha256",
     "ProducerRuns": "display_name",
     "QueueInfo": "principal",

@@ -28,7 +28,12 @@ from intertie.model.validate import resource_requests
 from intertie.model.workspaces import SetIdleTimeout
 from intertie.rules.scheduling.order import FIRST_GUEST
 from regional.domain.admission.lending import Lender
-from regional.domain.admission.lending_rules import USER_BANNED, admission_refusal, run_limits_of
+from regional.domain.admission.lending_rules import (
+    USER_BANNED,
+    admission_refusal,
+    policy_for_holders,
+    run_limits_of,
+)
 from regional.domain.admission.partner_rules import (
     LEAVING,
     partner_assignment,
@@ -56,7 +61,9 @@ from regional.domain.runs.run import (
     ranks_of,
 )
 from regional.domain.runs.store import RunStore
+from regional.domain.scheduler.jobs import job_of
 from regional.domain.scheduler.lent_shares import with_lent_share
+from regional.domain.scheduler.node_reservations import booked_nodes
 from regional.domain.scheduler.queue import RunQueue
 from regional.domain.settings import Site
 
@@ -100,7 +107,7 @@ class Assignments:
             return
         if self._answer_duplicate(assignment):
             return
-        run = self._new_run(event)
+        run = self._with_booking(self._new_run(event), assignment)
         if self.restorer.readopt(run, assignment.last_seen):
             self.runs.save_grant(run, event.signed)
             self._ack(assignment)
@@ -312,6 +319,24 @@ class Assignments:
             )
         return resources
 
+    def _with_booking(self, run: RegionRank, assignment: Assignment) -> RegionRank:
+        """Limit a guest to the nodes that it has booked, if the policy admits it to no others."""
+        pool, policy = self.lender.pool, self.lender.policy
+        if not pool.reservations or not run.is_guest:
+            return run
+        job = job_of([run], self.lender.timing.notice_ms)
+        booked = booked_nodes(pool.reservations, job, self.effects.now.utc_ms)
+        if not booked or not pool.capacity().fits(run.resources, only=booked):
+            return run
+        refusal = admission_refusal(
+            policy, run.variant_spec, run.project, at_home=False, reclaimable=assignment.reclaimable
+        )
+        request = changed(run.request, needs_booking=bool(refusal))
+        if run.resources.sharing:  # What is lent must not limit the size of its share.
+            resources = changed(run.resources, max_share=max(0, assignment.max_share))
+            request = changed(request, resources=resources)
+        return changed(run, request=request)
+
     def _check(self, event: Assigned, run: RegionRank) -> tuple[str, str] | None:
         """Return the reason code and the message if the region must reject the assignment."""
         last_seen = event.assignment.last_seen
@@ -326,8 +351,9 @@ class Assignments:
             return "NOT_LENT", USER_BANNED
         if run.resources.only_nodes and not run.request.at_home:
             return "NOT_LENT", GUESTS_NAME_NO_NODES
+        policy = self.lender.policy
         if reason := admission_refusal(
-            self.lender.policy,
+            policy_for_holders(policy) if run.request.needs_booking else policy,
             run.variant_spec,
             run.project,
             at_home=run.request.at_home,

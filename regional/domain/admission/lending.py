@@ -2,8 +2,8 @@
 
 The policy, the lending hours and the reclaims together define one quantity that is lent. When
 guests use more than that, some of them are stopped with notice. A lower share, the end of the
-lending hours and a reclaim therefore all work the same way. Native runs and runs at home do
-not count, and are not stopped.
+lending hours and a reclaim therefore all work the same way. Native runs, runs at home and
+guests on the nodes that are reserved for them do not count, and are not stopped.
 """
 
 import math
@@ -20,6 +20,7 @@ from intertie.model.pool import LendingTerms, NodeClass, ResourceRequest
 from intertie.model.states import Outcome, Party
 from intertie.model.telemetry import reclaim_reason
 from intertie.model.units import format_bytes
+from intertie.rules.capability.matching import model_matches
 from regional.domain.admission.lending_rules import (
     USER_BANNED,
     Guest,
@@ -106,10 +107,26 @@ class Lender:
         used = reduce(Quantity.plus, by_project.values(), Quantity())
         return Quota(self.policy, self.lent(), used, by_project)
 
+    def could_lend(self, run: RegionRank) -> bool:
+        """Return whether what is lent has space for a placed guest that does not count yet."""
+        if run.resources.devices and not model_matches(self.policy.models, run.placement.model):
+            return False
+        quota = self.quota()
+        resources = changed(run.resources, max_share=run.counted_resources.max_share)
+        return quota is None or quota.units(run.project, resources, 1) > 0
+
     def terms(self) -> LendingTerms | None:
         """Return the terms for the region's summary, or None if lending is unrestricted."""
         quota = self.quota()
-        return quota.terms(self._pool_size(), self.effects.now.utc_ms) if quota else None
+        if quota is None:
+            return None
+        now_ms = self.effects.now.utc_ms
+        active = [each for each in self.pool.reservations if each.is_active(now_ms)]
+        return changed(
+            quota.terms(self._pool_size(), now_ms),
+            booked_projects=tuple(sorted({name for each in active for name in each.projects})),
+            booked_users=tuple(sorted({name for each in active for name in each.users})),
+        )
 
     def lent_again_ms(self, project: str, request: ResourceRequest) -> int:
         """Return the time until enough reclaims have expired to admit a run, or 0 if unknown."""
@@ -149,7 +166,7 @@ class Lender:
         for allocation in self.pool.allocations.values():
             for run in allocation.runs.values():
                 is_counted = run.resources.nodes > 1 and run.placement_id in seen
-                if not run.is_guest or run.holds_only_disk or is_counted:
+                if not run.borrows or run.holds_only_disk or is_counted:
                     continue
                 seen.add(run.placement_id)
                 yield run

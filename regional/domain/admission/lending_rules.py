@@ -129,6 +129,15 @@ def admission_refusal(
     return rejection_reason(policy, spec, project)
 
 
+def policy_for_holders(policy: Lending) -> Lending:
+    """Return what admits a guest to the nodes that it has booked.
+
+    The booking replaces the terms on who may borrow what and when. Those on what a guest may do
+    there, and for how long, still apply.
+    """
+    return changed(policy, lends=True, projects=(), protect_guests=True)
+
+
 def rejection_reason(policy: Lending, spec: TaskSpec, project: str) -> str:
     """Return why the policy does not admit a guest, or an empty string if it does."""
     if not policy.lends:

@@ -9,7 +9,14 @@ from intertie.model.features import PARTNER_RUNS
 from intertie.model.federation_session import Assignment, OfferRequest
 from intertie.model.inputs import VOLUME, items_of
 from intertie.model.partners import federation_of
-from intertie.model.pool import LEVELS, WHOLE, LendingTerms, NodeClass, ResourceRequest
+from intertie.model.pool import (
+    LEVELS,
+    WHOLE,
+    LendingTerms,
+    NodeClass,
+    ResourceRequest,
+    UnavailableNodes,
+)
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Isolation, Priority, TaskSpec
 from intertie.model.validate.limits import MAX_DEVICES, MAX_GANG, MAX_REQUIREMENTS, MAX_VARIANTS
@@ -101,6 +108,12 @@ def partner_classes(classes: tuple[NodeClass, ...]) -> tuple[NodeClass, ...]:
     return tuple(shown)
 
 
+def partner_unavailable(groups: tuple[UnavailableNodes, ...]) -> tuple[UnavailableNodes, ...]:
+    """Return the nodes out of service that could run a partner's tasks, as `partner_classes`."""
+    shown = (changed(group, classes=partner_classes(group.classes)) for group in groups)
+    return tuple(group for group in shown if group.classes)
+
+
 def projects_of(projects: tuple[str, ...], federation: str) -> tuple[str, ...]:
     """Return those of some projects that belong to a federation."""
     return tuple(project for project in projects if federation_of(project) == federation)
@@ -118,4 +131,6 @@ def terms_for(terms: LendingTerms, federation: str) -> LendingTerms:
         projects=projects_of(terms.projects, federation),
         home_projects=projects_of(terms.home_projects, federation),
         limits=tuple(limits),
+        booked_projects=projects_of(terms.booked_projects, federation),
+        booked_users=() if federation else terms.booked_users,
     )

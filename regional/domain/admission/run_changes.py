@@ -19,6 +19,7 @@ from intertie.model.validate.limits import MAX_DURATION_MS
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.lending_rules import (
     open_ms,
+    policy_for_holders,
     rejection_reason,
     run_limits_of,
     run_time_refusal,
@@ -34,6 +35,7 @@ from regional.domain.runs.run import RegionRank, RunStopper, StopIntent, key_of
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.jobs import RunningJob, job_of
 from regional.domain.scheduler.loop import SchedulingLoop
+from regional.domain.scheduler.node_reservations import MARGIN_MS, foreign
 
 
 @dataclass(eq=False)
@@ -142,7 +144,10 @@ class RunChanges:
             return f"budget.total does not cover the {_duration(used_ms)} so far and a stop"
         running = self.loop.running.by_key.get(key_of(old.task, old.token.epoch))
         if old.is_guest:
-            not_allowed = rejection_reason(self.lender.policy, new.variant_spec, new.project)
+            policy = self.lender.policy
+            if old.placement.is_booked or old.request.needs_booking:
+                policy = policy_for_holders(policy)
+            not_allowed = rejection_reason(policy, new.variant_spec, new.project)
         else:
             not_allowed = run_time_refusal(self.lender.policy, new.spec, at_home=True)
         if not_allowed and _is_longer(new.timeout_ms, old.timeout_ms):
@@ -152,16 +157,20 @@ class RunChanges:
         return self._outlasted(running, old, new) or self._delayed_reservation(running, new)
 
     def _outlasted(self, running: RunningJob, old: RegionRank, new: RegionRank) -> str:
-        """Return which end of lending or of a pilot a longer run would pass."""
+        """Return what a longer run would outlast: the lending, a pilot or an unreserved time."""
         if not _is_longer(time_limit(new), time_limit(old)):
             return ""
         now_ms = self.effects.now.utc_ms
         ends = {}
-        if old.is_guest and (left_ms := open_ms(self.lender.policy.hours, now_ms)) >= 0:
+        if old.borrows and (left_ms := open_ms(self.lender.policy.hours, now_ms)) >= 0:
             ends["the region stops lending"] = now_ms + left_ms
         for node_id, _ in running.ranks:
             if (pilot := self.pool.pilots.get(node_id)) is not None and pilot.end_ms:
                 ends[f"its pilot {node_id} ends"] = pilot.end_ms
+            for each in foreign(self.pool.reservations, running.job, now_ms):
+                if node_id in each.nodes and not running.job.checkpoint_ms:
+                    last_ms = each.since_ms - running.job.grace_ms - MARGIN_MS
+                    ends.setdefault(f"a reservation needs {node_id}", last_ms)
         for what, end_ms in ends.items():
             max_ms = end_ms - running.started_ms
             # An interruptible run that had to move at that time anyway does not get longer.

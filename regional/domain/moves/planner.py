@@ -25,6 +25,8 @@ from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.checkpoints import is_local_checkpoint
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import RunStore
+from regional.domain.scheduler.jobs import job_of
+from regional.domain.scheduler.node_reservations import closed_nodes
 from regional.domain.scheduler.placement import Placer, RankPlacement
 from regional.domain.scheduler.start_estimates import StartEstimate
 
@@ -206,7 +208,7 @@ class PreparationPlanner:
             return self._find(placer, run, {rank.node for rank in ranks if rank.holds_only_disk})
 
     def _find(self, placer: Placer, run: RegionRank, excluded: set[str]) -> tuple[str, ...]:
-        excluded = excluded.union(run.attempts.excluded)
+        excluded = excluded.union(run.attempts.excluded, self._closed_nodes(run))
         excluded.update(node for node in self.pool.pilots if not self._may_use(run, [node]))
         locality, _ = self.pool.locality.preferences(run)
         request = (
@@ -221,7 +223,14 @@ class PreparationPlanner:
         return nodes if self._may_use(run, nodes) else ()
 
     def _may_use(self, run: RegionRank, nodes: Sequence[str]) -> bool:
+        if not self._closed_nodes(run).isdisjoint(nodes):
+            return False
         return all(self.pool.connected(node) and self._is_allowed(run, node) for node in nodes)
+
+    def _closed_nodes(self, run: RegionRank) -> set[str]:
+        pool = self.pool
+        job = job_of([run], self.lender.timing.notice_ms)
+        return closed_nodes(pool.reservations, job, self.effects.now.utc_ms, pool.nodes)
 
     def _is_allowed(self, run: RegionRank, node: str) -> bool:
         pilot = self.pool.pilots.get(node)

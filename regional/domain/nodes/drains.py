@@ -58,13 +58,13 @@ class NodeDrains:
             if pilot is not None:
                 why = f"its pilot is ending ({status.leaving})"
                 within_ms = status.notice_ms if status.is_planned else None
-                self._preempt(run, why, status.notice_ms, within_ms)
+                self.preempt(run, why, status.notice_ms, within_ms)
             else:
                 # The host waits for its tasks, so each gets only the time that it normally gets.
                 write_ms = save_grace_ms(run, self.timing.notice_ms)
                 needed_ms = run.request.notice_ms if takes_requests(run) else write_ms
                 notice_ms = min(grace_ms(needed_ms, self.timing.notice_ms), status.notice_ms)
-                self._preempt(run, _SHUTDOWN, notice_ms)
+                self.preempt(run, _SHUTDOWN, notice_ms)
         self.close_if_drained(node)
 
     def on_heartbeat(self, node: PoolNode) -> None:
@@ -89,7 +89,7 @@ class NodeDrains:
             self._close_pilots(run, ending_before_ms=pilot.end_ms + left_ms)
             write_ms = min(write_ms, left_ms * write_ms // (write_ms + upload_ms))
             why = f"its pilot is ending ({_WALL_TIME})"
-            self._preempt(run, why, max(write_ms, notice_ms), left_ms)
+            self.preempt(run, why, max(write_ms, notice_ms), left_ms)
 
     def _save_times_ms(self, run: RegionRank, notice_ms: int) -> tuple[int, int]:
         """Return how long a run needs to write its last save, and to upload it."""
@@ -132,7 +132,7 @@ class NodeDrains:
             return
         run = self.runs.find_on_node(node.id, update.task, update.token)
         if run is not None and run.is_live and run.native and run.stop is None:
-            self._preempt(run, _SHUTDOWN, notice_ms=-1)
+            self.preempt(run, _SHUTDOWN, notice_ms=-1)
 
     def close_if_drained(self, node: PoolNode) -> None:
         """Close the session of a leaving node that has no runs. A pilot is also removed."""
@@ -141,7 +141,7 @@ class NodeDrains:
             if node.id in self.pool.pilots:
                 self.remove_pilot(node.id)
 
-    def _preempt(
+    def preempt(
         self, run: RegionRank, why: str, notice_ms: int, within_ms: int | None = None
     ) -> None:
         """Stop a run. The federation reschedules a guest; a native run returns to the queue.

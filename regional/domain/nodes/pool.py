@@ -11,11 +11,13 @@ from dataclasses import dataclass, field, replace
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
+from intertie.formats.reservations import format_reservation
 from intertie.model.agent_session import AgentHello, FromRegionToAgent
 from intertie.model.egress import RankEndpoint, parse_rank_endpoint
 from intertie.model.lending import Quantity
 from intertie.model.pilots import PilotRecord
 from intertie.model.pool import WHOLE, Device, Location, NodeClass, ResourceRequest
+from intertie.model.reservations import NodeReservation
 from intertie.model.states import Reachability
 from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
@@ -230,13 +232,15 @@ class NodePool:
         """Nodes that have disconnected, or that have runs and have not connected yet."""
         self.pilots: dict[str, PilotRecord] = {}
         """The pilots that have connected and have not ended."""
+        self.reservations: tuple[NodeReservation, ...] = ()
+        """The operator's current and future reservations, ordered by start."""
         self.placed_runs = 0
         self.size = Quantity()
         """The summed capacity of all nodes in the pool, whether free or allocated."""
         self.startable = Quantity()
         """The summed capacity of the pilots that the region's providers could add."""
         self.guest_usage: dict[str, Quantity] = {}
-        """The resources of placed guest runs by project. Devices are in thousandths."""
+        """The resources of placed runs that borrow, by project. Devices are in thousandths."""
         self.rendezvous = Counter[str]()
         """How many placed ranks use each rendezvous address."""
         self.endpoints = Counter[RankEndpoint]()
@@ -351,6 +355,14 @@ class NodePool:
                 capacity.put(node.id, NodeResources(node.hardware))
             return capacity.fits(request)
 
+    def reservation_of(self, node_id: str) -> tuple[str, bool]:
+        """Describe a node's current or next reservation, and return whether it has begun."""
+        now_ms = self.effects.now.utc_ms
+        for each in self.reservations:
+            if node_id in each.nodes:
+                return format_reservation(each, each.nodes, now_ms), each.is_active(now_ms)
+        return "", False
+
     def connected(self, node_id: str) -> PoolNode | None:
         """Return a node if it has a session."""
         node = self.nodes.get(node_id)
@@ -456,6 +468,9 @@ class NodePool:
             self._count(before, -1)
             self._count(run, 1)
             self.mark_metered(run.node, run.billing.metered_until_ms)
+        elif before.borrows != run.borrows:
+            self._count(before, -1)
+            self._count(run, 1)
 
     def release(self, run: RegionRank) -> None:
         """Free the resources of a rank. Only `RunStore` calls this."""
@@ -488,7 +503,7 @@ class NodePool:
             self.endpoints[endpoint] += sign
             if not self.endpoints[endpoint]:
                 del self.endpoints[endpoint]
-        if run.is_guest:
+        if run.borrows:
             used = self.guest_usage.pop(run.project, Quantity())
             if (used := used.plus(rank_quantity(run.counted_resources, sign))) != Quantity():
                 self.guest_usage[run.project] = used

@@ -50,6 +50,7 @@ class OverviewBuilder:
         for id_ in absent:
             count = len(pool.allocation(id_).runs)
             nodes.append(OverviewNode(id=id_, availability=Availability.UNREACHABLE, runs=count))
+        nodes = [_with_reservation(node, pool) for node in nodes]
         nodes.sort(key=lambda node: (not node.has_problem, natural_key(node.id)))
         devices = [device for node in nodes for device in node.devices]
         queued = [run for run in runs if run.state is RunState.QUEUED and _is_first_rank(run)]
@@ -123,6 +124,14 @@ class OverviewBuilder:
             hours=tuple(sampled.get(start, PoolHour(started_ms=start)) for start in starts),
             users=sum_users(users)[:MAX_USERS],
         )
+
+
+def _with_reservation(node: OverviewNode, pool: NodePool) -> OverviewNode:
+    text, is_reserved = pool.reservation_of(node.id)
+    if not text:
+        return node
+    devices = tuple(changed(device, is_reserved=is_reserved) for device in node.devices)
+    return changed(node, reservation=text, devices=devices)
 
 
 def _is_first_rank(run: RegionRank) -> bool:

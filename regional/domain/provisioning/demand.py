@@ -17,6 +17,7 @@ from regional.domain.provisioning.provider import ProviderState
 from regional.domain.scheduler.cursor import QueueCursor
 from regional.domain.scheduler.interface import ClusterState
 from regional.domain.scheduler.jobs import Job
+from regional.domain.scheduler.node_reservations import closed_nodes
 from regional.domain.scheduler.pilots import admits, pilot_time_ms
 from regional.domain.scheduler.placement import RankPlacement
 
@@ -96,7 +97,9 @@ class DemandPlanner:
         return {name for name, p in self._pilots.items() if not admits(p, job, self.state.now_ms)}
 
     def _find(self, job: Job) -> Sequence[RankPlacement]:
-        excluded = self._closed_to(job).union(job.excluded)
+        state = self.state
+        reserved = closed_nodes(state.node_reservations, job, state.now_ms, state.nodes.nodes)
+        excluded = self._closed_to(job).union(job.excluded, reserved)
         return self.state.nodes.find(job.resources, job.project, excluded=excluded)
 
     def _grow(self, job: Job) -> Sequence[RankPlacement]:

@@ -96,6 +96,7 @@ def requeue(run: RegionRank, cause: Cause, *, exclude: bool) -> RegionRank:
             is_end_deferred=False,
             delayed_stop=None,
             pinned=None,
+            is_booked=False,
         ),
         attempts=changed(
             _exclude_node(run) if exclude else run.attempts,

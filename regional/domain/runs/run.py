@@ -144,6 +144,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     """For the run of a partner, the ID that this region has there."""
     run_limits: RunLimits = NO_RUN_LIMITS
     """The region's limits as of the run's first placement, or of the last change of its timeout."""
+    needs_booking: bool = False
+    """Whether the lending policy admits it only on the nodes that are reserved for it."""
 
     @property
     def cache_owner(self) -> str:
@@ -238,6 +240,8 @@ class RunPlacement(Value, frozen=True, kw_only=True):
     pinned: PinnedSnapshot | None = None
     save_warning: str = ""
     """See `slow_saves`."""
+    is_booked: bool = False
+    """Whether the nodes of all ranks are reserved for the run now."""
 
     @property
     def unsaved_ms(self) -> int:
@@ -473,8 +477,13 @@ class RegionRank(Value, frozen=True, kw_only=True):
 
     @property
     def is_guest(self) -> bool:
-        """Whether it borrows its resources, so that the lending policy applies to it."""
+        """Whether it is neither native nor at home, so that the lending policy applies to it."""
         return not (self.native or self.request.at_home)
+
+    @property
+    def borrows(self) -> bool:
+        """Whether it counts against what is lent. A guest on its reserved nodes does not."""
+        return self.is_guest and not self.placement.is_booked
 
     @property
     def is_move(self) -> bool:

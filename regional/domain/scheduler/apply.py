@@ -1,5 +1,6 @@
 """Carry out a scheduler's plan."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import assert_never
 
@@ -21,7 +22,8 @@ from regional.domain.runs.restarts import reason_to_return, with_snapshot_to_res
 from regional.domain.runs.run import PinnedSnapshot, RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.interface import PlaceRun, PreemptRun, SchedulingPlan
-from regional.domain.scheduler.jobs import occupied_rate
+from regional.domain.scheduler.jobs import job_of, occupied_rate
+from regional.domain.scheduler.node_reservations import booked_nodes
 from regional.domain.settings import Site
 
 
@@ -77,6 +79,7 @@ class PlanApplier:
         policy_sha256 = self.residency.policy_of(run.federation).sha256
         capabilities = [node.hello.capability for node in nodes]
         rate = occupied_rate(run.resources, capabilities, targets[0].share)
+        is_booked = self._is_booked(ranks, nodes)
         for i, rank in enumerate(ranks):
             node = nodes[i]
             after = lifecycle.place(
@@ -99,6 +102,7 @@ class PlanApplier:
                 reason=targets[i].reason,
                 backfill_for=placement.backfill_for,
                 occupied_rate=rate,
+                is_booked=is_booked,
             )
             if pinned is not None:
                 after = local_resumes.resumed(after, pinned, rank.redacted_message)
@@ -107,6 +111,13 @@ class PlanApplier:
             )
             self.runs.save(rank, after, [body])
         self.controller.start(run)
+
+    def _is_booked(self, ranks: Sequence[RegionRank], nodes: list[PoolNode]) -> bool:
+        if not self.pool.reservations:
+            return False
+        job = job_of(ranks, self.lender.timing.notice_ms)
+        booked = booked_nodes(self.pool.reservations, job, self.effects.now.utc_ms)
+        return all(node.id in booked for node in nodes)
 
     def _endpoints(self, run: RegionRank, nodes: list[PoolNode]) -> list[RankEndpoint]:
         """Return the endpoint of each rank, or nothing if the ranks use the host's network."""

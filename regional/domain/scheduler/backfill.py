@@ -28,6 +28,7 @@ from regional.domain.scheduler.interface import (
     SchedulingPlan,
 )
 from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.node_reservations import booked_nodes, closing, last_resort_nodes
 from regional.domain.scheduler.pilots import has_time_for
 from regional.domain.scheduler.preemption import Candidate, Preemption
 from regional.domain.scheduler.queue import JobClass
@@ -162,6 +163,8 @@ class _Pass:
         if own is None or not own.is_preempting:
             self._visit(group, job)
             return True
+        if own.job.is_booked:
+            job = changed(job, is_booked=True)
         # It must not take what others have reserved.
         others = (each for each in self._previous.values() if each.job.priority <= job.priority)
         closed = {node for each in others for node in each.nodes}.difference(own.nodes)
@@ -172,6 +175,7 @@ class _Pass:
         return self._is_valid(own) and self._preempt(group, job, request)
 
     def _visit(self, group: JobClass, job: Job) -> None:
+        job = self._with_booking(job)
         if group in self._blocked:
             self._backfill(group, job)
             return
@@ -188,10 +192,28 @@ class _Pass:
             if not group.has_timeout or not self._state.nodes.fits(request, job.project):
                 self._cursor.skip(group)
 
+    def _with_booking(self, job: Job) -> Job:
+        """Limit a holder to its reserved nodes if they have space, or if it may use no others."""
+        state, quota = self._state, self._reservations.quota
+        booked = booked_nodes(state.node_reservations, job, self._now_ms)
+        if not booked:
+            return job
+        limited = changed(job, is_booked=True)
+        usable = booked - self._reservations.excluded(limited)
+        if job.needs_booking or state.nodes.fits(job.resources, job.project, only=usable):
+            return limited
+        if job.is_guest and quota is not None:
+            is_lent = self._allowed_request(job) and quota.units(job.project, job.resources, 1)
+            if not is_lent and state.capacity.fits(job.resources, only=usable):
+                return limited
+        return job
+
     def _is_too_long(self, job: Job, request: ResourceRequest) -> bool:
-        """Return whether a pilot has space for a job, but ends too soon."""
+        """Return whether a node has space for a job, but ends or is reserved too soon."""
         pilots = self._state.pilots.values()
         ending = [pilot.node for pilot in pilots if not has_time_for(pilot, job, self._now_ms)]
+        upcoming = [each for each in self._state.node_reservations if each.since_ms > self._now_ms]
+        ending += (node for each in closing(upcoming, job, self._now_ms) for node in each.nodes)
         if not ending:
             return False
         one_rank = changed(request, nodes=1, never_nodes=job.resources.never_nodes)
@@ -241,13 +263,16 @@ class _Pass:
 
     def _place_elsewhere(self, job: Job) -> None:
         """At its regular turn, a job that waits for its victims may use any node."""
-        own = next((each for each in self._reservations.all if each.job is job), None)
-        if own is not None and own.is_preempting and self._place(job, own.request):
+        own = next((each for each in self._reservations.all if each.job.key == job.key), None)
+        if own is not None and own.is_preempting and self._place(own.job, own.request):
             self._reservations.remove(own)
 
     def _place(self, job: Job, request: ResourceRequest, closed: Iterable[str] = ()) -> bool:
         excluded = self._reservations.excluded(job).union(closed)
-        placement = self._reservations.find(job, request, excluded)
+        avoided = last_resort_nodes(self._state.node_reservations, job, self._now_ms)
+        placement = self._reservations.find(job, request, excluded | avoided)
+        if placement is None and not avoided <= excluded:
+            placement = self._reservations.find(job, request, excluded)
         placement = placement or self._find_reserved(job, request, excluded)
         if placement is None:
             return False
@@ -418,7 +443,8 @@ class _Pass:
         since_ms = previous.since_ms if previous is not None else self._now_ms
         review_ms = self._now_ms + max(self._policy.review_ms, self._now_ms - since_ms)
         found = None
-        if self._state.capacity.fits(request, excluded=job.excluded):
+        closed = self._reservations.closed(job)
+        if self._state.capacity.fits(request, excluded=closed.union(job.excluded)):
             search = Search(self._state, self._reservations, job, request, candidates)
             found = self._search(group, search)
         start_by_ms = self._end(job, found.runs) if found is not None else 0
@@ -447,6 +473,8 @@ class _Pass:
         """Return whether waiting for the blockers still gives the job its nodes."""
         reservations = self._reservations
         if 0 < reservation.start_by_ms <= self._now_ms - _OVERDUE_MS:
+            return False
+        if not reservations.closed(reservation.job).isdisjoint(reservation.nodes):
             return False
         for node_id in reservation.nodes:
             held = [*reservations.by_node.get(node_id, ()), reservation]

@@ -13,6 +13,7 @@ from typing import Protocol
 from intertie.base.values import Value, field
 from intertie.model.pilots import PilotRecord
 from intertie.model.pool import ResourceRequest
+from intertie.model.reservations import NodeReservation
 from intertie.rules.scheduling.settings import PreemptionRule
 from regional.domain.admission.lending_rules import Quota
 from regional.domain.scheduler.jobs import Job
@@ -124,6 +125,8 @@ class ClusterState:
     """False after a restart, until the nodes have had time to reconnect."""
     pilots: Mapping[str, PilotRecord] = dataclasses.field(default_factory=dict)
     """The nodes that are pilots. They take only some jobs (`regional.domain.scheduler.pilots`)."""
+    node_reservations: Sequence[NodeReservation] = ()
+    """The operator's reservations (`regional.domain.scheduler.node_reservations`)."""
 
 
 class Scheduler(Protocol):

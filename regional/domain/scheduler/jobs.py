@@ -34,6 +34,7 @@ MIN_CLOCK_STEP_MS = 1_000
 """The smallest jump of the wall clock for which the start times of running jobs are corrected."""
 PREEMPTIONS_BEFORE_BACKOFF = 4
 """After this many preemptions, a job's minimum run time doubles with each further one."""
+_SLOW_UPLOAD_BYTES_PER_S = 50 << 20
 _RESTART_HOURS, _LONG_HOURS = 1 / 6, 24.0
 _MIN_SENSITIVITY, _MAX_SENSITIVITY = 0.01, 100.0
 
@@ -55,6 +56,10 @@ class Job(Value, frozen=True, kw_only=True):
         checkpoint_ms: Its checkpoint interval, or 0 if it declares none.
         has_checkpoint: Whether a next run would resume instead of starting from the beginning.
         revision: For a replica, the task name of its service's revision. Otherwise "".
+        user: The name of its submitter, if the region knows it.
+        leave_ms: The time from its notice until it has exited and uploaded its last save.
+        is_booked: Whether it has, or is being tried on, only nodes that are reserved for it.
+        needs_booking: Whether the lending policy admits it to no other nodes.
     """
 
     key: str
@@ -76,6 +81,10 @@ class Job(Value, frozen=True, kw_only=True):
     is_autonomous: bool = False
     revision: str = ""
     generation: int = 1
+    user: str = ""
+    leave_ms: int = 0
+    is_booked: bool = False
+    needs_booking: bool = False
 
     @property
     def is_native(self) -> bool:
@@ -85,7 +94,7 @@ class Job(Value, frozen=True, kw_only=True):
     @property
     def is_guest(self) -> bool:
         """Whether it borrows its resources, so that the lending limits apply to it."""
-        return self.priority >= FIRST_GUEST
+        return self.priority >= FIRST_GUEST and not self.is_booked
 
     @property
     def at_home(self) -> bool:
@@ -191,6 +200,9 @@ def job_of(ranks: Sequence[RegionRank], notice_ms: int) -> Job:
     principal = run.request.principal
     if run.federation:  # It knows the pseudonyms of the owner's users whose guests it has hosted.
         principal += f" of {run.federation}"
+    is_booked = any(rank.placement.is_booked for rank in ranks if rank.is_live)
+    save_bytes = max((each.size for each in (run.checkpoint, spec.checkpoint) if each), default=0)
+    upload_ms = 1000 * save_bytes // run.resources.nodes // _SLOW_UPLOAD_BYTES_PER_S
     return Job(
         key=run.key,
         project=run.project,
@@ -200,9 +212,9 @@ def job_of(ranks: Sequence[RegionRank], notice_ms: int) -> Job:
         info=with_spec(changed(run.request.queue, principal=principal), spec),
         excluded=excluded_nodes(ranks),
         interruptible=spec.tolerance.interruptible,
-        reclaimable=run.request.reclaimable,
         timeout_ms=run.timeout_ms,
         is_timeout_default=run.timeout_ms != spec.run.timeout,
+        reclaimable=run.request.reclaimable and not is_booked,
         grace_ms=save_grace_ms(run, notice_ms),
         estimate_ms=spec.estimate.duration if spec.estimate else 0,
         checkpoint_ms=spec.checkpoint.interval if spec.checkpoint else 0,
@@ -211,7 +223,20 @@ def job_of(ranks: Sequence[RegionRank], notice_ms: int) -> Job:
         is_autonomous=run.is_autonomous,
         revision=array_id_of(run.task) if spec.service else "",
         generation=run.token.epoch.generation,
+        user=run.request.user,
+        leave_ms=full_notice_ms(run, notice_ms) + upload_ms,
+        is_booked=is_booked,
+        needs_booking=run.request.needs_booking,
     )
+
+
+def full_notice_ms(run: RegionRank, notice_ms: int) -> int:
+    """Return the notice before a reservation. `notice_ms` is the region's default grace period.
+
+    A guest was promised the notice of the lending policy, and a replica serves during it.
+    """
+    promised_ms = run.request.notice_ms if run.is_guest or run.spec.service else 0
+    return max(promised_ms, save_grace_ms(run, notice_ms))
 
 
 def running_job_of(

@@ -10,6 +10,8 @@ from itertools import islice
 from regional.domain.scheduler.cursor import QueueCursor
 from regional.domain.scheduler.interface import ClusterState
 from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.node_reservations import closed_nodes
+from regional.domain.scheduler.placement import RankPlacement
 from regional.domain.scheduler.resources import Claim
 
 _MAX_JOBS = 256
@@ -34,7 +36,7 @@ def known_wait_ms(state: ClusterState, new: Job) -> int:
     at_ms = state.now_ms
     with nodes.what_if():
         for job in (*ahead, new):
-            while not (ranks := nodes.find(job.resources, job.project)):
+            while not (ranks := _find(state, job, at_ms)):
                 if not ends:
                     return 0
                 at_ms, _, ended = heapq.heappop(ends)
@@ -50,6 +52,11 @@ def known_wait_ms(state: ClusterState, new: Job) -> int:
             if end_ms := _end_ms(run, at_ms):
                 heapq.heappush(ends, (end_ms, job.key, run))
     return max(1, at_ms - state.now_ms)
+
+
+def _find(state: ClusterState, job: Job, at_ms: int) -> tuple[RankPlacement, ...]:
+    closed = closed_nodes(state.node_reservations, job, at_ms, state.nodes.nodes)
+    return state.nodes.find(job.resources, job.project, excluded=closed)
 
 
 def _end_ms(run: RunningJob, now_ms: int) -> int:

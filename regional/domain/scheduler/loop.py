@@ -80,7 +80,8 @@ class SchedulingLoop:
         """Request a pass unless the new job, at `index` of its class, is behind a blocked one."""
         reservations = self._previous.reservations
         may_backfill = job.timeout_ms > 0 and any(each.start_by_ms for each in reservations)
-        may_backfill |= bool(self.pool.pilots)  # The jobs before it may be too long for a pilot.
+        # The jobs before it may be too long for a pilot, or for a node that is reserved soon.
+        may_backfill |= bool(self.pool.pilots or self.pool.reservations)
         may_replace = job.revision and self.running.stopping()
         if index <= sum(each.is_preempting for each in reservations) or may_backfill or may_replace:
             self.request_pass()
@@ -144,6 +145,7 @@ class SchedulingLoop:
             failing_nodes=pool.backoffs.nodes,
             may_preempt=is_warm,
             pilots=pool.pilots,
+            node_reservations=pool.reservations,
         )
 
     def _may_start(self, job: Job) -> bool:

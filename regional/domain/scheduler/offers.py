@@ -4,7 +4,7 @@ An offer can hold resources for a few seconds. Holds are not stored, because the
 again after a restart.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from itertools import islice
@@ -16,8 +16,10 @@ from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.lending import Lending
 from intertie.model.partners import federation_of
 from intertie.model.pool import ResourceRequest
+from intertie.model.reservations import NodeReservation
 from intertie.rules.scheduling.order import priority_number, service_rate
 from regional.domain.admission.lending_rules import Quota, restrict_to_lent_models
+from regional.domain.admission.partner_rules import projects_of
 from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
 from regional.domain.nodes.named import GUESTS_NAME_NO_NODES
@@ -33,6 +35,13 @@ from regional.domain.scheduler.interface import (
 from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.known_wait import known_wait_ms
 from regional.domain.scheduler.lent_shares import with_lent_share
+from regional.domain.scheduler.node_reservations import (
+    NO_BOOKED_NODE,
+    Openings,
+    booked_nodes,
+    closed_nodes,
+    risks,
+)
 from regional.domain.scheduler.placement import Placer, describe_saturation
 from regional.domain.scheduler.queue import RunQueue
 from regional.domain.scheduler.start_estimates import StartEstimator
@@ -49,6 +58,8 @@ _MAX_TRIED = 8
 
 # The parts of `NodePool`, `SchedulingLoop` and `Lender` that offers use. The twin has its own.
 class _Pool(Protocol):
+    @property
+    def reservations(self) -> Sequence[NodeReservation]: ...
     def available(self) -> Placer: ...
     def capacity(self) -> Placer: ...
     def is_blocked_by_owner(self, request: ResourceRequest, /) -> bool: ...
@@ -77,6 +88,7 @@ class _Hold:
     units: int
     expiry_ns: int
     at_home: bool
+    closed: Collection[str]
 
 
 @dataclass(slots=True)
@@ -139,33 +151,47 @@ class Offers:
         return changed(offer, node_warning=next(warnings, ""))
 
     def _offer_best_variant(self, request: OfferRequest) -> Offer:
-        policy = self.lender.policy
-        capacity = self.pool.capacity()
-        offers: dict[ResourceRequest, Offer] = {}
+        offers: dict[ResourceRequest, tuple[Offer, Job]] = {}
         for variant, requested in enumerate(request.resource_requests):
-            resources = requested if request.at_home else restrict_to_lent_models(policy, requested)
-            if resources is None or resources in offers:
-                continue
-            if (
-                capacity.fits(resources)
-                or self.outlook(resources, request.queue.project, None).slots
-            ):
-                offers[resources] = changed(
-                    self._offer_variant(request, resources), variant=variant
-                )
+            jobs = [job for job in self._jobs(request, requested) if job.resources not in offers]
+            if options := [(self._offer_variant(request, job), job) for job in jobs]:
+                offer, job = min(options, key=lambda option: _delay(option[0]))
+                offers[job.resources] = changed(offer, variant=variant), job
         if offers:
-            resources = min(offers, key=lambda each: _delay(offers[each]))
-            offer = offers[resources]
-            if sum(each.units_now > 0 for each in offers.values()) > 1:
+            offer, job = min(offers.values(), key=lambda option: _delay(option[0]))
+            if sum(each.units_now > 0 for each, _ in offers.values()) > 1:
                 offer = changed(offer, units=offer.units_now)  # The rest can start on another.
             if request.wants_known_wait and not offer.units_now:
-                offer = changed(offer, known_wait_ms=self._known_wait_ms(request, resources))
-            return self._hold(request, resources, offer)
+                offer = changed(offer, known_wait_ms=self._known_wait_ms(job))
+            return self._hold(request, job, offer)
         return self._refuse(request)
 
     def decline(self, request: OfferRequest, reason: str) -> Offer:
         """Offer nothing, for a reason that will last."""
         return self._answer(request, -1, refusal=reason)
+
+    def _jobs(self, request: OfferRequest, requested: ResourceRequest) -> Iterator[Job]:
+        """Yield the ways in which a variant could run: on nodes that it has booked, and on any."""
+        capacity, policy = self.pool.capacity(), self.lender.policy
+        job = self._job(request, requested)
+        booked = booked_nodes(self.pool.reservations, job, self.effects.now.utc_ms)
+        if booked and job.is_guest:
+            listed = projects_of(policy.projects, federation_of(job.project))
+            if capacity.fits(requested, only=booked):
+                yield changed(job, is_booked=True)
+            quota = self.lender.quota()
+            is_lent = quota is None or quota.could_admit(job.project, requested)
+            if not is_lent or (listed and job.project not in listed):
+                return
+        resources = requested if request.at_home else restrict_to_lent_models(policy, requested)
+        if resources is None:
+            return
+        if capacity.fits(resources) or self.outlook(resources, job.project, None).slots:
+            yield changed(job, resources=resources)
+
+    def _closed_nodes(self, job: Job) -> set[str]:
+        nodes = self.pool.capacity().nodes
+        return closed_nodes(self.pool.reservations, job, self.effects.now.utc_ms, nodes)
 
     def _refuse(self, request: OfferRequest) -> Offer:
         """Answer a request that fits no node."""
@@ -176,6 +202,10 @@ class Offers:
                 return self._answer(request, -1, refusal=problem)
             if problem := self.outlook(requested, request.queue.project, None).detail:
                 return self._answer(request, variant, refusal=problem)
+            job = self._job(request, requested)
+            if job.is_guest and booked_nodes(self.pool.reservations, job, self.effects.now.utc_ms):
+                refused = self._answer(request, variant, refusal=NO_BOOKED_NODE)
+                return changed(refused, reservation=NO_BOOKED_NODE)
         return self._answer(request, -1, refusal="no node could ever run it")
 
     def consume(self, federation: str, offer_id: str) -> None:
@@ -190,20 +220,45 @@ class Offers:
         """Release the rest of a hold."""
         self._holds.pop((federation, offer_id), None)
 
-    def _hold(self, request: OfferRequest, resources: ResourceRequest, offer: Offer) -> Offer:
+    def _hold(self, request: OfferRequest, job: Job, offer: Offer) -> Offer:
         federation = federation_of(request.queue.project)
         count = sum(holder == federation for holder, _ in self._holds)
         if not (request.hold_ms and offer.units and count < MAX_HOLDS):
             return offer
         expiry_ns = self.effects.now.boot_ns + request.hold_ms * NS_PER_MS
         self._holds[federation, request.id] = _Hold(
-            resources, max(offer.units_now, 1), expiry_ns, request.at_home
+            job.resources,
+            max(offer.units_now, 1),
+            expiry_ns,
+            request.at_home,
+            self._closed_nodes(job),
         )
         return changed(offer, hold_ms=request.hold_ms)
 
-    def _offer_variant(self, request: OfferRequest, resources: ResourceRequest) -> Offer:
-        """Return how many units the region accepts, and how soon they start."""
-        quota = None if request.at_home else self.lender.quota()
+    def _offer_variant(self, request: OfferRequest, job: Job) -> Offer:
+        """Return how many units the region accepts, how soon they start, and what is reserved."""
+        offer = self._count_units(request, job)
+        reservations, now_ms = self.pool.reservations, self.effects.now.utc_ms
+        if not reservations:
+            return offer
+        if offer.units_now:
+            return changed(
+                offer, reservation=risks(reservations, job, now_ms, self.pool.available())
+            )
+        openings = Openings(reservations, self.pool.capacity())
+        text = openings.obstacles(job, now_ms)
+        if not text or self.outlook(job.resources, job.project, None).slots:
+            return changed(offer, reservation=text)
+        opens_ms = openings.first_ms(job, now_ms)
+        if opens_ms is None:  # A place in the queue could be a place for ever.
+            return changed(self._answer(request, 0, refusal=text), reservation=text)
+        wait_ms = max(offer.expected_wait_ms, opens_ms - now_ms)
+        return changed(offer, expected_wait_ms=wait_ms, reservation=text)
+
+    def _count_units(self, request: OfferRequest, job: Job) -> Offer:
+        resources = job.resources
+        closed = self._closed_nodes(job)
+        quota = self.lender.quota() if job.is_guest else None
         # What was only offered to a guest must not send a task away from its home.
         holds = [hold for hold in self._holds.values() if hold.at_home or not request.at_home]
         available = self.pool.available()
@@ -219,13 +274,13 @@ class Offers:
         )
         queue_target = min(2 * max(slots, pilots.slots), self.site.max_queue)
         with available.what_if():
-            for hold in holds:
-                available.count(hold.request, hold.units, allocate=True)
-            for promised, at_home in self.arriving():
-                if at_home or not request.at_home:
-                    available.count(promised, 1, allocate=True)
-            units_now = available.count(resources, lent) if lent and not self.loop.queue else 0
-            trial = _Trial(units_now) if units_now else self._try(request, resources, queue_target)
+            self._subtract_promised(holds, at_home=request.at_home)
+            units_now = 0
+            if lent and not self.loop.queue:
+                units_now = available.count(resources, lent, excluded=closed)
+            trial = _Trial(units_now)
+            if not units_now:
+                trial = self._try(request, changed(job, resources=resources), queue_target)
             limit, saturated = self._avoid_saturation(resources, lent)
         if not slots:  # The estimator leaves out the runs that fit no connected node.
             classes = self.loop.queue.classes.items()
@@ -262,6 +317,15 @@ class Offers:
             saturated=saturated,
         )
 
+    def _subtract_promised(self, holds: Iterable[_Hold], *, at_home: bool) -> None:
+        """Allocate, within a what-if, what other offers hold and what arriving runs will take."""
+        available = self.pool.available()
+        for hold in holds:
+            available.count(hold.request, hold.units, allocate=True, excluded=hold.closed)
+        for promised, is_promised_at_home in self.arriving():
+            if is_promised_at_home or not at_home:
+                available.count(promised, 1, allocate=True)
+
     def _avoid_saturation(self, resources: ResourceRequest, units: int) -> tuple[int, str]:
         """Return how many units to offer, and a text if they would start on saturated nodes."""
         nodes = self.pool.available()
@@ -272,9 +336,9 @@ class Offers:
             return units, ""
         return (elsewhere, "") if elsewhere else (units, describe_saturation(nodes.saturated))
 
-    def _known_wait_ms(self, request: OfferRequest, resources: ResourceRequest) -> int:
+    def _known_wait_ms(self, job: Job) -> int:
         """Return the known wait for both nodes and lent quantity, or 0."""
-        job = self._job(request, resources)
+        resources = job.resources
         waits = [known_wait_ms(self.loop.cluster_state(), job)]
         quota = self.lender.quota()
         if job.is_guest and quota is not None and not quota.units(job.project, resources, 1):
@@ -284,6 +348,7 @@ class Offers:
     def _job(self, request: OfferRequest, resources: ResourceRequest) -> Job:
         is_endless = request.queue.interactive
         limits = self.lender.policy.run_limits(at_home=request.at_home, is_endless=is_endless)
+        save_ms = grace_ms(request.write_ms, self.loop.timing.notice_ms)
         return Job(
             key="",
             project=request.queue.project,
@@ -294,13 +359,16 @@ class Offers:
             interruptible=request.interruptible,
             timeout_ms=request.timeout_ms or limits.default_ms,
             is_timeout_default=bool(limits.default_ms and not request.timeout_ms),
-            grace_ms=grace_ms(request.write_ms, self.loop.timing.notice_ms),
+            grace_ms=save_ms,
+            estimate_ms=request.estimate_ms,
+            checkpoint_ms=request.checkpoint_ms,
+            user=request.user,
+            leave_ms=save_ms if request.at_home else max(save_ms, self.lender.policy.notice),
         )
 
-    def _try(self, request: OfferRequest, resources: ResourceRequest, queue_target: int) -> _Trial:
+    def _try(self, request: OfferRequest, job: Job, queue_target: int) -> _Trial:
         """Find out what the scheduler would do if some of the units joined the queue now."""
         now_ms = self.effects.now.utc_ms
-        job = self._job(request, resources)
         # These keys sort after those of real runs.
         jobs = {f"~{i}": changed(job, key=f"~{i}") for i in range(min(request.count, _MAX_TRIED))}
         with self.loop.what_if(list(jobs.values())) as (state, plan):

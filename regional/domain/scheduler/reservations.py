@@ -18,6 +18,7 @@ from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
 from regional.domain.admission.lending_rules import Quota
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, Reservation
 from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.node_reservations import closed_nodes
 from regional.domain.scheduler.pilots import admits
 from regional.domain.scheduler.placement import RankPlacement
 from regional.domain.scheduler.replicas import crowded_nodes
@@ -42,11 +43,17 @@ class Reservations:
         """Return the nodes that a job must not use."""
         now_ms = self._state.now_ms
         nodes = {*job.excluded, *(n for n, p in self._pilots.items() if not admits(p, job, now_ms))}
+        nodes |= self.closed(job)
         failing = self._state.failing_nodes(job.project)
         # A job that no other node could run gains nothing by waiting.
         if failing and self._state.capacity.fits(job.resources, excluded=nodes.union(failing)):
             nodes.update(failing)
         return nodes
+
+    def closed(self, job: Job) -> set[str]:
+        """Return the nodes that the operator's reservations close to a job."""
+        state = self._state
+        return closed_nodes(state.node_reservations, job, state.now_ms, state.nodes.nodes)
 
     def add(self, reservation: Reservation) -> None:
         """Make later jobs respect a reservation."""

@@ -5,16 +5,18 @@ expected run time, divided by the number of such jobs that the pool can run at o
 decide nothing within the region, so they may rely on what users claim.
 """
 
+import math
 from collections.abc import Iterator, Sequence
 from functools import cache, partial
 
-from intertie.base.values import Value
+from intertie.base.values import Value, changed
 from intertie.model.pool import ResourceRequest
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.rules.scheduling.settings import QueuePolicy
 from regional.domain.scheduler.cursor import QueueCursor
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, Reservation, SchedulingPlan
 from regional.domain.scheduler.jobs import Job, RunningJob
+from regional.domain.scheduler.node_reservations import Openings
 from regional.domain.scheduler.preemption import Preemption
 from regional.domain.scheduler.queue import JobClass
 
@@ -35,6 +37,8 @@ class StartEstimate(Value, frozen=True):
     reservation: Reservation | None
     is_known: bool = True
     """False if a workspace or a service must stop first. The wait is then `UNKNOWN_WAIT_MS`."""
+    is_closed_out: bool = False
+    """Whether its start is unknown because of a reservation of nodes."""
 
 
 class StartEstimator:
@@ -54,6 +58,12 @@ class StartEstimator:
 
     def estimates(self, state: ClusterState, plan: SchedulingPlan) -> Iterator[StartEstimate]:
         """Yield the jobs that still wait after `plan`, in order, except those that fit no node."""
+        estimates = self._without_node_reservations(state, plan)
+        return _after_node_reservations(state, estimates) if state.node_reservations else estimates
+
+    def _without_node_reservations(
+        self, state: ClusterState, plan: SchedulingPlan
+    ) -> Iterator[StartEstimate]:
         reservations = {each.job.key: each for each in plan.reservations}
         placed = {each.run_key for each in plan.decisions if isinstance(each, PlaceRun)}
         cursor, position = QueueCursor(state), 0
@@ -61,6 +71,7 @@ class StartEstimator:
         min_run_ms = 0
         stalled = [each for each in plan.reservations if self._is_stalled(state, each)]
         is_behind_stalled = cache(partial(_is_behind, state, stalled))
+        openings = Openings(state.node_reservations, state.capacity)
         for group, job in _waiters_first(state, plan, cursor):
             if not (slots := self._count_slots(state, job.resources)):
                 cursor.skip(group)
@@ -70,6 +81,10 @@ class StartEstimator:
                 continue
             has_devices, reservation = job.resources.devices > 0, reservations.get(job.key)
             position += 1
+            if state.node_reservations and not openings.fits_at(job, state.now_ms):
+                # It waits for the end of a period, so it does not delay the jobs behind it.
+                yield StartEstimate(job, position, state.now_ms, None)
+                continue
             if reservation in stalled or (reservation is None and is_behind_stalled(job.resources)):
                 unknown_ms = state.now_ms + UNKNOWN_WAIT_MS
                 yield StartEstimate(job, position, unknown_ms, reservation, is_known=False)
@@ -144,6 +159,26 @@ class StartEstimator:
         if request not in self._slots:
             self._slots[request] = state.nodes.count_when_empty(request, _MAX_COUNTED_SLOTS)
         return self._slots[request]
+
+
+def _after_node_reservations(
+    state: ClusterState, estimates: Iterator[StartEstimate]
+) -> Iterator[StartEstimate]:
+    """Move each start to a time at which the operator's reservations leave the job enough nodes."""
+    all_nodes = Openings(state.node_reservations, state.capacity)
+    free_nodes = Openings(state.node_reservations, state.nodes)
+    for estimate in estimates:
+        start_ms = all_nodes.first_ms(estimate.job, estimate.start_ms)
+        if estimate.reservation is not None:  # It is first in line for an idle node that reopens.
+            reopens_ms = free_nodes.first_ms(estimate.job, state.now_ms) or 0
+            if state.now_ms < reopens_ms < (start_ms or math.inf):
+                yield changed(estimate, start_ms=reopens_ms, is_known=True)
+                continue
+        if start_ms is None:
+            unknown_ms = state.now_ms + UNKNOWN_WAIT_MS
+            yield changed(estimate, start_ms=unknown_ms, is_known=False, is_closed_out=True)
+        else:
+            yield changed(estimate, start_ms=start_ms)
 
 
 def _waiters_first(

@@ -19,9 +19,10 @@ from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.store import RunStore
-from regional.domain.scheduler.interface import ClusterState, Outlook
+from regional.domain.scheduler.interface import ClusterState, Outlook, Reservation
 from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.loop import SchedulingLoop
+from regional.domain.scheduler.node_reservations import Openings, booked_nodes
 from regional.domain.scheduler.start_estimates import StartEstimate, StartEstimator
 
 MAX_REPORTED = 1_000
@@ -72,13 +73,15 @@ class QueueReporter:
             and not self.restore.is_restoring(self.runs.by_key[each.job.key].federation)
         ]
         shortages: dict[ResourceRequest, str] = {}
+        openings = Openings(state.node_reservations, state.capacity)
         for estimate in waiting:
             run = self.runs.by_key[estimate.job.key]
             request = estimate.job.resources
             if request not in shortages or estimate.reservation is not None:
                 shortages[request] = _describe_shortage(state, estimate)
             largest_share = largest.get(estimate.job.priority, 0.0)
-            wait = self._wait(estimate, state, largest_share, shortages[request])
+            causes = (openings.obstacles(estimate.job, state.now_ms), shortages[request])
+            wait = self._wait(estimate, state, largest_share, "; ".join(filter(None, causes)))
             if updates < _MAX_UPDATES and _differs(run.wait, wait, state.now_ms):
                 updates += 1
                 self.controller.update(run, transition(run, run.state, wait=wait))
@@ -153,16 +156,8 @@ class QueueReporter:
         parts = [f"{about}position {position} in the queue of {region}"]
         if job.resources.nodes > 1:
             parts.append(f"it needs {job.resources.nodes} nodes at once")
-        if reservation is not None and reservation.is_preempting:
-            parts.append("other runs are being stopped for it")
-        elif reservation is not None:
-            nodes = reservation.nodes
-            names = f"{len(nodes)} nodes are" if len(nodes) > 1 else f"{''.join(nodes)} is"
-            parts.append(f"{names if nodes else 'lent capacity is'} reserved for it")
-            if reservation.start_by_ms:
-                parts.append(f"the runs before it end by {_format_utc(reservation.start_by_ms)}")
-            else:
-                parts.append("a run that must end first has no timeout")
+        if reservation is not None:
+            parts += _describe_reservation(reservation)
         if shortage:
             parts.append(shortage)
         share = _held_per_weight(state, job.priority, job.project, service_rate(job.resources))
@@ -174,7 +169,8 @@ class QueueReporter:
         pilots = self.outlook(job.resources, job.project, job)
         if pilots.detail:
             parts.append(pilots.detail)
-        quota = state.quota if job.is_guest else None
+        is_holder = bool(booked_nodes(state.node_reservations, job, state.now_ms))
+        quota = state.quota if job.is_guest and not is_holder else None
         is_lent = quota is None or quota.could_admit(job.project, job.resources)
         next_step = "estimated start"
         next_ms = 0
@@ -185,6 +181,8 @@ class QueueReporter:
             next_ms = max(estimate.start_ms, state.now_ms)
         elif pilots.wait_ms:
             next_ms = state.now_ms + pilots.wait_ms
+        elif estimate.is_closed_out:
+            next_step = "starts when the operator frees a node"
         else:
             next_step = "starts when a workspace or service stops"
         return Wait(
@@ -195,6 +193,18 @@ class QueueReporter:
             next_ms=next_ms,
             position=position,
         )
+
+
+def _describe_reservation(reservation: Reservation) -> list[str]:
+    """Say what the scheduler keeps for a blocked job, and when the job gets it."""
+    if reservation.is_preempting:
+        return ["other runs are being stopped for it"]
+    nodes = reservation.nodes
+    names = f"{len(nodes)} nodes are" if len(nodes) > 1 else f"{''.join(nodes)} is"
+    end = "a run that must end first has no timeout"
+    if reservation.start_by_ms:
+        end = f"the runs before it end by {_format_utc(reservation.start_by_ms)}"
+    return [f"{names if nodes else 'lent capacity is'} reserved for it", end]
 
 
 def _describe_shortage(state: ClusterState, estimate: StartEstimate) -> str:

@@ -58,6 +58,7 @@ def node_to_pb(core: RegionCore, node: PoolNode) -> pb.Node:
     message.device_health.extend(map(_HEALTH.to_pb, devices))
     if health.quarantine is not None:
         message.quarantine.CopyFrom(message.health.quarantine)
+    message.reservation, message.is_reserved = core.pool.reservation_of(node.id)
     message.next, due_ms = core.monitor.next_action(node.id)
     if due_ms:
         message.next_time.FromMilliseconds(due_ms)
@@ -67,7 +68,10 @@ def node_to_pb(core: RegionCore, node: PoolNode) -> pb.Node:
 def missing_node_to_pb(core: RegionCore, node: str) -> pb.Node:
     """Convert a node that has not connected since the scheduler started."""
     next_, due_ms = core.monitor.next_action(node)
+    reservation, is_reserved = core.pool.reservation_of(node)
     return pb.Node(
+        reservation=reservation,
+        is_reserved=is_reserved,
         name=f"nodes/{node}",
         reachability="REACHABILITY_UNKNOWN",
         runs=len(core.pool.allocation(node).runs),

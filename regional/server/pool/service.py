@@ -43,6 +43,7 @@ from regional.server.pool.failures import FailureMethods, node_id
 from regional.server.pool.lending import LendingMethods
 from regional.server.pool.messages import missing_node_to_pb, node_to_pb, run_to_pb
 from regional.server.pool.requests import submit_request
+from regional.server.pool.reservations import ReservationMethods
 from regional.server.validation import check_reason, page_size
 from serverlib.blobs.client_uploads import ClientUploads
 from serverlib.config import UPLOAD_TIMEOUT_MS
@@ -60,7 +61,7 @@ MAX_QUANTITY = 1 << 53
 _decode = decoder(RegionRank)
 
 
-class PoolServicer(LendingMethods, FailureMethods, pb_grpc.PoolServiceServicer):
+class PoolServicer(LendingMethods, FailureMethods, ReservationMethods, pb_grpc.PoolServiceServicer):
     """Implements PoolService. See docs/reference/protocol.md for the methods.
 
     Args:

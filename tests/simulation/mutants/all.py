@@ -11,6 +11,7 @@ from tests.simulation.mutants import (
     queue_moves,
     region,
     replicas,
+    reservations,
     waiting,
 )
 
@@ -23,6 +24,7 @@ MUTANTS = (
     *home_leases.MUTANTS,
     *isolation.MUTANTS,
     *catalog.MUTANTS,
+    *reservations.MUTANTS,
     *queue_moves.MUTANTS,
     *waiting.MUTANTS,
     *partners.MUTANTS,

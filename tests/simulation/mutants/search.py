@@ -9,6 +9,7 @@ from tests.simulation.mutants import (
     partners,
     projects,
     queue_moves,
+    reservations,
     waiting,
 )
 from tests.simulation.mutants.recorded import DETECTIONS, SEEDS
@@ -35,7 +36,7 @@ def detect(mutant: Mutant, seed: int) -> Violation | None:
         generate = generate_faulty_plan
     elif mutant in queue_moves.MUTANTS:
         generate = generate_lying_plan
-    elif mutant in catalog.MUTANTS:
+    elif mutant in (*catalog.MUTANTS, *reservations.MUTANTS):
         generate = plan_of
     elif mutant in partners.MUTANTS:
         generate = partner_plan_of

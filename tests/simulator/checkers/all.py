@@ -15,6 +15,7 @@ from tests.simulator.checkers.pool.capacity import CapacityChecker
 from tests.simulator.checkers.pool.exclusion import ExclusionChecker
 from tests.simulator.checkers.pool.priority import PriorityChecker
 from tests.simulator.checkers.pool.reclaims import ReclaimChecker
+from tests.simulator.checkers.pool.reservations import ReservationChecker
 from tests.simulator.checkers.pool.residency import ResidencyChecker
 from tests.simulator.checkers.pool.usage import UsageChecker
 from tests.simulator.checkers.projects.budgets import BudgetChecker
@@ -61,6 +62,7 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         UpdateChecker(),
         PipelineChecker(federation),
         ReclaimChecker(),
+        ReservationChecker(),
         BudgetChecker(federation),
         PreemptionChecker(),
         VariantChecker(),

@@ -32,6 +32,7 @@ from intertie.model.lending import Lending, Quantity
 from intertie.model.money import Money
 from intertie.model.names import TaskName, shard_of, task_id
 from intertie.model.partners import Partner
+from intertie.model.reservations import NodeReservation
 from intertie.model.retry import RetryLimits
 from intertie.model.spec import Budget, DataItem, Placement, Resources, TaskSpec
 from intertie.model.states import FailureClass, RegionState, TaskState
@@ -43,6 +44,8 @@ from regional.domain.events import (
     AddPartner,
     CreateNative,
     CreateReclaim,
+    CreateReservation,
+    DeleteReservation,
     EvictRun,
     FenceRun,
     LeavePartner,
@@ -53,6 +56,7 @@ from regional.domain.events import (
 )
 from regional.domain.rows import REQUESTS as REGION_REQUESTS
 from serverlib.runtime.effects import Replayed
+from tests.simulator.checkers.pool.reservations import ANNOUNCED_MS
 from tests.simulator.engine.clock import UTC_MS
 from tests.simulator.engine.history import TaskAcknowledged
 from tests.simulator.engine.host import EventFactory, IdempotencyKey, OnResponse
@@ -122,6 +126,11 @@ class Clients:
                 self._operator_request(request.region, name, make_event)
             case "reclaim":
                 self._reclaim(name, request)
+            case "reserve":
+                self._reserve(name, request)
+            case "unreserve":
+                make_event = _factory(DeleteReservation, name, name=f"reservations/ask{request.n}")
+                self._operator_request(request.region, name, make_event)
             case "quarantine":
                 make_event = _factory(
                     QuarantineNode, name, node=request.node, reason="requested", actor="op"
@@ -406,6 +415,24 @@ class Clients:
             reason="requested",
         )
         self._operator_request(request.region, name, make_event)
+
+    def _reserve(self, name: str, request: ClientRequest) -> None:
+        (region,) = (each for each in self._cluster.plan.regions if each.id == request.region)
+
+        def make_event(correlation_id: int) -> object:
+            since_ms = self._cluster.hosts[region.id].clock.now().utc_ms + ANNOUNCED_MS
+            new = NodeReservation(
+                name=f"reservations/{name}",
+                nodes=(request.node,) if request.node else tuple(n.id for n in region.nodes),
+                since_ms=since_ms,
+                until_ms=since_ms + request.ms,
+                projects=(request.project,) if request.project else (),
+                reason="requested",
+            )
+            make = _factory(CreateReservation, name, reservation=new, may_interrupt=True)
+            return make(correlation_id)
+
+        self._operator_request(region.id, name, make_event)
 
     def _drain(self, name: str, request: ClientRequest) -> None:
         def make_event(correlation_id: int) -> CreateDrain:

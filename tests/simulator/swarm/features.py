@@ -41,6 +41,8 @@ FEATURES = (
     "preparation during an upload",
     "extended home lease",
     "preemption for home",
+    "start of a reservation",
+    "start of a holder",
     "summed usage",
     "update applied at once",
     "update accepted by a region",

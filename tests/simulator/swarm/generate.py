@@ -31,6 +31,7 @@ from tests.simulator.swarm.faulty_parties import generate_faulty_plan
 from tests.simulator.swarm.lying_regions import generate_lying_plan
 from tests.simulator.swarm.plan import ClientRequest, Fault, NodePlan, Plan, RegionPlan
 from tests.simulator.swarm.projects import add_projects
+from tests.simulator.swarm.reservations import add_reservations
 from tests.simulator.swarm.updates import add_updates
 from tests.simulator.swarm.variations import add_variations
 
@@ -65,12 +66,17 @@ _REQUEST_KINDS = ("cancel", "native", "evict", "reclaim", "drain", "cordon", "re
 
 
 def plan_of(seed: int, *, has_updates: bool = True) -> Plan:
-    """Return the plan that the command line runs for a seed. Every fifth has faulty parties."""
+    """Return the plan that the command line runs for a seed.
+
+    Every fifth has faulty parties. Of the others, every fourth has reservations of nodes.
+    """
     if seed % 20 == 19:
         return generate_lying_plan(seed)
     plan = add_data(generate_faulty_plan(seed) if seed % 5 == 4 else generate_plan(seed))
     if has_updates:
         plan = add_updates(plan)
+    if seed % 4 == 1 and plan.faulty is None:
+        plan = add_reservations(plan)
     return replace(plan, sample_ms=1_000) if seed % 2 else plan
 
 

@@ -74,6 +74,8 @@ class ClientRequest:
     - "end", "stop", "start", "discard", "raise_budget", "update": `n` is the submission's number.
     - "submit": any `n` above 0 selects a task to depend on. With `ms`, the task saves checkpoints
       and its first run takes that long. With `reads_upstream`, that task's outputs are an input.
+    - "reserve": without `node`, all nodes; without `project`, maintenance. `n` of "unreserve" is
+      its number.
     - "tariff", "grid": `n` is in euros per core-hour, or in grams of CO2e per kWh.
     - "name_home" is the side of a project's manager. "accept_home" and "refuse_home" are the
       side of the region's operator.

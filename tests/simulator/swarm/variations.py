@@ -47,7 +47,7 @@ def _request_burst(rng: random.Random, plan: Plan) -> Plan:
     return replace(plan, requests=(*plan.requests, *burst))
 
 
-def _long_running_tasks(rng: random.Random, plan: Plan) -> Plan:
+def long_running_tasks(rng: random.Random, plan: Plan) -> Plan:
     """Make some tasks run until they are cancelled after healing, which exposes missed stops."""
     long_running = [
         number
@@ -130,22 +130,22 @@ def _pipelines(rng: random.Random, plan: Plan) -> Plan:
 
 _VARIATIONS: dict[str, tuple[float, *tuple[Variation, ...]]] = {
     "crowd": (0.15, _request_burst),
-    "services": (0.25, _long_running_tasks),
+    "services": (0.25, long_running_tasks),
     "sick": (0.2, _faulty_nodes),
     "suspected": (0.15, _quarantine),
     "frozen owner": (0.5, _leader_pause),
-    "taken back": (0.15, _reclaims, _long_running_tasks),
-    "parted": (0.15, network_split, _long_running_tasks),
-    "rolling": (0.15, rolling_partitions, _long_running_tasks),
+    "taken back": (0.15, _reclaims, long_running_tasks),
+    "parted": (0.15, network_split, long_running_tasks),
+    "rolling": (0.15, rolling_partitions, long_running_tasks),
     "written off": (0.1, removed_nodes_return),
-    "hung": (0.15, _request_burst, _long_running_tasks, kernel_hang),
+    "hung": (0.15, _request_burst, long_running_tasks, kernel_hang),
     "followed": (0.1, stale_leader),
     "strained": (0.4, degraded_backends),
     "blacked out": (0.06, site_power_loss),
     "federation restored": (
         0.08,
         site_power_loss,
-        _long_running_tasks,
+        long_running_tasks,
         restores.add_federation_restore,
     ),
     "pipelines": (0.15, _pipelines),

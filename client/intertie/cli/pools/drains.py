@@ -7,7 +7,7 @@ import typer
 from rich.console import Console
 from rich.progress import BarColumn, Progress, TextColumn
 
-from intertie.cli.clients import open_admin, run
+from intertie.cli.clients import open_region_admin, run
 from intertie.cli.gate import GatedChange
 from intertie.cli.options import (
     AuditReason,
@@ -117,10 +117,10 @@ def drain(
         _cancel(ctx, region, reason, output)
         return
     wait_ms = parse_millis(deadline, "--deadline") if deadline else 0
-    gated = GatedChange(ctx, output, rehearse, force, dry_run)
+    gated = GatedChange(ctx, output, rehearse, force, dry_run, drained=region)
 
     async def call() -> Drain:
-        async with open_admin(ctx) as client:
+        async with open_region_admin(ctx, region) as client:
             created = await gated.run(
                 client.create_drain(
                     region,
@@ -140,7 +140,7 @@ def drain(
 
 def _cancel(ctx: typer.Context, target: str, reason: str, output: Format) -> None:
     async def call() -> Drain | None:
-        async with open_admin(ctx) as client:
+        async with open_region_admin(ctx, target) as client:
             for candidate in [each async for each in client.list_drains(target)]:
                 if candidate.state is DrainState.RUNNING:
                     return await client.cancel_drain(candidate.name, reason)

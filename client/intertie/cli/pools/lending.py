@@ -352,9 +352,12 @@ def reclaim(
 ) -> None:
     """Reclaim capacity from guests. They receive notice, checkpoint and move elsewhere.
 
+    Any task at home can use what is freed. To keep nodes for one person or project, use
+    `intertie pool reservation create`.
+
     Ctrl-C leaves the reclaim running; `intertie pool lending` shows it.
 
-    Example: intertie pool reclaim --devices 4 --for 8h --reason "paper deadline"
+    Example: intertie pool reclaim --devices 4 --for 8h --reason "we need them ourselves"
     """
     quantity = Quantity(
         cpu=parse_milli(cpu, "--cpu") if cpu else 0,

@@ -32,6 +32,8 @@ def print_overview(pool: PoolOverview, *, wide: bool) -> None:
         pool.node_count - len(pool.nodes),
         wide=wide,
     )
+    if reserved := dict.fromkeys(node.reservation for node in pool.nodes if node.reservation):
+        print_lines([*reserved, ""])
     _print_part(
         ["WAITING", "TASK", "FOR", "DEVICES", "WHY"],
         [[*_run_cells(run), str(run.devices), run.wait_detail] for run in pool.waiting],
@@ -74,7 +76,7 @@ def _device_state(node: OverviewNode, device: OverviewDevice, run: OverviewRun |
     if device.availability is not Availability.READY:
         return _availability(node, device.availability)
     if run is None:
-        return "free"
+        return "reserved" if device.is_reserved else "free"
     return f"idle for {format_coarse_duration(run.idle_ms)}" if run.idle_ms else "held"
 
 

@@ -11,6 +11,7 @@ from intertie.cli.pools import bans, circuit_breaker, devices, lending, native, 
 from intertie.cli.pools.forecast import forecast
 from intertie.cli.pools.health import health_details
 from intertie.cli.pools.partners import partners
+from intertie.cli.pools.reservations import reservations
 from intertie.cli.pools.views import NODES, RUNS
 from intertie.cli.printing import RelatedList, print_fields, print_result
 from intertie.cli.settings import scheduler
@@ -26,6 +27,7 @@ pool = typer.Typer()
 pool.add_typer(nodes, name="node")
 pool.add_typer(runs, name="run")
 pool.add_typer(partners, name="partner")
+pool.add_typer(reservations, name="reservation")
 nodes.add_typer(circuit_breaker.nodes, name="circuit-breaker")
 nodes.command()(bans.revoke)
 native.register_commands(pool)
@@ -122,11 +124,13 @@ def remove_node(
 def quarantine(
     ctx: typer.Context,
     node: NodeId,
-    reason: AuditReason,
+    reason: Annotated[str, typer.Option("--reason", help="Reason, shown to users who wait.")],
     device: DeviceId = "",
     output: Output = Format.TABLE,
 ) -> None:
     """Stop placing new runs on a node or device until it is released. Current runs continue.
+
+    For planned maintenance, use `intertie pool reservation create`.
 
     Example: intertie pool node quarantine gpu-7 --device 3 --reason "fan is noisy"
     """

@@ -97,7 +97,7 @@ def overview(ctx: typer.Context, storage: Storage = False, output: Output = Form
     """Show the pool and its queue; lend and reclaim capacity.
 
     Without a command, print the devices, the queued runs with their estimated start, the nodes
-    that are reserved for blocked runs, and each project's weight and recent usage.
+    that are kept for blocked runs, and each project's weight and recent usage.
     """
     if ctx.invoked_subcommand is not None:
         return
@@ -128,7 +128,7 @@ def overview(ctx: typer.Context, storage: Storage = False, output: Output = Form
         print_notice("To list more runs: intertie pool -o wide")
     elif hidden := status.queued - len(status.runs):
         print_notice(f"{hidden} more are further back, or fit no connected node")
-    print_lines(["", f"Reservations: {len(status.reservations)}"])
+    print_lines(["", f"Runs that nodes are kept for: {len(status.reservations)}"])
     if status.reservations:
         RESERVATIONS.print_list(status.reservations, output)
     print_lines(["", f"Shares: {len(status.shares)}"])

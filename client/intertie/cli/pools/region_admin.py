@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from intertie.cli.clients import call_api, open_admin, run
+from intertie.cli.clients import call_api, open_admin, open_region_admin, run
 from intertie.cli.options import AuditReason, Format, Output, RegionId, Yes, confirm
 from intertie.cli.pools.drains import drain
 from intertie.cli.pools.views import REGIONS
@@ -103,7 +103,7 @@ def cordon(
     Example: intertie region cordon eu --for 2h --reason "network upgrade"
     """
     for_ms = parse_millis(duration, "--for") if duration else 0
-    _update_region(ctx, output, lambda client: client.cordon(region, reason, for_ms=for_ms))
+    _update_region(ctx, region, output, lambda client: client.cordon(region, reason, for_ms=for_ms))
 
 
 def uncordon(
@@ -113,7 +113,7 @@ def uncordon(
 
     Example: intertie region uncordon eu --reason "upgrade finished"
     """
-    _update_region(ctx, output, lambda client: client.uncordon(region, reason))
+    _update_region(ctx, region, output, lambda client: client.uncordon(region, reason))
 
 
 def remove(
@@ -132,13 +132,16 @@ def remove(
     Example: intertie region remove eu --reason "contract ended"
     """
     confirm(f"Remove {region} permanently? Its name can never be used again.", yes=yes)
-    _update_region(ctx, output, lambda client: client.remove(region, reason))
+    _update_region(ctx, region, output, lambda client: client.remove(region, reason))
 
 
 def _update_region(
-    ctx: typer.Context, output: Format, update: Callable[[AdminClient], Awaitable[Region]]
+    ctx: typer.Context,
+    region: str,
+    output: Format,
+    update: Callable[[AdminClient], Awaitable[Region]],
 ) -> None:
-    result = call_api(open_admin(ctx), update)
+    result = call_api(open_region_admin(ctx, region), update)
     REGIONS.print_one(result, output)
 
 

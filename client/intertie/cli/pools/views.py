@@ -211,6 +211,7 @@ def _note(node: Node) -> str:
     notes = (
         unreachable,
         quarantined,
+        node.reservation,
         *_shortages(node),
         broken,
         saturated,

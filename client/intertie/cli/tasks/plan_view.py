@@ -209,7 +209,7 @@ def _reason(plan: Plan, verdict: Verdict) -> str:
         notes.append(f"preempts {_runs(verdict.preempts)}")
     elif verdict.position and not verdict.units_now:
         notes.append(f"position {verdict.position}")
-    notes += [verdict.saturated, verdict.forecast, verdict.grid_problem]
+    notes += [verdict.reservation, verdict.saturated, verdict.forecast, verdict.grid_problem]
     return "; ".join(filter(None, notes))
 
 

@@ -14,7 +14,7 @@ _MAX_NAME = 128
 _MAX_WINDOWS = 32
 """Finding the next opening takes time that is quadratic in this."""
 _DAYS_PER_WEEK = 7
-_PSEUDONYM = re.compile("p-[0-9a-f]{24}")
+PSEUDONYM = re.compile("p-[0-9a-f]{24}")
 
 
 def check_policy(policy: Lending) -> None:
@@ -61,7 +61,7 @@ def _check_home_projects(projects: tuple[str, ...]) -> None:
 
 def _check_pseudonyms(users: tuple[str, ...]) -> None:
     for user in users:
-        if not _PSEUDONYM.fullmatch(user):
+        if not PSEUDONYM.fullmatch(user):
             remedy = "Copy it from the column PSEUDONYM of: intertie pool run list -o wide"
             raise invalid("policy.banned_users", f"{user!r} is not a pseudonym", remedy=remedy)
 

@@ -15,6 +15,10 @@ def has_other_terms(before: Summary, after: Summary) -> bool:
     """Return whether other tasks may pass the region's filters, whatever its load."""
     if (before.accepting, before.health > 0) != (after.accepting, after.health > 0):
         return True
+    if before.reservations_digest != after.reservations_digest:
+        return True
+    if before.unavailable != after.unavailable:  # Only the reason for a wait changes.
+        return True
     if _lending_policy(before) != _lending_policy(after):
         return True
     return before.classes != after.classes and _hardware(before) != _hardware(after)

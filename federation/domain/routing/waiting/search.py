@@ -115,6 +115,7 @@ class _Refusal:
     order: tuple[QueueInfo, int]
     level: OfferLevel
     is_private: bool
+    is_for_reservation: bool
 
 
 @dataclass(eq=False)
@@ -171,7 +172,12 @@ class RegionSearch:
             return
         if is_woken or len(self._refusals) < _MAX_REFUSALS:
             refusal = _Refusal(
-                queue.scheduling_class, demand, queue.order, level_of(offer), offer.is_storage_full
+                queue.scheduling_class,
+                demand,
+                queue.order,
+                level_of(offer),
+                offer.is_storage_full,
+                bool(offer.reservation),
             )
             self._refusals.append(refusal)
 
@@ -272,6 +278,8 @@ class _RegionView:
 
     def _applies(self, refusal: _Refusal, own: SchedulingClass) -> bool:
         project = refusal.scheduling_class.project
+        if refusal.is_for_reservation:
+            return _reservation_inputs(refusal.scheduling_class) == _reservation_inputs(own)
         if project == own.project:
             return True
         if refusal.is_private or project in self._capped:
@@ -286,3 +294,8 @@ class _RegionView:
             and (terms is None or lendable_units(request, terms))
             for request in own.requests
         )
+
+
+def _reservation_inputs(own: SchedulingClass) -> object:
+    """Return what decides whether a class may use reserved nodes, apart from its timeout."""
+    return own.project, own.principal, own.kind, own.checkpoint_ms, own.work

@@ -11,12 +11,14 @@ from types import NoneType
 from typing import Any
 
 from intertie.base.values import changed
+from intertie.model.reservations import NodeReservation
 from intertie.model.states import RunState
 from intertie.model.units import HOUR_MS
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.run import RegionRank
 from regional.domain.scheduler.resources import Hardware, NodeResources
 from tests.simulator.checkers.base import Checker
+from tests.simulator.checkers.pool.reservations import StoredReservations
 from tests.simulator.engine.history import Committed, NodeJoined, StoreRestored
 
 
@@ -24,11 +26,12 @@ class PriorityChecker(Checker):
     """Detects priority inversions. Gangs are scheduled separately and are not checked."""
 
     invariants = ("I11",)
-    row_types = frozenset({RegionRank, NoneType})
+    row_types = frozenset({RegionRank, NodeReservation, NoneType})
 
     def __init__(self) -> None:
         super().__init__()
         self._waiting: dict[str, dict[str, RegionRank]] = {}
+        self._reservations = StoredReservations()
         self._tokens: dict[tuple[str, str], object] = {}
         self._failures: defaultdict[tuple[str, str], set[tuple[str, int]]] = defaultdict(set)
         """The failed placements by project and node. After two, the project avoids the node."""
@@ -66,7 +69,13 @@ class PriorityChecker(Checker):
             return False
         return len(self._failures[queued.project, placed.node]) > 1
 
+    def _is_kept_out(self, queued: RegionRank, placed: RegionRank) -> bool:
+        """Return whether a reservation may close a node to one run, and not to the other."""
+        is_closed = self._reservations.is_reserved_for_others(placed.node, queued.project)
+        return is_closed or queued.request.needs_booking
+
     def _on_commit(self, entry: Committed) -> None:
+        self._reservations.update(entry)
         rows = [(key, run) for kind, key, run in entry.rows if kind == "run"]
         if not rows:
             return
@@ -89,6 +98,7 @@ class PriorityChecker(Checker):
             for key in before.keys() & waiting.keys():
                 is_excused = run.is_replayed or self._avoids_node(waiting[key], run)
                 is_excused = is_excused or self._uses_kept_resources(waiting[key], run)
+                is_excused = is_excused or self._is_kept_out(waiting[key], run)
                 if not is_excused and _overtakes(run, waiting[key]):
                     text = (
                         f"{run.key} was placed on {run.node} before {key}, which has higher "

@@ -14,6 +14,7 @@ from intertie.model.lending import Reclaim, ReclaimState
 from intertie.model.token import Token
 from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
+from tests.simulator.checkers.pool.region_faults import RegionFaults
 from tests.simulator.engine.history import (
     Committed,
     FaultEvent,
@@ -41,12 +42,12 @@ class ReclaimChecker(Checker):
 
     def __init__(self) -> None:
         super().__init__()
-        self._region_of: dict[str, str] = {}
+        self._faults = RegionFaults()
         self._open: dict[str, _OpenReclaim] = {}
-        self._active_faults: dict[str, int] = {}
-        self._reconnecting: set[str] = set()
         self._seen: set[str] = set()
         self._at_home: set[tuple[str, Token]] = set()
+        self._booked: set[tuple[str, Token]] = set()
+        """The guests that have held a reservation of their nodes. No reclaim applies to them."""
         self._cpu: dict[str, int] = {}
         self._guests: dict[str, dict[tuple[str, Token], int]] = {}
 
@@ -56,7 +57,7 @@ class ReclaimChecker(Checker):
             NodeJoined: self._on_node_joined,
             Committed: self._on_commit,
             ScheduleStop: self._on_scheduled_stop,
-            AgentWelcome: lambda entry: self._reconnecting.discard(entry.target),
+            AgentWelcome: self._faults.on_welcome,
             FaultEvent: self._on_fault,
             ProcessEvent: self._on_process,
         }
@@ -67,7 +68,7 @@ class ReclaimChecker(Checker):
             self.occurrences["delayed stop"] += 1
 
     def _on_node_joined(self, entry: NodeJoined) -> None:
-        self._region_of[entry.node] = self._region_of[entry.region] = entry.region
+        self._faults.on_node_joined(entry)
         self._cpu[entry.region] = self._cpu.get(entry.region, 0) + entry.capability.cpu
 
     def _on_process(self, entry: ProcessEvent) -> None:
@@ -80,13 +81,7 @@ class ReclaimChecker(Checker):
             guests.pop((entry.task, entry.token), None)
 
     def _on_fault(self, entry: FaultEvent) -> None:
-        names = {entry.target, str(entry.detail.get("other", ""))}
-        if entry.kind == "crash":
-            nodes = {name for name, region in self._region_of.items() if region == entry.target}
-            self._reconnecting |= nodes - {entry.target}
-        for region in {self._region_of[name] for name in names if name in self._region_of}:
-            step = -1 if entry.is_over else 1
-            self._active_faults[region] = self._active_faults.get(region, 0) + step
+        for region in self._faults.on_fault(entry):
             for reclaim in self._open.values():
                 reclaim.is_fault_free = reclaim.is_fault_free and reclaim.region != region
 
@@ -100,10 +95,13 @@ class ReclaimChecker(Checker):
                 self._update_reclaim(entry, key, value)
             elif isinstance(value, RegionRank) and value.request.at_home:
                 self._at_home.add((value.task, value.token))
+            elif isinstance(value, RegionRank) and value.placement.is_booked:
+                self._booked.add((value.task, value.token))
 
     def _check(self, at_ms: int, key: str, reclaim: _OpenReclaim) -> None:
         remaining = self._cpu[reclaim.region] - reclaim.cpu
-        used = sum(self._guests.get(reclaim.region, {}).values())
+        guests = self._guests.get(reclaim.region, {})
+        used = sum(cpu for guest, cpu in guests.items() if guest not in self._booked)
         if reclaim.is_fault_free and used > remaining:
             text = f"{key} of {reclaim.region} was due at {reclaim.due_ms} ms: "
             self.fail(
@@ -116,6 +114,5 @@ class ReclaimChecker(Checker):
         elif key not in self._seen:
             self._seen.add(key)
             due_ms = entry.at_ms + value.deadline_ms
-            lacks_node = any(self._region_of[node] == entry.store for node in self._reconnecting)
-            is_fault_free = not (self._active_faults.get(entry.store) or lacks_node)
+            is_fault_free = self._faults.is_healthy(entry.store)
             self._open[key] = _OpenReclaim(entry.store, due_ms, value.quantity.cpu, is_fault_free)

@@ -14,12 +14,14 @@ from typing import Any
 
 from federation.domain.tasks.lifecycle import MAX_RUNS
 from intertie.model.project import Project
+from intertie.model.reservations import NodeReservation
 from intertie.model.spec import Priority
 from intertie.model.states import Outcome, Party, RunState
 from intertie.model.task import Run, Task
 from intertie.rules.scheduling.order import service_rate
 from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
+from tests.simulator.checkers.pool.reservations import StoredReservations
 from tests.simulator.engine.history import Committed, FaultEvent, StoreRestored
 from tests.simulator.services.region import QUEUE
 
@@ -31,11 +33,12 @@ class PreemptionChecker(Checker):
     """Compares each preemption with the runs of its region before and after the commit."""
 
     invariants = ("I18",)
-    row_types = frozenset({RegionRank, Task, Project, NoneType})
+    row_types = frozenset({RegionRank, Task, Project, NodeReservation, NoneType})
 
     def __init__(self) -> None:
         super().__init__()
         self._runs: defaultdict[str, dict[str, RegionRank]] = defaultdict(dict)
+        self._reservations = StoredReservations()
         self._placed_ms: dict[str, int] = {}
         self._weights: defaultdict[str, set[int]] = defaultdict(set)
         """Each weight that a project has had. A region may not know the newest."""
@@ -55,6 +58,7 @@ class PreemptionChecker(Checker):
             self._slow_stores.add(entry.target)
 
     def _update(self, entry: Committed) -> None:
+        self._reservations.update(entry)
         for kind, key, row in entry.rows:
             if isinstance(row, Project):
                 self._weights[key].add(row.weight)
@@ -75,8 +79,20 @@ class PreemptionChecker(Checker):
                 self._check_attempts(entry.at_ms, row)
             elif kind == "run" and isinstance(row, RegionRank) and _is_preempted(row):
                 was_stopping = key in before and before[key].stop is not None
-                if not was_stopping:
+                if not was_stopping and not self._is_for_reservation(entry, row, before):
                     self._check_victim(entry, row, before)
+
+    def _is_for_reservation(
+        self, entry: Committed, victim: RegionRank, before: Mapping[str, RegionRank]
+    ) -> bool:
+        """Return whether the owner stops a run that is on reserved nodes, or whose booking ends."""
+        if victim.stop is None or victim.stop.cause is not Party.OWNER:
+            return False
+        was_booked = victim.key in before and before[victim.key].placement.is_booked
+        if was_booked and victim.is_guest and not victim.placement.is_booked:
+            return True
+        ranks = (run for run in self._runs[entry.store].values() if run.task == victim.task)
+        return any(self._reservations.is_reserved_for_others(r.node, r.project) for r in ranks)
 
     def _check_attempts(self, at_ms: int, task: Task) -> None:
         runs = [run for run in task.runs if run.n > task.retried_run]

@@ -25,31 +25,31 @@ _sym_db = _symbol_database.Default()
 from google.protobuf import timestamp_pb2 as google_dot_protobuf_dot_timestamp__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.intertie/api/federation/v1/pool_overview.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xca\x02\n\x0cPoolOverview\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x37\n\x05nodes\x18\x02 \x03(\x0b\x32(.intertie.api.federation.v1.OverviewNode\x12\x12\n\nnode_count\x18\x03 \x01(\x05\x12\x15\n\rproblem_count\x18\x04 \x01(\x05\x12\x14\n\x0c\x64\x65vice_count\x18\x05 \x01(\x05\x12\x12\n\nfree_count\x18\x06 \x01(\x05\x12\x12\n\nidle_count\x18\x07 \x01(\x05\x12\x38\n\x07waiting\x18\x08 \x03(\x0b\x32\'.intertie.api.federation.v1.OverviewRun\x12\x15\n\rwaiting_count\x18\t \x01(\x05\x12\x37\n\x04week\x18\n \x01(\x0b\x32).intertie.api.federation.v1.DeviceHistory\"\xd4\x01\n\x0cOverviewNode\x12\n\n\x02id\x18\x01 \x01(\t\x12>\n\x0c\x61vailability\x18\x02 \x01(\x0e\x32(.intertie.api.federation.v1.Availability\x12-\n\tseen_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0c\n\x04runs\x18\x04 \x01(\x05\x12;\n\x07\x64\x65vices\x18\x05 \x03(\x0b\x32*.intertie.api.federation.v1.OverviewDevice\"\xe2\x01\n\x0eOverviewDevice\x12\r\n\x05index\x18\x01 \x01(\x05\x12\r\n\x05model\x18\x02 \x01(\t\x12>\n\x0c\x61vailability\x18\x03 \x01(\x0e\x32(.intertie.api.federation.v1.Availability\x12 \n\x13utilization_percent\x18\x04 \x01(\x05H\x00\x88\x01\x01\x12\x38\n\x07holders\x18\x05 \x03(\x0b\x32\'.intertie.api.federation.v1.OverviewRunB\x16\n\x14_utilization_percent\"\xb2\x01\n\x0bOverviewRun\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04user\x18\x02 \x01(\t\x12\x0f\n\x07task_id\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\x0f\n\x07\x64\x65vices\x18\x05 \x01(\x05\x12.\n\nsince_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07idle_ms\x18\x07 \x01(\x03\x12\x13\n\x0bwait_detail\x18\x08 \x01(\t\"\xc0\x01\n\rDeviceHistory\x12\x33\n\x05hours\x18\x01 \x03(\x0b\x32$.intertie.api.federation.v1.PoolHour\x12\x39\n\x05users\x18\x02 \x03(\x0b\x32*.intertie.api.federation.v1.UserDeviceTime\x12?\n\x08partners\x18\x03 \x03(\x0b\x32-.intertie.api.federation.v1.PartnerDeviceTime\"5\n\x11PartnerDeviceTime\x12\x0f\n\x07partner\x18\x01 \x01(\t\x12\x0f\n\x07lent_ms\x18\x02 \x01(\x03\"\x99\x01\n\x08PoolHour\x12.\n\nstart_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x12\n\nsampled_ms\x18\x02 \x01(\x03\x12\x13\n\x0b\x63\x61pacity_ms\x18\x03 \x01(\x03\x12\x34\n\x04time\x18\x04 \x01(\x0b\x32&.intertie.api.federation.v1.DeviceTime\"e\n\x0eUserDeviceTime\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04user\x18\x02 \x01(\t\x12\x34\n\x04time\x18\x03 \x01(\x0b\x32&.intertie.api.federation.v1.DeviceTime\"C\n\nDeviceTime\x12\x0f\n\x07held_ms\x18\x01 \x01(\x03\x12\x13\n\x0bmeasured_ms\x18\x02 \x01(\x03\x12\x0f\n\x07idle_ms\x18\x03 \x01(\x03*\x99\x02\n\x0c\x41vailability\x12\x1c\n\x18\x41VAILABILITY_UNSPECIFIED\x10\x00\x12\x16\n\x12\x41VAILABILITY_READY\x10\x01\x12\x1a\n\x16\x41VAILABILITY_OWNER_USE\x10\x02\x12\x1c\n\x18\x41VAILABILITY_UNREACHABLE\x10\x03\x12\x1c\n\x18\x41VAILABILITY_QUARANTINED\x10\x04\x12\x1a\n\x16\x41VAILABILITY_UNHEALTHY\x10\x05\x12\x1d\n\x19\x41VAILABILITY_DISK_PROBLEM\x10\x06\x12 \n\x1c\x41VAILABILITY_MISSING_DEVICES\x10\x07\x12\x1e\n\x1a\x41VAILABILITY_UNSCHEDULABLE\x10\x08\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n.intertie/api/federation/v1/pool_overview.proto\x12\x1aintertie.api.federation.v1\x1a\x1fgoogle/protobuf/timestamp.proto\"\xca\x02\n\x0cPoolOverview\x12\x0e\n\x06region\x18\x01 \x01(\t\x12\x37\n\x05nodes\x18\x02 \x03(\x0b\x32(.intertie.api.federation.v1.OverviewNode\x12\x12\n\nnode_count\x18\x03 \x01(\x05\x12\x15\n\rproblem_count\x18\x04 \x01(\x05\x12\x14\n\x0c\x64\x65vice_count\x18\x05 \x01(\x05\x12\x12\n\nfree_count\x18\x06 \x01(\x05\x12\x12\n\nidle_count\x18\x07 \x01(\x05\x12\x38\n\x07waiting\x18\x08 \x03(\x0b\x32\'.intertie.api.federation.v1.OverviewRun\x12\x15\n\rwaiting_count\x18\t \x01(\x05\x12\x37\n\x04week\x18\n \x01(\x0b\x32).intertie.api.federation.v1.DeviceHistory\"\xe9\x01\n\x0cOverviewNode\x12\n\n\x02id\x18\x01 \x01(\t\x12>\n\x0c\x61vailability\x18\x02 \x01(\x0e\x32(.intertie.api.federation.v1.Availability\x12-\n\tseen_time\x18\x03 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0c\n\x04runs\x18\x04 \x01(\x05\x12;\n\x07\x64\x65vices\x18\x05 \x03(\x0b\x32*.intertie.api.federation.v1.OverviewDevice\x12\x13\n\x0breservation\x18\x06 \x01(\t\"\xf7\x01\n\x0eOverviewDevice\x12\r\n\x05index\x18\x01 \x01(\x05\x12\r\n\x05model\x18\x02 \x01(\t\x12>\n\x0c\x61vailability\x18\x03 \x01(\x0e\x32(.intertie.api.federation.v1.Availability\x12 \n\x13utilization_percent\x18\x04 \x01(\x05H\x00\x88\x01\x01\x12\x38\n\x07holders\x18\x05 \x03(\x0b\x32\'.intertie.api.federation.v1.OverviewRun\x12\x13\n\x0bis_reserved\x18\x06 \x01(\x08\x42\x16\n\x14_utilization_percent\"\xb2\x01\n\x0bOverviewRun\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04user\x18\x02 \x01(\t\x12\x0f\n\x07task_id\x18\x03 \x01(\t\x12\x0c\n\x04name\x18\x04 \x01(\t\x12\x0f\n\x07\x64\x65vices\x18\x05 \x01(\x05\x12.\n\nsince_time\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0f\n\x07idle_ms\x18\x07 \x01(\x03\x12\x13\n\x0bwait_detail\x18\x08 \x01(\t\"\xc0\x01\n\rDeviceHistory\x12\x33\n\x05hours\x18\x01 \x03(\x0b\x32$.intertie.api.federation.v1.PoolHour\x12\x39\n\x05users\x18\x02 \x03(\x0b\x32*.intertie.api.federation.v1.UserDeviceTime\x12?\n\x08partners\x18\x03 \x03(\x0b\x32-.intertie.api.federation.v1.PartnerDeviceTime\"5\n\x11PartnerDeviceTime\x12\x0f\n\x07partner\x18\x01 \x01(\t\x12\x0f\n\x07lent_ms\x18\x02 \x01(\x03\"\x99\x01\n\x08PoolHour\x12.\n\nstart_time\x18\x01 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x12\n\nsampled_ms\x18\x02 \x01(\x03\x12\x13\n\x0b\x63\x61pacity_ms\x18\x03 \x01(\x03\x12\x34\n\x04time\x18\x04 \x01(\x0b\x32&.intertie.api.federation.v1.DeviceTime\"e\n\x0eUserDeviceTime\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0c\n\x04user\x18\x02 \x01(\t\x12\x34\n\x04time\x18\x03 \x01(\x0b\x32&.intertie.api.federation.v1.DeviceTime\"C\n\nDeviceTime\x12\x0f\n\x07held_ms\x18\x01 \x01(\x03\x12\x13\n\x0bmeasured_ms\x18\x02 \x01(\x03\x12\x0f\n\x07idle_ms\x18\x03 \x01(\x03*\x99\x02\n\x0c\x41vailability\x12\x1c\n\x18\x41VAILABILITY_UNSPECIFIED\x10\x00\x12\x16\n\x12\x41VAILABILITY_READY\x10\x01\x12\x1a\n\x16\x41VAILABILITY_OWNER_USE\x10\x02\x12\x1c\n\x18\x41VAILABILITY_UNREACHABLE\x10\x03\x12\x1c\n\x18\x41VAILABILITY_QUARANTINED\x10\x04\x12\x1a\n\x16\x41VAILABILITY_UNHEALTHY\x10\x05\x12\x1d\n\x19\x41VAILABILITY_DISK_PROBLEM\x10\x06\x12 \n\x1c\x41VAILABILITY_MISSING_DEVICES\x10\x07\x12\x1e\n\x1a\x41VAILABILITY_UNSCHEDULABLE\x10\x08\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.pool_overview_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_AVAILABILITY']._serialized_start=1648
-  _globals['_AVAILABILITY']._serialized_end=1929
+  _globals['_AVAILABILITY']._serialized_start=1690
+  _globals['_AVAILABILITY']._serialized_end=1971
   _globals['_POOLOVERVIEW']._serialized_start=112
   _globals['_POOLOVERVIEW']._serialized_end=442
   _globals['_OVERVIEWNODE']._serialized_start=445
-  _globals['_OVERVIEWNODE']._serialized_end=657
-  _globals['_OVERVIEWDEVICE']._serialized_start=660
-  _globals['_OVERVIEWDEVICE']._serialized_end=886
-  _globals['_OVERVIEWRUN']._serialized_start=889
-  _globals['_OVERVIEWRUN']._serialized_end=1067
-  _globals['_DEVICEHISTORY']._serialized_start=1070
-  _globals['_DEVICEHISTORY']._serialized_end=1262
-  _globals['_PARTNERDEVICETIME']._serialized_start=1264
-  _globals['_PARTNERDEVICETIME']._serialized_end=1317
-  _globals['_POOLHOUR']._serialized_start=1320
-  _globals['_POOLHOUR']._serialized_end=1473
-  _globals['_USERDEVICETIME']._serialized_start=1475
-  _globals['_USERDEVICETIME']._serialized_end=1576
-  _globals['_DEVICETIME']._serialized_start=1578
-  _globals['_DEVICETIME']._serialized_end=1645
+  _globals['_OVERVIEWNODE']._serialized_end=678
+  _globals['_OVERVIEWDEVICE']._serialized_start=681
+  _globals['_OVERVIEWDEVICE']._serialized_end=928
+  _globals['_OVERVIEWRUN']._serialized_start=931
+  _globals['_OVERVIEWRUN']._serialized_end=1109
+  _globals['_DEVICEHISTORY']._serialized_start=1112
+  _globals['_DEVICEHISTORY']._serialized_end=1304
+  _globals['_PARTNERDEVICETIME']._serialized_start=1306
+  _globals['_PARTNERDEVICETIME']._serialized_end=1359
+  _globals['_POOLHOUR']._serialized_start=1362
+  _globals['_POOLHOUR']._serialized_end=1515
+  _globals['_USERDEVICETIME']._serialized_start=1517
+  _globals['_USERDEVICETIME']._serialized_end=1618
+  _globals['_DEVICETIME']._serialized_start=1620
+  _globals['_DEVICETIME']._serialized_end=1687
 # @@protoc_insertion_point(module_scope)

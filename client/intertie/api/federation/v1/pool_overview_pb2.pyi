@@ -56,32 +56,36 @@ class PoolOverview(_message.Message):
     def __init__(self, region: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[OverviewNode, _Mapping]]] = ..., node_count: _Optional[int] = ..., problem_count: _Optional[int] = ..., device_count: _Optional[int] = ..., free_count: _Optional[int] = ..., idle_count: _Optional[int] = ..., waiting: _Optional[_Iterable[_Union[OverviewRun, _Mapping]]] = ..., waiting_count: _Optional[int] = ..., week: _Optional[_Union[DeviceHistory, _Mapping]] = ...) -> None: ...
 
 class OverviewNode(_message.Message):
-    __slots__ = ("id", "availability", "seen_time", "runs", "devices")
+    __slots__ = ("id", "availability", "seen_time", "runs", "devices", "reservation")
     ID_FIELD_NUMBER: _ClassVar[int]
     AVAILABILITY_FIELD_NUMBER: _ClassVar[int]
     SEEN_TIME_FIELD_NUMBER: _ClassVar[int]
     RUNS_FIELD_NUMBER: _ClassVar[int]
     DEVICES_FIELD_NUMBER: _ClassVar[int]
+    RESERVATION_FIELD_NUMBER: _ClassVar[int]
     id: str
     availability: Availability
     seen_time: _timestamp_pb2.Timestamp
     runs: int
     devices: _containers.RepeatedCompositeFieldContainer[OverviewDevice]
-    def __init__(self, id: _Optional[str] = ..., availability: _Optional[_Union[Availability, str]] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., runs: _Optional[int] = ..., devices: _Optional[_Iterable[_Union[OverviewDevice, _Mapping]]] = ...) -> None: ...
+    reservation: str
+    def __init__(self, id: _Optional[str] = ..., availability: _Optional[_Union[Availability, str]] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., runs: _Optional[int] = ..., devices: _Optional[_Iterable[_Union[OverviewDevice, _Mapping]]] = ..., reservation: _Optional[str] = ...) -> None: ...
 
 class OverviewDevice(_message.Message):
-    __slots__ = ("index", "model", "availability", "utilization_percent", "holders")
+    __slots__ = ("index", "model", "availability", "utilization_percent", "holders", "is_reserved")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     MODEL_FIELD_NUMBER: _ClassVar[int]
     AVAILABILITY_FIELD_NUMBER: _ClassVar[int]
     UTILIZATION_PERCENT_FIELD_NUMBER: _ClassVar[int]
     HOLDERS_FIELD_NUMBER: _ClassVar[int]
+    IS_RESERVED_FIELD_NUMBER: _ClassVar[int]
     index: int
     model: str
     availability: Availability
     utilization_percent: int
     holders: _containers.RepeatedCompositeFieldContainer[OverviewRun]
-    def __init__(self, index: _Optional[int] = ..., model: _Optional[str] = ..., availability: _Optional[_Union[Availability, str]] = ..., utilization_percent: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[OverviewRun, _Mapping]]] = ...) -> None: ...
+    is_reserved: bool
+    def __init__(self, index: _Optional[int] = ..., model: _Optional[str] = ..., availability: _Optional[_Union[Availability, str]] = ..., utilization_percent: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[OverviewRun, _Mapping]]] = ..., is_reserved: bool = ...) -> None: ...
 
 class OverviewRun(_message.Message):
     __slots__ = ("project", "user", "task_id", "name", "devices", "since_time", "idle_ms", "wait_detail")

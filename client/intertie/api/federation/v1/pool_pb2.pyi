@@ -289,7 +289,7 @@ class NodeClass(_message.Message):
     def __init__(self, architecture: _Optional[str] = ..., vendor: _Optional[str] = ..., model: _Optional[str] = ..., nodes: _Optional[int] = ..., max_cpu_millis: _Optional[int] = ..., max_memory_bytes: _Optional[int] = ..., max_disk_bytes: _Optional[int] = ..., max_devices: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., free_blocks: _Optional[_Mapping[int, int]] = ..., software: _Optional[_Mapping[str, str]] = ..., tags: _Optional[_Mapping[str, str]] = ..., declared: _Optional[_Iterable[str]] = ..., partition: _Optional[int] = ..., max_linked: _Optional[int] = ..., link_bandwidth: _Optional[int] = ..., free_shares: _Optional[_Mapping[int, int]] = ..., locations: _Optional[_Iterable[_Union[NodesAt, _Mapping]]] = ..., is_secondary: bool = ..., saturated: _Optional[int] = ..., startable: _Optional[int] = ..., cpu_per_device: _Optional[int] = ..., memory_per_device: _Optional[int] = ..., disk_per_device: _Optional[int] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Summary(_message.Message):
-    __slots__ = ("region", "incarnation", "revision", "jurisdiction", "classes", "queued", "running", "health", "accepting", "policy_sha256", "lending", "cached", "profile", "cpu_pressure", "device_pressure", "grid", "checkpoint_rates")
+    __slots__ = ("region", "incarnation", "revision", "jurisdiction", "classes", "queued", "running", "health", "accepting", "policy_sha256", "lending", "cached", "profile", "cpu_pressure", "device_pressure", "grid", "checkpoint_rates", "reservations_digest", "unavailable")
     class CachedEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -314,6 +314,8 @@ class Summary(_message.Message):
     DEVICE_PRESSURE_FIELD_NUMBER: _ClassVar[int]
     GRID_FIELD_NUMBER: _ClassVar[int]
     CHECKPOINT_RATES_FIELD_NUMBER: _ClassVar[int]
+    RESERVATIONS_DIGEST_FIELD_NUMBER: _ClassVar[int]
+    UNAVAILABLE_FIELD_NUMBER: _ClassVar[int]
     region: str
     incarnation: str
     revision: int
@@ -331,7 +333,17 @@ class Summary(_message.Message):
     device_pressure: _forecast_pb2.Pressure
     grid: GridData
     checkpoint_rates: CheckpointRates
-    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., revision: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., classes: _Optional[_Iterable[_Union[NodeClass, _Mapping]]] = ..., queued: _Optional[int] = ..., running: _Optional[int] = ..., health: _Optional[float] = ..., accepting: bool = ..., policy_sha256: _Optional[str] = ..., lending: _Optional[_Union[LendingTerms, _Mapping]] = ..., cached: _Optional[_Mapping[str, int]] = ..., profile: _Optional[str] = ..., cpu_pressure: _Optional[_Union[_forecast_pb2.Pressure, _Mapping]] = ..., device_pressure: _Optional[_Union[_forecast_pb2.Pressure, _Mapping]] = ..., grid: _Optional[_Union[GridData, _Mapping]] = ..., checkpoint_rates: _Optional[_Union[CheckpointRates, _Mapping]] = ...) -> None: ...
+    reservations_digest: int
+    unavailable: _containers.RepeatedCompositeFieldContainer[UnavailableNodes]
+    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., revision: _Optional[int] = ..., jurisdiction: _Optional[str] = ..., classes: _Optional[_Iterable[_Union[NodeClass, _Mapping]]] = ..., queued: _Optional[int] = ..., running: _Optional[int] = ..., health: _Optional[float] = ..., accepting: bool = ..., policy_sha256: _Optional[str] = ..., lending: _Optional[_Union[LendingTerms, _Mapping]] = ..., cached: _Optional[_Mapping[str, int]] = ..., profile: _Optional[str] = ..., cpu_pressure: _Optional[_Union[_forecast_pb2.Pressure, _Mapping]] = ..., device_pressure: _Optional[_Union[_forecast_pb2.Pressure, _Mapping]] = ..., grid: _Optional[_Union[GridData, _Mapping]] = ..., checkpoint_rates: _Optional[_Union[CheckpointRates, _Mapping]] = ..., reservations_digest: _Optional[int] = ..., unavailable: _Optional[_Iterable[_Union[UnavailableNodes, _Mapping]]] = ...) -> None: ...
+
+class UnavailableNodes(_message.Message):
+    __slots__ = ("reason", "classes")
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    CLASSES_FIELD_NUMBER: _ClassVar[int]
+    reason: str
+    classes: _containers.RepeatedCompositeFieldContainer[NodeClass]
+    def __init__(self, reason: _Optional[str] = ..., classes: _Optional[_Iterable[_Union[NodeClass, _Mapping]]] = ...) -> None: ...
 
 class CheckpointRates(_message.Message):
     __slots__ = ("upload", "restore", "fetch")
@@ -383,7 +395,7 @@ class LendingLimit(_message.Message):
     def __init__(self, project: _Optional[str] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., devices: _Optional[int] = ...) -> None: ...
 
 class LendingTerms(_message.Message):
-    __slots__ = ("open", "projects", "kinds", "data_classes", "models", "longest_run", "closes_in", "left_cpu_millis", "left_memory_bytes", "left_devices", "notice", "network", "forbids_exec", "left_share", "banned_users", "home_projects", "reclaims_for_home", "limits", "default_run", "longest_home_run")
+    __slots__ = ("open", "projects", "kinds", "data_classes", "models", "longest_run", "closes_in", "left_cpu_millis", "left_memory_bytes", "left_devices", "notice", "network", "forbids_exec", "left_share", "banned_users", "home_projects", "reclaims_for_home", "limits", "default_run", "longest_home_run", "booked_projects", "booked_users")
     OPEN_FIELD_NUMBER: _ClassVar[int]
     PROJECTS_FIELD_NUMBER: _ClassVar[int]
     KINDS_FIELD_NUMBER: _ClassVar[int]
@@ -404,6 +416,8 @@ class LendingTerms(_message.Message):
     LIMITS_FIELD_NUMBER: _ClassVar[int]
     DEFAULT_RUN_FIELD_NUMBER: _ClassVar[int]
     LONGEST_HOME_RUN_FIELD_NUMBER: _ClassVar[int]
+    BOOKED_PROJECTS_FIELD_NUMBER: _ClassVar[int]
+    BOOKED_USERS_FIELD_NUMBER: _ClassVar[int]
     open: bool
     projects: _containers.RepeatedScalarFieldContainer[str]
     kinds: _containers.RepeatedScalarFieldContainer[str]
@@ -424,4 +438,6 @@ class LendingTerms(_message.Message):
     limits: _containers.RepeatedCompositeFieldContainer[LendingLimit]
     default_run: _duration_pb2.Duration
     longest_home_run: _duration_pb2.Duration
-    def __init__(self, open: bool = ..., projects: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., models: _Optional[_Iterable[str]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., closes_in: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., left_cpu_millis: _Optional[int] = ..., left_memory_bytes: _Optional[int] = ..., left_devices: _Optional[int] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., forbids_exec: bool = ..., left_share: _Optional[int] = ..., banned_users: _Optional[_Iterable[str]] = ..., home_projects: _Optional[_Iterable[str]] = ..., reclaims_for_home: bool = ..., limits: _Optional[_Iterable[_Union[LendingLimit, _Mapping]]] = ..., default_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., longest_home_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    booked_projects: _containers.RepeatedScalarFieldContainer[str]
+    booked_users: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, open: bool = ..., projects: _Optional[_Iterable[str]] = ..., kinds: _Optional[_Iterable[str]] = ..., data_classes: _Optional[_Iterable[str]] = ..., models: _Optional[_Iterable[str]] = ..., longest_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., closes_in: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., left_cpu_millis: _Optional[int] = ..., left_memory_bytes: _Optional[int] = ..., left_devices: _Optional[int] = ..., notice: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., network: _Optional[str] = ..., forbids_exec: bool = ..., left_share: _Optional[int] = ..., banned_users: _Optional[_Iterable[str]] = ..., home_projects: _Optional[_Iterable[str]] = ..., reclaims_for_home: bool = ..., limits: _Optional[_Iterable[_Union[LendingLimit, _Mapping]]] = ..., default_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., longest_home_run: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., booked_projects: _Optional[_Iterable[str]] = ..., booked_users: _Optional[_Iterable[str]] = ...) -> None: ...

@@ -32,6 +32,7 @@ class ConditionKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CONDITION_KIND_UNEVEN_SAVES: _ClassVar[ConditionKind]
     CONDITION_KIND_ONLY_SERVING: _ClassVar[ConditionKind]
     CONDITION_KIND_CUT_OUTPUTS: _ClassVar[ConditionKind]
+    CONDITION_KIND_NODE_RESERVED: _ClassVar[ConditionKind]
 
 class ProgressStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -68,6 +69,7 @@ CONDITION_KIND_SHARED_LOCK: ConditionKind
 CONDITION_KIND_UNEVEN_SAVES: ConditionKind
 CONDITION_KIND_ONLY_SERVING: ConditionKind
 CONDITION_KIND_CUT_OUTPUTS: ConditionKind
+CONDITION_KIND_NODE_RESERVED: ConditionKind
 PROGRESS_STEP_UNSPECIFIED: ProgressStep
 PROGRESS_STEP_RESOLVING: ProgressStep
 PROGRESS_STEP_WAITING_FOR_REGION: ProgressStep

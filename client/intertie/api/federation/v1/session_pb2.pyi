@@ -170,7 +170,7 @@ class LeaseRenew(_message.Message):
     def __init__(self, seq: _Optional[int] = ...) -> None: ...
 
 class Offer(_message.Message):
-    __slots__ = ("id", "units", "units_now", "expected_wait_ms", "hold_ms", "incarnation", "variant", "refusal", "position", "preempts", "saturated", "staging_allowance_ms", "notice_ms", "pilot_grace_ms", "is_storage_full", "known_wait_ms", "destroyed_ms", "node_warning")
+    __slots__ = ("id", "units", "units_now", "expected_wait_ms", "hold_ms", "incarnation", "variant", "refusal", "position", "preempts", "saturated", "staging_allowance_ms", "notice_ms", "pilot_grace_ms", "is_storage_full", "known_wait_ms", "destroyed_ms", "node_warning", "reservation")
     ID_FIELD_NUMBER: _ClassVar[int]
     UNITS_FIELD_NUMBER: _ClassVar[int]
     UNITS_NOW_FIELD_NUMBER: _ClassVar[int]
@@ -189,6 +189,7 @@ class Offer(_message.Message):
     KNOWN_WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     DESTROYED_MS_FIELD_NUMBER: _ClassVar[int]
     NODE_WARNING_FIELD_NUMBER: _ClassVar[int]
+    RESERVATION_FIELD_NUMBER: _ClassVar[int]
     id: str
     units: int
     units_now: int
@@ -207,7 +208,8 @@ class Offer(_message.Message):
     known_wait_ms: int
     destroyed_ms: int
     node_warning: str
-    def __init__(self, id: _Optional[str] = ..., units: _Optional[int] = ..., units_now: _Optional[int] = ..., expected_wait_ms: _Optional[int] = ..., hold_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., variant: _Optional[int] = ..., refusal: _Optional[str] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., notice_ms: _Optional[int] = ..., pilot_grace_ms: _Optional[int] = ..., is_storage_full: bool = ..., known_wait_ms: _Optional[int] = ..., destroyed_ms: _Optional[int] = ..., node_warning: _Optional[str] = ...) -> None: ...
+    reservation: str
+    def __init__(self, id: _Optional[str] = ..., units: _Optional[int] = ..., units_now: _Optional[int] = ..., expected_wait_ms: _Optional[int] = ..., hold_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., variant: _Optional[int] = ..., refusal: _Optional[str] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., notice_ms: _Optional[int] = ..., pilot_grace_ms: _Optional[int] = ..., is_storage_full: bool = ..., known_wait_ms: _Optional[int] = ..., destroyed_ms: _Optional[int] = ..., node_warning: _Optional[str] = ..., reservation: _Optional[str] = ...) -> None: ...
 
 class AssignAck(_message.Message):
     __slots__ = ("task", "epoch", "accepted", "reason", "message")
@@ -408,7 +410,7 @@ class LeaseGrant(_message.Message):
     def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., min_generation: _Optional[int] = ..., weights: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class OfferRequest(_message.Message):
-    __slots__ = ("id", "resource_requests", "count", "hold_ms", "within", "not_within", "excluded", "queue", "interruptible", "timeout_ms", "write_ms", "at_home", "wants_known_wait")
+    __slots__ = ("id", "resource_requests", "count", "hold_ms", "within", "not_within", "excluded", "queue", "interruptible", "timeout_ms", "write_ms", "at_home", "wants_known_wait", "estimate_ms", "checkpoint_ms", "user")
     ID_FIELD_NUMBER: _ClassVar[int]
     RESOURCE_REQUESTS_FIELD_NUMBER: _ClassVar[int]
     COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -422,6 +424,9 @@ class OfferRequest(_message.Message):
     WRITE_MS_FIELD_NUMBER: _ClassVar[int]
     AT_HOME_FIELD_NUMBER: _ClassVar[int]
     WANTS_KNOWN_WAIT_FIELD_NUMBER: _ClassVar[int]
+    ESTIMATE_MS_FIELD_NUMBER: _ClassVar[int]
+    CHECKPOINT_MS_FIELD_NUMBER: _ClassVar[int]
+    USER_FIELD_NUMBER: _ClassVar[int]
     id: str
     resource_requests: _containers.RepeatedCompositeFieldContainer[_pool_pb2.ResourceRequest]
     count: int
@@ -435,7 +440,10 @@ class OfferRequest(_message.Message):
     write_ms: int
     at_home: bool
     wants_known_wait: bool
-    def __init__(self, id: _Optional[str] = ..., resource_requests: _Optional[_Iterable[_Union[_pool_pb2.ResourceRequest, _Mapping]]] = ..., count: _Optional[int] = ..., hold_ms: _Optional[int] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., interruptible: bool = ..., timeout_ms: _Optional[int] = ..., write_ms: _Optional[int] = ..., at_home: bool = ..., wants_known_wait: bool = ...) -> None: ...
+    estimate_ms: int
+    checkpoint_ms: int
+    user: str
+    def __init__(self, id: _Optional[str] = ..., resource_requests: _Optional[_Iterable[_Union[_pool_pb2.ResourceRequest, _Mapping]]] = ..., count: _Optional[int] = ..., hold_ms: _Optional[int] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., interruptible: bool = ..., timeout_ms: _Optional[int] = ..., write_ms: _Optional[int] = ..., at_home: bool = ..., wants_known_wait: bool = ..., estimate_ms: _Optional[int] = ..., checkpoint_ms: _Optional[int] = ..., user: _Optional[str] = ...) -> None: ...
 
 class QueueInfo(_message.Message):
     __slots__ = ("project", "weight", "priority", "attained_ms", "waited_ms", "slack_ms", "as_of_ms", "name_hash", "interactive", "preemptions", "principal")

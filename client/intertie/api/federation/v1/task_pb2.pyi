@@ -31,6 +31,7 @@ class CheckReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CHECK_REASON_UNUSUAL_PRICE: _ClassVar[CheckReason]
     CHECK_REASON_STORAGE: _ClassVar[CheckReason]
     CHECK_REASON_ONLY_LENDS: _ClassVar[CheckReason]
+    CHECK_REASON_UNAVAILABLE_NODES: _ClassVar[CheckReason]
 CHECK_REASON_UNSPECIFIED: CheckReason
 CHECK_REASON_ASSUMED_DOWN: CheckReason
 CHECK_REASON_ESTIMATED: CheckReason
@@ -40,6 +41,7 @@ CHECK_REASON_UNTRUSTED: CheckReason
 CHECK_REASON_UNUSUAL_PRICE: CheckReason
 CHECK_REASON_STORAGE: CheckReason
 CHECK_REASON_ONLY_LENDS: CheckReason
+CHECK_REASON_UNAVAILABLE_NODES: CheckReason
 
 class Task(_message.Message):
     __slots__ = ("name", "etag", "spec", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "free_attempts", "requeues", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "held", "retried_run", "relays", "resumed_from", "inherited_writers", "members", "waits_for", "producers", "queue_time", "pinned_region", "copies", "user", "shared_with", "approved_by", "next_start", "ends_with_target", "failed_upstream", "lineage", "moved_payload", "items", "update", "results_revision", "code_changed_run", "spec_ref", "price_epoch", "asked_for_payload")
@@ -558,7 +560,7 @@ class OfferPart(_message.Message):
     def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., deadline_miss_probability: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_budget_nanos: _Optional[int] = ..., assigned_units: _Optional[int] = ..., failure_probability: _Optional[float] = ..., preempts: bool = ..., saturated: bool = ..., carbon_g_per_kw: _Optional[float] = ..., saturation: _Optional[float] = ..., variant: _Optional[int] = ..., score: _Optional[_Union[Score, _Mapping]] = ..., interval_ms: _Optional[int] = ..., rtt_ms: _Optional[float] = ..., is_home: bool = ..., is_preferred: bool = ..., has_checkpoint: bool = ..., is_speed_guessed: bool = ...) -> None: ...
 
 class Verdict(_message.Message):
-    __slots__ = ("region", "feasible", "checks", "weights", "expected_wait_ms", "rtt_p95_ms", "units_now", "variant", "reason", "assumed", "per_hour", "cost", "success", "position", "preempts", "saturated", "grid_g_per_kwh", "forecast", "staging_allowance_ms", "staging_ms", "grid_problem", "variants", "is_duration_assumed", "score")
+    __slots__ = ("region", "feasible", "checks", "weights", "expected_wait_ms", "rtt_p95_ms", "units_now", "variant", "reason", "assumed", "per_hour", "cost", "success", "position", "preempts", "saturated", "grid_g_per_kwh", "forecast", "staging_allowance_ms", "staging_ms", "grid_problem", "variants", "is_duration_assumed", "score", "reservation")
     REGION_FIELD_NUMBER: _ClassVar[int]
     FEASIBLE_FIELD_NUMBER: _ClassVar[int]
     CHECKS_FIELD_NUMBER: _ClassVar[int]
@@ -583,6 +585,7 @@ class Verdict(_message.Message):
     VARIANTS_FIELD_NUMBER: _ClassVar[int]
     IS_DURATION_ASSUMED_FIELD_NUMBER: _ClassVar[int]
     SCORE_FIELD_NUMBER: _ClassVar[int]
+    RESERVATION_FIELD_NUMBER: _ClassVar[int]
     region: str
     feasible: bool
     checks: _containers.RepeatedCompositeFieldContainer[Check]
@@ -607,7 +610,8 @@ class Verdict(_message.Message):
     variants: _containers.RepeatedCompositeFieldContainer[VariantVerdict]
     is_duration_assumed: bool
     score: Score
-    def __init__(self, region: _Optional[str] = ..., feasible: bool = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., weights: _Optional[_Iterable[_Union[Weight, _Mapping]]] = ..., expected_wait_ms: _Optional[int] = ..., rtt_p95_ms: _Optional[float] = ..., units_now: _Optional[int] = ..., variant: _Optional[int] = ..., reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., assumed: _Optional[_Iterable[str]] = ..., per_hour: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., cost: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., success: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., grid_g_per_kwh: _Optional[float] = ..., forecast: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., staging_ms: _Optional[int] = ..., grid_problem: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[VariantVerdict, _Mapping]]] = ..., is_duration_assumed: bool = ..., score: _Optional[_Union[Score, _Mapping]] = ...) -> None: ...
+    reservation: str
+    def __init__(self, region: _Optional[str] = ..., feasible: bool = ..., checks: _Optional[_Iterable[_Union[Check, _Mapping]]] = ..., weights: _Optional[_Iterable[_Union[Weight, _Mapping]]] = ..., expected_wait_ms: _Optional[int] = ..., rtt_p95_ms: _Optional[float] = ..., units_now: _Optional[int] = ..., variant: _Optional[int] = ..., reason: _Optional[_Union[_states_pb2.WaitReason, str]] = ..., assumed: _Optional[_Iterable[str]] = ..., per_hour: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., cost: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., success: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., grid_g_per_kwh: _Optional[float] = ..., forecast: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., staging_ms: _Optional[int] = ..., grid_problem: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[VariantVerdict, _Mapping]]] = ..., is_duration_assumed: bool = ..., score: _Optional[_Union[Score, _Mapping]] = ..., reservation: _Optional[str] = ...) -> None: ...
 
 class Score(_message.Message):
     __slots__ = ("wait_ms", "transfer_ms", "run_ms", "lost_ms", "destroyed_ms", "penalty_ms", "bonus_ms", "is_run_assumed")

@@ -17,6 +17,7 @@ from intertie.api.regional.v1 import lending_pb2 as _lending_pb2
 from intertie.api.regional.v1 import partners_pb2 as _partners_pb2
 from intertie.api.regional.v1 import providers_pb2 as _providers_pb2
 from intertie.api.regional.v1 import queue_pb2 as _queue_pb2
+from intertie.api.regional.v1 import reservations_pb2 as _reservations_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
@@ -42,7 +43,7 @@ HEALTH_STATE_PROBATION: HealthState
 HEALTH_STATE_QUARANTINED: HealthState
 
 class Node(_message.Message):
-    __slots__ = ("name", "reachability", "seen_time", "capability", "free_cpu_millis", "free_memory_bytes", "free_disk_bytes", "free_devices", "runs", "incarnation", "unfenced_runs", "quarantine", "next", "next_time", "device_users", "topology_error", "telemetry", "owner_devices", "saturated", "health", "device_health", "version", "missing_devices")
+    __slots__ = ("name", "reachability", "seen_time", "capability", "free_cpu_millis", "free_memory_bytes", "free_disk_bytes", "free_devices", "runs", "incarnation", "unfenced_runs", "quarantine", "next", "next_time", "device_users", "topology_error", "telemetry", "owner_devices", "saturated", "health", "device_health", "version", "missing_devices", "reservation", "is_reserved")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REACHABILITY_FIELD_NUMBER: _ClassVar[int]
     SEEN_TIME_FIELD_NUMBER: _ClassVar[int]
@@ -66,6 +67,8 @@ class Node(_message.Message):
     DEVICE_HEALTH_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
     MISSING_DEVICES_FIELD_NUMBER: _ClassVar[int]
+    RESERVATION_FIELD_NUMBER: _ClassVar[int]
+    IS_RESERVED_FIELD_NUMBER: _ClassVar[int]
     name: str
     reachability: _states_pb2.Reachability
     seen_time: _timestamp_pb2.Timestamp
@@ -89,7 +92,9 @@ class Node(_message.Message):
     device_health: _containers.RepeatedCompositeFieldContainer[Health]
     version: str
     missing_devices: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., free_devices: _Optional[int] = ..., runs: _Optional[int] = ..., incarnation: _Optional[str] = ..., unfenced_runs: _Optional[int] = ..., quarantine: _Optional[_Union[Quarantine, _Mapping]] = ..., next: _Optional[str] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., device_users: _Optional[_Iterable[_Union[DeviceUser, _Mapping]]] = ..., topology_error: _Optional[str] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., owner_devices: _Optional[_Iterable[int]] = ..., saturated: _Optional[_Iterable[str]] = ..., health: _Optional[_Union[Health, _Mapping]] = ..., device_health: _Optional[_Iterable[_Union[Health, _Mapping]]] = ..., version: _Optional[str] = ..., missing_devices: _Optional[_Iterable[str]] = ...) -> None: ...
+    reservation: str
+    is_reserved: bool
+    def __init__(self, name: _Optional[str] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., free_devices: _Optional[int] = ..., runs: _Optional[int] = ..., incarnation: _Optional[str] = ..., unfenced_runs: _Optional[int] = ..., quarantine: _Optional[_Union[Quarantine, _Mapping]] = ..., next: _Optional[str] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., device_users: _Optional[_Iterable[_Union[DeviceUser, _Mapping]]] = ..., topology_error: _Optional[str] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., owner_devices: _Optional[_Iterable[int]] = ..., saturated: _Optional[_Iterable[str]] = ..., health: _Optional[_Union[Health, _Mapping]] = ..., device_health: _Optional[_Iterable[_Union[Health, _Mapping]]] = ..., version: _Optional[str] = ..., missing_devices: _Optional[_Iterable[str]] = ..., reservation: _Optional[str] = ..., is_reserved: bool = ...) -> None: ...
 
 class DeviceUser(_message.Message):
     __slots__ = ("index", "task", "share_millis")
@@ -374,6 +379,50 @@ class CancelReclaimRequest(_message.Message):
     name: str
     request_id: str
     def __init__(self, name: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+
+class PlanReservationRequest(_message.Message):
+    __slots__ = ("reservation",)
+    RESERVATION_FIELD_NUMBER: _ClassVar[int]
+    reservation: _reservations_pb2.NodeReservation
+    def __init__(self, reservation: _Optional[_Union[_reservations_pb2.NodeReservation, _Mapping]] = ...) -> None: ...
+
+class PlanReservationResponse(_message.Message):
+    __slots__ = ("interrupted",)
+    INTERRUPTED_FIELD_NUMBER: _ClassVar[int]
+    interrupted: _containers.RepeatedCompositeFieldContainer[_reservations_pb2.InterruptedRun]
+    def __init__(self, interrupted: _Optional[_Iterable[_Union[_reservations_pb2.InterruptedRun, _Mapping]]] = ...) -> None: ...
+
+class CreateReservationRequest(_message.Message):
+    __slots__ = ("reservation", "may_interrupt", "request_id")
+    RESERVATION_FIELD_NUMBER: _ClassVar[int]
+    MAY_INTERRUPT_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    reservation: _reservations_pb2.NodeReservation
+    may_interrupt: bool
+    request_id: str
+    def __init__(self, reservation: _Optional[_Union[_reservations_pb2.NodeReservation, _Mapping]] = ..., may_interrupt: bool = ..., request_id: _Optional[str] = ...) -> None: ...
+
+class ListReservationsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ListReservationsResponse(_message.Message):
+    __slots__ = ("reservations",)
+    RESERVATIONS_FIELD_NUMBER: _ClassVar[int]
+    reservations: _containers.RepeatedCompositeFieldContainer[_reservations_pb2.NodeReservation]
+    def __init__(self, reservations: _Optional[_Iterable[_Union[_reservations_pb2.NodeReservation, _Mapping]]] = ...) -> None: ...
+
+class DeleteReservationRequest(_message.Message):
+    __slots__ = ("name", "request_id")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    request_id: str
+    def __init__(self, name: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+
+class DeleteReservationResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class RemoveNodeRequest(_message.Message):
     __slots__ = ("name", "dead", "reason", "request_id")

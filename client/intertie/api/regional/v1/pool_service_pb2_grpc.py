@@ -8,6 +8,7 @@ from intertie.api.regional.v1 import lending_pb2 as intertie_dot_api_dot_regiona
 from intertie.api.regional.v1 import partners_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2
 from intertie.api.regional.v1 import pool_service_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2
 from intertie.api.regional.v1 import queue_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_queue__pb2
+from intertie.api.regional.v1 import reservations_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_reservations__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
 GRPC_VERSION = grpc.__version__
@@ -153,6 +154,26 @@ class PoolServiceStub(object):
                 '/intertie.api.regional.v1.PoolService/RemovePartner',
                 request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.RemovePartnerRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.PartnerStatus.FromString,
+                _registered_method=True)
+        self.PlanReservation = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/PlanReservation',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.PlanReservationRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.PlanReservationResponse.FromString,
+                _registered_method=True)
+        self.CreateReservation = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/CreateReservation',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CreateReservationRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_reservations__pb2.NodeReservation.FromString,
+                _registered_method=True)
+        self.ListReservations = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/ListReservations',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListReservationsRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListReservationsResponse.FromString,
+                _registered_method=True)
+        self.DeleteReservation = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/DeleteReservation',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.DeleteReservationRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.DeleteReservationResponse.FromString,
                 _registered_method=True)
         self.GetCircuitBreaker = channel.unary_unary(
                 '/intertie.api.regional.v1.PoolService/GetCircuitBreaker',
@@ -333,6 +354,34 @@ class PoolServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PlanReservation(self, request, context):
+        """Checks a reservation, and returns the runs that it would interrupt. Changes nothing.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateReservation(self, request, context):
+        """Reserves whole nodes for a period. Fails if another reservation has one of them at that time.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListReservations(self, request, context):
+        """Lists the current and future reservations.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeleteReservation(self, request, context):
+        """Ends a reservation now, or withdraws one that has not begun.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetCircuitBreaker(self, request, context):
         """Returns whether the circuit breaker has paused the rescheduling of runs on unreachable nodes.
         """
@@ -464,6 +513,26 @@ def add_PoolServiceServicer_to_server(servicer, server):
                     servicer.RemovePartner,
                     request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.RemovePartnerRequest.FromString,
                     response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.PartnerStatus.SerializeToString,
+            ),
+            'PlanReservation': grpc.unary_unary_rpc_method_handler(
+                    servicer.PlanReservation,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.PlanReservationRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.PlanReservationResponse.SerializeToString,
+            ),
+            'CreateReservation': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateReservation,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CreateReservationRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_reservations__pb2.NodeReservation.SerializeToString,
+            ),
+            'ListReservations': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListReservations,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListReservationsRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListReservationsResponse.SerializeToString,
+            ),
+            'DeleteReservation': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeleteReservation,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.DeleteReservationRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.DeleteReservationResponse.SerializeToString,
             ),
             'GetCircuitBreaker': grpc.unary_unary_rpc_method_handler(
                     servicer.GetCircuitBreaker,
@@ -1098,6 +1167,114 @@ class PoolService(object):
             '/intertie.api.regional.v1.PoolService/RemovePartner',
             intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.RemovePartnerRequest.SerializeToString,
             intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2.PartnerStatus.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PlanReservation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.PoolService/PlanReservation',
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.PlanReservationRequest.SerializeToString,
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.PlanReservationResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateReservation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.PoolService/CreateReservation',
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.CreateReservationRequest.SerializeToString,
+            intertie_dot_api_dot_regional_dot_v1_dot_reservations__pb2.NodeReservation.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListReservations(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.PoolService/ListReservations',
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListReservationsRequest.SerializeToString,
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ListReservationsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeleteReservation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.PoolService/DeleteReservation',
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.DeleteReservationRequest.SerializeToString,
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.DeleteReservationResponse.FromString,
             options,
             channel_credentials,
             insecure,
