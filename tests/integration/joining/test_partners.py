@@ -134,3 +134,14 @@ def test_a_region_starts_without_the_row_or_the_directory(lender: Lender, tmp_pa
     assert "remove east --discard" in lender.run("remove", "east", expect=7)
     lender.run("remove", "east", "--discard", "--yes")
     assert lender.partners() == []
+
+
+def test_a_backup_has_the_keys_for_a_partner(lender: Lender, tmp_path: Path) -> None:
+    lender.run("add", "east", lender.token())
+    home, backup = lender.own.path / "eu", str(tmp_path / "backup.tar")
+    lender.own.cli("server", "backup", "save", backup, "--config", str(home / "config.toml"))
+    lender.stop()
+    shutil.rmtree(home)
+    lender.own.cli("server", "backup", "restore", backup, "--dir", str(home))
+    lender.start()
+    lender.wait_connected()
