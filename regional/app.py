@@ -62,9 +62,9 @@ from regional.domain.effects import (
 )
 from regional.domain.events import GridChanged, NodeEnrolled, SchedulerChanged
 from regional.domain.rows import REQUESTS, SHARD
-from regional.membership import Membership, Memberships, MembershipSettings
+from regional.membership import FederationMembership, Memberships, MembershipSettings
 from regional.metering.membership_log import LogDeps
-from regional.partners.manager import PartnerHooks, PartnerManager
+from regional.partners.lifecycle import PartnerHooks, PartnerLifecycle
 from regional.server.agent.barriers import GangBarriers
 from regional.server.agent.session_service import AgentSessionServicer
 from regional.server.agent.sessions import AgentSessions
@@ -160,7 +160,7 @@ class Application(BaseApplication):
         )
         self._grid = GridFeed(config.grid, self._clock, self._on_grid_change)
         self._memberships: Memberships | None = None
-        self._partners: PartnerManager | None = None
+        self._partners: PartnerLifecycle | None = None
         self._providers: dict[str, ProviderRunner] = {}
         self.nodes = AgentSessions(
             self._clock,
@@ -262,7 +262,9 @@ class Application(BaseApplication):
         await asyncio.to_thread(self._services.open)
         commit_loop = self._commit_loop = await self._make_commit_loop(store)
         log_deps = LogDeps(config, commit_loop, self._clock, self._ids, self._rng, self.metrics)
-        own = await Membership.open(MembershipSettings.of_own_federation(config), log_deps)
+        own = await FederationMembership.open(
+            MembershipSettings.of_own_federation(config), log_deps
+        )
         self._memberships = Memberships(own)
         identity = own.identity
         auditing = Auditing(
@@ -310,7 +312,9 @@ class Application(BaseApplication):
         self.metrics.gauge(BUILD, software(), "regional").set(1)
         _log.info("serving", address=self.address, metrics_port=self.metrics_port)
 
-    def _make_partners(self, deps: LogDeps, data: DataPlane, access: TaskAccess) -> PartnerManager:
+    def _make_partners(
+        self, deps: LogDeps, data: DataPlane, access: TaskAccess
+    ) -> PartnerLifecycle:
         async def delete_data(partner: str) -> None:
             await access.deleter.delete_partner(partner)
             await data.losses_of(partner).erase()
@@ -324,7 +328,7 @@ class Application(BaseApplication):
             stored_bytes=data.stored_bytes,
             delete_data=delete_data,
         )
-        return PartnerManager(deps, self.memberships, hooks)
+        return PartnerLifecycle(deps, self.memberships, hooks)
 
     def _start_sweepers(self, commit_loop: CommitLoop, data: DataPlane, auditing: Auditing) -> None:
         assert self._server is not None, "server is not created"
@@ -390,7 +394,7 @@ class Application(BaseApplication):
         store: Store,
         auditing: Auditing,
         data: DataPlane,
-        partners: PartnerManager,
+        partners: PartnerLifecycle,
     ) -> None:
         config = self.config
         own = self.memberships.own
@@ -539,7 +543,11 @@ class Application(BaseApplication):
             self._console = ConsoleServer(config.console, site, sessions, server, self._clock)
 
     def _start_membership(
-        self, commit_loop: CommitLoop, data: DataPlane, access: TaskAccess, membership: Membership
+        self,
+        commit_loop: CommitLoop,
+        data: DataPlane,
+        access: TaskAccess,
+        membership: FederationMembership,
     ) -> None:
         config = self.config
         gateway = self._gateway

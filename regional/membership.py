@@ -71,7 +71,7 @@ class MembershipSettings:
         return f"{self.trust_domain}/region/{self.region}/metering"
 
 
-class Membership:
+class FederationMembership:
     """One membership. Create it with `open`, then call `log.load`, `start`, `stop` and `close`."""
 
     def __init__(
@@ -219,28 +219,28 @@ class Membership:
 class Memberships:
     """The open memberships, the own one first. Partners come and go while the region runs."""
 
-    def __init__(self, own: Membership) -> None:
+    def __init__(self, own: FederationMembership) -> None:
         self.own = own
         self._by_name = {OWN_FEDERATION: own}
 
-    def __iter__(self) -> Iterator[Membership]:
+    def __iter__(self) -> Iterator[FederationMembership]:
         return iter(tuple(self._by_name.values()))
 
-    def get(self, federation: str) -> Membership | None:
+    def get(self, federation: str) -> FederationMembership | None:
         """Return the membership in a partner or in `OWN_FEDERATION`, if it is open."""
         return self._by_name.get(federation)
 
-    def of(self, project: str) -> Membership:
+    def of(self, project: str) -> FederationMembership:
         """Return the membership in the federation of a project. Raises as `require`."""
         return self.require(federation_of(project))
 
-    def require(self, federation: str) -> Membership:
+    def require(self, federation: str) -> FederationMembership:
         """Like `get`. Raises UNREACHABLE if the partner is gone, or its keys are missing."""
         if (membership := self.get(federation)) is None:
             raise error(Reason.UNREACHABLE, f"The region has no connection to {federation}.")
         return membership
 
-    def add(self, membership: Membership) -> None:
+    def add(self, membership: FederationMembership) -> None:
         """Add the membership in a partner."""
         assert membership.federation not in self._by_name, "a partner has one membership"
         self._by_name[membership.federation] = membership

@@ -16,7 +16,7 @@ from regional.data_plane import DataPlane
 from regional.domain.rows import DONE, LENDING, RUN, SHARD, SINGLETON_KEY
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
-from regional.membership import Membership, Memberships
+from regional.membership import FederationMembership, Memberships
 from regional.server.agent.sessions import AgentSessions
 from regional.server.debug import DebugServicer
 from regional.server.links.forwarder import LinkForwarder
@@ -84,7 +84,7 @@ class TaskAccess:
         add_SecretServiceServicer_to_server(self._secrets, server)
         add_DebugServiceServicer_to_server(self._debug, server)
 
-    def dial_backs(self, membership: Membership) -> DialBacks:
+    def dial_backs(self, membership: FederationMembership) -> DialBacks:
         """Return the server of the debug sessions that a federation relays. The caller stops it."""
         # Links stay within the own federation.
         serve = self._debug.serve if membership.federation else self._debug.serve_relayed

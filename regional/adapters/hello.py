@@ -8,7 +8,7 @@ from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from regional.adapters.keys import Keys
 from regional.adapters.rows import high_water
 from regional.config import Config
-from regional.membership import Membership
+from regional.membership import FederationMembership
 from serverlib.runtime.commit_loop import CommitLoop
 
 
@@ -42,7 +42,7 @@ def region_hello(
 
 
 def partner_hello(
-    config: Config, incarnation: str, membership: Membership, commit_loop: CommitLoop
+    config: Config, incarnation: str, membership: FederationMembership, commit_loop: CommitLoop
 ) -> RegionHello:
     """Return the hello for a partner. It names no address, because the region only dials out."""
     return changed(

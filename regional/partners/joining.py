@@ -28,7 +28,7 @@ from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.region_setup import issue_identities
 from intertie.sdk.membership.values import Join, LogKeyProof
 from intertie.transport.renewal import self_renewal
-from regional.membership import Membership
+from regional.membership import FederationMembership
 from regional.partners.directory import PartnerDirectory, PartnerRecord
 from serverlib.store.sweeper import Sweeper
 
@@ -50,7 +50,7 @@ def parse_region_token(text: str) -> JoinString:
     return token
 
 
-def has_root(membership: Membership, pin: str) -> bool:
+def has_root(membership: FederationMembership, pin: str) -> bool:
     """Return whether a pin is that of a membership's federation. Trust domains can be equal."""
     roots = x509.load_pem_x509_certificates(membership.identity.latest().trust_pem)
     return pin in map(root_pin, roots)
@@ -151,7 +151,7 @@ class PartnerCertificates:
     def __init__(
         self,
         directory: PartnerDirectory,
-        membership: Membership,
+        membership: FederationMembership,
         clock: Clock,
         rng: random.Random,
         is_clock_trusted: Callable[[], bool],

@@ -34,9 +34,11 @@ from intertie.model.task import StoredFile
 from intertie.model.token import Epoch
 from intertie.rules.residency import Policy
 from intertie.rules.residency.cache_keys import cache_keys
+from regional.adapters import federation_client
 from regional.adapters.edge.fields import RULES
 from regional.adapters.edge.rules import NAME_RULES, Rule
 from regional.adapters.edge.translator import field_name
+from regional.adapters.run_reader import RunReader
 from regional.app import Application
 from regional.domain.core import RegionCore
 from regional.domain.scheduler.offers import Offers
@@ -368,3 +370,28 @@ async def test_a_bug_that_a_partner_triggers_does_not_stop_the_region(
     shared.partner.send(session.OfferRelease(id="o"))
     await eventually(lambda: len(own.hellos) > 1, what="the core is reloaded")
     assert (await shared.own.assign(RUNNING_ID, PLAIN_SPEC)).accepted
+
+
+async def test_a_flood_of_reads_holds_up_only_its_partner(
+    shared: SharedRegion, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    started = []
+    may_answer = asyncio.Event()
+    read = RunReader.read
+
+    async def slow_read(reader: RunReader, request: session.ReadBytes) -> session.ByteChunk:
+        if ".east/" in request.task:
+            started.append(request.task)
+            await may_answer.wait()
+        return await read(reader, request)
+
+    monkeypatch.setattr(RunReader, "read", slow_read)
+    monkeypatch.setattr(federation_client, "MAX_PARTNER_JOBS", 4)
+    tasks = [f"projects/invented-{n}/tasks/{RUNNING_ID}" for n in range(50)]
+    flood = asyncio.gather(*map(shared.partner.read, tasks))
+    await eventually(lambda: len(started) >= 4, what="the partner's limit")
+    assert (await shared.own.assign(RUNNING_ID, PLAIN_SPEC)).accepted
+    assert (await shared.own.read(shared.own.inside(ENDED_ID))).error == "NOT_FOUND"
+    assert len(started) == 4
+    may_answer.set()
+    assert {chunk.error for chunk in await flood} == {"NOT_FOUND"}

@@ -32,7 +32,7 @@ from regional.domain.core import RegionCore
 from regional.domain.events import AddPartner, LeavePartner, OperatorRequest, RemovePartner
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
-from regional.membership import Membership, Memberships
+from regional.membership import FederationMembership, Memberships
 from regional.metering.membership_log import LogDeps
 from regional.metering.store import LogStore
 from regional.partners.departure import open_departure
@@ -65,7 +65,7 @@ class PartnerHooks:
         delete_data: Deletes the partner's runs and data, after the core has dropped it.
     """
 
-    start: Callable[[Membership], None]
+    start: Callable[[FederationMembership], None]
     is_clock_trusted: Callable[[], bool]
     on_added: Callable[[], None]
     with_data: Callable[[], set[str]]
@@ -81,7 +81,7 @@ class _Removal:
     problem_since_ns: int = 0
 
 
-class PartnerManager:
+class PartnerLifecycle:
     """Call `load` before any node can connect, then `start`. Requests raise IntertieError."""
 
     def __init__(self, deps: LogDeps, memberships: Memberships, hooks: PartnerHooks) -> None:
@@ -193,7 +193,7 @@ class PartnerManager:
     async def _open(self, directory: PartnerDirectory) -> None:
         deps = self._deps
         record = directory.read_record()
-        membership = await Membership.open(directory.settings(record), deps)
+        membership = await FederationMembership.open(directory.settings(record), deps)
         try:
             certificates = PartnerCertificates(
                 directory, membership, deps.clock, deps.rng, self._hooks.is_clock_trusted
