@@ -194,15 +194,13 @@ class RunReconciler:
             self.first_cause.on_ended(run)
 
     def _must_defer_end(self, run: RegionRank) -> bool:
-        """The log may have more of an open interval, or the result of a later placement.
+        """The log may have more usage of a run, its true result, or a later placement.
 
         A partner that the region leaves may never send its log, so its runs end without it.
         """
         if run.native or not self.restore.is_restoring(run.federation):
             return False
-        if run.federation:
-            return not self.controller.sessions.is_leaving(run.federation)
-        return run.placement.usage.is_open
+        return not self.controller.sessions.is_leaving(run.federation)
 
     def on_link_changed(self, event: LinkChanged) -> None:
         """Set or clear the condition of one link."""

@@ -11,6 +11,7 @@ from tests.simulator.swarm.run import simulate
     [
         (21, "run of a partner"),
         (20, "partner overdue after a restore"),
+        (344, "partner removed, or lost in a restore"),
         (9, "task beside faulty parties"),
     ],
 )
