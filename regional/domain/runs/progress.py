@@ -63,6 +63,8 @@ class RunProgress:
             if not self.restore.is_restoring(federation_of_task(sample.task)):
                 self._ack_sample(node.id, sample)
             return
+        if not (sample.boot_ms or run.native) and self.restore.is_restoring(run.federation):
+            return  # A node sends this for a run that it has purged. The log has the real sample.
         if sample.interval > run.placement.intervals + 1:
             if not run.restore.may_skip_samples or not run.is_live:
                 return

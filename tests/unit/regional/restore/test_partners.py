@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AckRun, AckUsage, AgentRun, StartRun, StopRun
+from intertie.model.agent_session import AckRun, AckUsage, StartRun, StopRun
 from intertie.model.federation_session import LastSeenRun, LeaseGrant, ResyncDone, RunUpdate
 from intertie.model.partners import Partner
 from intertie.model.spec import TaskSpec
@@ -76,9 +76,10 @@ class Lab:
             self.assign_guest(last_seen=LastSeenRun(token=lost.token, accepted=True, nodes=(node,)))
         self.from_partner(ResyncDone(inventory_id=0))
 
-    def attach(self, start: StartRun | None = None, state: RunState = RunState.RUNNING) -> Any:
-        runs = (AgentRun(task=start.task, token=start.token, state=state),) if start else ()
-        return self.region.attach("n1", runs=runs)
+    def attach(
+        self, start: StartRun | None = None, state: RunState = RunState.RUNNING
+    ) -> list[object]:
+        return self.region.attach("n1", runs=[start] if start else [], state=state)
 
     def wait(self, ms: int) -> list[object]:
         self.region.advance_ms(ms)
