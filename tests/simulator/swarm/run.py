@@ -267,14 +267,16 @@ def _run_liveness_phase(labs: Sequence[_Lab], alive: Sequence[_Lab]) -> None:
     loop = labs[0].cluster.loop
     end_ns = loop.now_ns + labs[0].plan.liveness_ms * MS
     before = [_versions(lab.cluster) for lab in alive]
+    natives = _native_runs(labs)
     since_ms = loop.now_ms
     while loop.now_ns < end_ns and not loop.is_stopped:
         loop.run_until(min(end_ns, loop.now_ns + POLL_MS * MS))
         for lab in labs:
             _evict_endless_runs(lab, labs)
         versions = [_versions(lab.cluster) for lab in alive]
-        if versions != before:
+        if versions != before or natives != _native_runs(labs):
             before, since_ms = versions, loop.now_ms
+            natives = _native_runs(labs)
         is_done = not any(versions) and all(lab.is_done for lab in alive)
         # A slow commit can outlast its fault.
         is_committing = any(h.is_writing for lab in alive for h in lab.cluster.hosts.values())
@@ -286,6 +288,13 @@ def _run_liveness_phase(labs: Sequence[_Lab], alive: Sequence[_Lab]) -> None:
         if (is_done and not is_committing) or is_stuck:
             loop.run_until(min(end_ns, loop.now_ns + QUIET_MS * MS))
             return
+
+
+def _native_runs(labs: Sequence[_Lab]) -> set[str]:
+    """Return the open native runs of shared regions. A lab's tasks can all be waiting for these."""
+    regions = (r for lab in labs if lab.plan.borrowed for r in lab.cluster.regions.values())
+    rows = (row for region in regions for row in region.host.disk.rows.get(RUN, {}).values())
+    return {row.key for row in rows if isinstance(row, RegionRank) and row.native}
 
 
 def _evict_endless_runs(lab: _Lab, labs: Sequence[_Lab]) -> None:

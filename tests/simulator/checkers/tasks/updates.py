@@ -8,7 +8,7 @@ from intertie.model.evidence import Evidence
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from tests.simulator.checkers.base import Checker
-from tests.simulator.engine.history import Committed, MessageSent, StoreRestored
+from tests.simulator.engine.history import Committed, FaultEvent, MessageSent, StoreRestored
 
 
 class UpdateChecker(Checker):
@@ -20,6 +20,7 @@ class UpdateChecker(Checker):
     def __init__(self) -> None:
         super().__init__()
         self._is_restored = False
+        self._lost_power: set[str] = set()
         self._tasks: dict[str, Task] = {}
         self._specs: dict[str, TaskSpec] = {}
 
@@ -29,7 +30,12 @@ class UpdateChecker(Checker):
             Committed: self._on_commit,
             StoreRestored: self._on_restore,
             AgentRunUpdate: self._on_report,
+            FaultEvent: self._on_fault,
         }
+
+    def _on_fault(self, entry: FaultEvent) -> None:
+        if entry.kind == "power_loss":
+            self._lost_power.add(entry.target)
 
     def _on_restore(self, _entry: StoreRestored) -> None:
         self._is_restored = True
@@ -61,6 +67,8 @@ class UpdateChecker(Checker):
         task = self._tasks.get(report.task)
         if self._is_restored or task is None or Evidence.TIMEOUT not in report.evidence:
             return
+        if not report.boot_ms and entry.source in self._lost_power:
+            return  # The node had not stored a sample, so it no longer knows the run time.
         run = task.live_run
         if run is None or run.token != report.token or (task.update and task.update.is_pending):
             return
