@@ -450,7 +450,7 @@ class SchedulingClasses:
             return self._last[1]  # Consecutive tasks are usually equal; this avoids a hash.
         scheduling_class = self._interned.get(key)
         if scheduling_class is None:
-            scheduling_class = _new_class(
+            new = _new_class(
                 spec,
                 excluded,
                 project,
@@ -462,12 +462,15 @@ class SchedulingClasses:
                 price_epoch,
                 pinned,
             )
-            scheduling_class = replace(scheduling_class, links=links, own_region_need=need)
-            scheduling_class = self._with_project(scheduling_class)
-            self._interned.put(key, scheduling_class)
-            self.created += 1
+            scheduling_class = self._intern(key, replace(new, links=links, own_region_need=need))
         self._last = key, scheduling_class
         return scheduling_class
+
+    def _intern(self, key: tuple[object, ...], new: SchedulingClass) -> SchedulingClass:
+        complete = self._with_project(new)
+        self._interned.put(key, complete)
+        self.created += 1
+        return complete
 
     def _with_project(self, new: SchedulingClass) -> SchedulingClass:
         return replace(new, trust=self.trust_of(new.project), home=self.home_of(new.project))
