@@ -75,7 +75,7 @@ def keep_owner_signed_in(lab: LabSettings) -> None:
         remedy = exc.remedy
         if exc.reason in (Reason.CREDENTIAL_INVALID, Reason.CONFIG_INVALID, Reason.BANNED):
             remedy = _token_remedy(
-                f"--role client --project {lab.project} --name owner --manager",
+                f"--role client --project {lab.project} --name owner",
                 f"--dir {lab.owner} --context {lab.name}",
                 lab.init_command,
             )
