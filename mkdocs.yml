@@ -57,7 +57,6 @@ markdown_extensions:
 nav:
   - Start:
       - Home: README.md
-      - Concepts: start/concepts.md
       - Set up a lab: start/lab.md
       - 搭建实验室: start/lab.zh-CN.md
       - Your first GPU: start/first-gpu.md
@@ -66,6 +65,13 @@ nav:
       - Comparison with other systems: start/comparison.md
       - What works today: status.md
       - Glossary: start/glossary.md
+  - Concepts:
+      - Overview: concepts/README.md
+      - Routing and capability summaries: concepts/routing.md
+      - Membership and trust: concepts/membership.md
+      - Residency: concepts/residency.md
+      - Failures and moves: concepts/failures.md
+      - Metering: concepts/metering.md
   - Run tasks:
       - Get started:
           - "Tutorial: train a model": tasks/training-tutorial.md
@@ -111,7 +117,7 @@ nav:
           - Call the API from other languages: tasks/other-languages.md
           - Submit a task from Go: tasks/go.md
           - Submit a task from Node.js: tasks/node.md
-      - Concepts:
+      - In depth:
           - The runtime environment: tasks/runtime-environment.md
           - The sandbox: tasks/sandbox.md
           - Choose a region: tasks/routing.md
@@ -153,7 +159,7 @@ nav:
           - Read audit logs: operate/audit-logs.md
           - Rehearse a change: operate/change-gate.md
           - Use load forecasts: operate/forecast.md
-      - Concepts:
+      - In depth:
           - Security: operate/security.md
           - Report a vulnerability: source/SECURITY.md
           - Health of nodes and devices: operate/node-health.md
@@ -171,7 +177,7 @@ nav:
           - Connect a billing system: billing/billing-systems.md
           - Report and export costs: billing/reports.md
           - Settle between operators: billing/settlement.md
-      - Concepts:
+      - In depth:
           - Metering logs: billing/metering.md
           - Archives and retention: billing/retention.md
   - Reference:
@@ -219,7 +225,7 @@ nav:
       - What is tested: internals/testing.md
       - Test results: internals/test-results.md
       - Performance: internals/performance.md
-      - Performance history: internals/performance-history.md
+      - Older measurements: internals/performance-history.md
       - Data for the benchmarks: internals/benchmark-data.md
       - Design decisions: internals/adr/README.md
       - Contributing: source/CONTRIBUTING.md

@@ -33,7 +33,7 @@ def test_task_files_are_valid() -> None:
         for text in _TASK_FILE.findall(page.read_text(encoding="utf-8"))
         if _IS_COMPLETE.search(text)
     ]
-    assert {page for page, _ in files} > {"README.md", "start/concepts.md", *GUIDES}
+    assert {page for page, _ in files} > {"README.md", "concepts/README.md", *GUIDES}
     for page, text in files:
         assert parse_pipeline(text.encode(), page)
 

@@ -113,6 +113,6 @@ def test_directories_mirror_the_navigation() -> None:
     navigation = _text("mkdocs.yml").partition("\nnav:")[2]
     _, *tabs = re.split(r"^  - .*", navigation, flags=re.MULTILINE)
     directories = [set(re.findall(r": (\w+)/.*\.md$", tab, re.MULTILINE)) for tab in tabs]
-    expected = ("start", "tasks", "operate", "billing", "reference", "internals")
+    expected = ("start", "concepts", "tasks", "operate", "billing", "reference", "internals")
     assert [found - {"source"} for found in directories] == [{name} for name in expected]
     assert {page.name for page in (ROOT / "docs").glob("*.md")} == {"README.md", "status.md"}

@@ -1,7 +1,7 @@
 """Split a task into routing metadata and payload, and decide where the payload may be stored.
 
 The federation needs only the metadata. The payload of a restricted task is uploaded to regions, and
-`TaskSpec.payload` then holds its salted digest. See "The payload" in docs/tasks/residency.md.
+`TaskSpec.payload` then holds its salted digest. See "The payload" in docs/concepts/residency.md.
 
 Classify every new field of a spec in `METADATA` or `PAYLOAD`; a test fails otherwise.
 """
