@@ -234,7 +234,7 @@ def test_a_second_lab_shares_only_what_is_lent_and_trusted(lab: Lab, image: str)
     borrow = f"{submit} --set 'placement={{only: [north]}}'"
     connect = f"-- bash -c ': </dev/tcp/{lab.head.address}/5000'"
     lab.head.run(f"{submit} {connect}")
-    wait_until_prints(east, "intertie region list | grep -cw REACHABLE", "2")
+    wait_until_prints(east, "intertie region list | grep ^north", " REACHABLE")
     assert "Connection refused" in refusal(east, f"{borrow} {connect}")
     lab.head.run(f"{submit} --image {image} -- sh -c :")
     pull = east.start(f"{borrow} --image {image} -- sh -c :")
