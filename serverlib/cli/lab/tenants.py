@@ -54,7 +54,7 @@ def check_certified(lab: LabSettings, host: str) -> None:
         remedy=_token_remedy(
             f"--role region --region {lab.name} --pre-approved",
             f"--dir {config.parent} --host {host} --jurisdiction {lab.jurisdiction}",
-            f"{lab.init_command} --host {host}",
+            f"intertie auth context use {lab.name} && {lab.init_command} --host {host}",
         ),
     )
 
