@@ -336,7 +336,8 @@ class ImageSection(Section):
         description="Absolute path of a file that `skopeo login --authfile` wrote.",
     )
     auth_projects: list[str] = Field(
-        default=[], description="Projects whose pulls use `auth_file`. Empty means all."
+        default=[],
+        description="Projects whose pulls use `auth_file`. Empty means all but those of partners.",
     )
     cdi_directories: list[str] = Field(
         default=list(CDI_DIRECTORIES),

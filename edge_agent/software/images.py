@@ -42,6 +42,7 @@ from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.model.images import ImageReference, parse_image
 from intertie.model.names import TaskName, project_of
+from intertie.model.partners import OWN_FEDERATION, federation_of
 from intertie.model.pool import Device
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 
@@ -200,7 +201,10 @@ class ImageStep:
         if name := run.command.execution.image_pull_secret:
             return "project", _auths_of_secret(run.secrets.get(name, "").strip(), image.registry)
         project = TaskName.parse(run.command.task).project
-        if not settings.auth_file or project not in (settings.auth_projects or (project,)):
+        may_use = project in settings.auth_projects
+        if not settings.auth_projects:
+            may_use = federation_of(project) == OWN_FEDERATION
+        if not (settings.auth_file and may_use):
             return "public", {}
         try:
             return "operator", json.loads(Path(settings.auth_file).read_bytes())["auths"]

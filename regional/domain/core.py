@@ -917,7 +917,7 @@ class RegionCore:
         guests = reduce(Quantity.plus, self.pool.guest_usage.values(), Quantity())
         lending = changed(self.lender.with_reclaims(self.lender.policy), caps=())
         if federation:  # The profile's JSON is not translated, so it has no projects.
-            lending = changed(lending, projects=(), home_projects=())
+            lending = changed(lending, projects=(), home_projects=(), banned_users=())
         else:
             lending = changed(lending, projects=projects_of(lending.projects, federation))
         return RegionProfile(settings, delay_ms, lending, guests)

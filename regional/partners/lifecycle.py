@@ -317,7 +317,8 @@ class PartnerLifecycle:
             except Exception as exc:  # noqa: BLE001 - the operator sees it, and it is retried
                 if not isinstance(exc, _FAILURES):
                     _log.exception("could not remove a partner", partner=name)
-                cause = exc.message if isinstance(exc, IntertieError) else f"{exc}."
+                cause = exc.message if isinstance(exc, IntertieError) else str(exc)
+                cause = f"{cause.rstrip('.')}."
                 if not directory.is_discarded:
                     cause = f"The region cannot leave {name}: {cause} {_discard_remedy(name)}"
                 self._set_problem(removal, cause)

@@ -254,7 +254,7 @@ _PER_FEDERATION: Fields = {
     "PolicyUpdate": "sha256 body",
     "ResyncPage": "page next",
     "ResyncRequest": "page",
-    "Summary": "policy_sha256 cached",
+    "Summary": "policy_sha256 cached profile",
 }
 # IDs of that federation's regions, and their addresses. The region dials them with its identity in
 # that federation, and never accepts a caller because of them.
@@ -312,11 +312,12 @@ _THE_POOL: Fields = {
 # These only narrow down where the sender's own run is placed.
 _PLACEMENT: Fields = {
     "Assignment": "excluded",
-    "LastSeenRun": "nodes",
     "OfferRequest": "excluded",
     "ResourceRequest": "device_models device_vendors architectures requires sharing topology "
     "preferred_topology features",
 }
+# After a restore, the region asks each of these nodes whether it has the run.
+_CLAIMED_NODES: Fields = {"LastSeenRun": "nodes"}
 # Words from a fixed list, dates, and the details of an error about the receiver's own request.
 _CODES: Fields = {
     "Any": "type_url value",
@@ -406,13 +407,13 @@ _GROUPS: Mapping[Rule, tuple[Fields, ...]] = {
     Rule.TEXT: (_TEXTS,),
     Rule.ACTOR: ({"DebugStart": "actor"},),
     Rule.SOFTWARE: (_SOFTWARE,),
-    Rule.PROFILE: ({"Summary": "profile"},),
     Rule.REQUIRED: (_REQUIRED,),
     Rule.WITHHELD: (_WITHHELD,),
     Rule.REFUSED: (_REFUSED,),
     Rule.HARMLESS: (
         *(_SESSION_MEMBERS, _WITHIN_A_PROJECT, _TASK_DATA, _SIGNED, _PER_FEDERATION, _REGIONS),
-        *(_RESIDENCY, _NODES_OF_THE_HOME, _THE_POOL, _PLACEMENT, _CODES, _INSIDE_WITHHELD),
+        *(_RESIDENCY, _NODES_OF_THE_HOME, _THE_POOL, _PLACEMENT, _CLAIMED_NODES),
+        *(_CODES, _INSIDE_WITHHELD),
         *(_SPEC_WITHIN_THE_PROJECT, _SPEC_FOR_THE_FEDERATION, _SPEC_IN_THE_SANDBOX, _SPEC_HARDWARE),
     ),
 }

@@ -3,15 +3,11 @@
 import re
 from enum import Enum, auto
 
-import msgspec
-
-from intertie.base.values import changed
 from intertie.errors import IntertieError, PeerError, Reason
 from intertie.model.copies import COPY_CONSUMERS
 from intertie.model.inputs import VOLUME
 from intertie.model.names import PROJECT, TASK_ID, project_of
 from intertie.model.partners import federation_of, qualified_project, unqualified_task
-from serverlib.scheduling.capacity import RegionProfile
 
 WITHHELD_TASK = "(a task)"
 """Stands in a text for the name of a task that may belong to another federation."""
@@ -19,7 +15,6 @@ WITHHELD_TASK = "(a task)"
 _TASK = re.compile(rf"projects/{PROJECT.pattern}/tasks/{TASK_ID.pattern}")
 _RESOURCE = re.compile(rf"projects/(?:{PROJECT.pattern}(?:/tasks/{TASK_ID.pattern})?)?")
 _QUOTED_TASK = re.compile(rf"projects/[^/\s]+/tasks/{TASK_ID.pattern}")
-_PROFILE: msgspec.json.Decoder[RegionProfile] = msgspec.json.Decoder(RegionProfile)
 
 
 class Rule(Enum):
@@ -39,8 +34,6 @@ class Rule(Enum):
     """A user's identity, for the audit log. A partner's is marked: trust domains can be equal."""
     SOFTWARE = auto()
     """Names of software, among which are volumes. A partner neither sees nor requests those."""
-    PROFILE = auto()
-    """A `RegionProfile` as JSON. A partner gets it without the names in the lending policy."""
     REQUIRED = auto()
     """A message that a partner must send, because its default has an empty project."""
     WITHHELD = auto()
@@ -93,8 +86,6 @@ def to_partner(partner: str, rule: Rule, field: str, text: str) -> str | None:
             return _QUOTED_TASK.sub(lambda match: _quoted_task(match[0], partner), text)
         case Rule.SOFTWARE if text.startswith(VOLUME):
             return None
-        case Rule.PROFILE:
-            return _without_names(text)
     if rule not in NAME_RULES:
         return text
     if federation_of(project_of(text)) != partner:
@@ -109,9 +100,3 @@ def _qualified_name(name: str, partner: str) -> str:
 
 def _quoted_task(task: str, partner: str) -> str:
     return unqualified_task(task) if federation_of(project_of(task)) == partner else WITHHELD_TASK
-
-
-def _without_names(text: str) -> str:
-    profile = _PROFILE.decode(text)
-    lending = changed(profile.lending, projects=(), caps=(), banned_users=(), home_projects=())
-    return msgspec.json.encode(changed(profile, lending=lending), order="deterministic").decode()

@@ -19,7 +19,7 @@ from intertie.model.federation_session import (
 )
 from intertie.model.images import inherited_digest
 from intertie.model.names import TaskName
-from intertie.model.partners import federation_of, federation_of_task
+from intertie.model.partners import federation_of, federation_of_task, tenant_of
 from intertie.model.pool import ResourceRequest
 from intertie.model.requires import NETWORK_NAMESPACES, SANDBOX
 from intertie.model.states import Outcome, Party, RunState
@@ -69,6 +69,8 @@ from regional.domain.settings import Site
 
 MAX_TOMBSTONES = 10_000
 """How many closed or cancelled runs are remembered, so that a late assignment is rejected."""
+MAX_UNCLOSED_RANKS = 10_000
+"""Ended ranks stay in memory until their federation closes them. A partner may never do that."""
 
 
 @dataclass(eq=False)
@@ -111,6 +113,9 @@ class Assignments:
         if self.restorer.readopt(run, assignment.last_seen):
             self.runs.save_grant(run, event.signed)
             self._ack(assignment)
+            # Only the partner says that the run was admitted, so the policy still applies.
+            if run.federation and (reason := self._lending_refusal(assignment, run)):
+                self.lender.stop_runs(lambda each: each.task == run.task, reason)
             return
         if (rejected := self._check(event, run)) is not None:
             self._ack(assignment, *rejected)
@@ -342,29 +347,35 @@ class Assignments:
         last_seen = event.assignment.last_seen
         if last_seen is not None and last_seen.accepted:
             return "WRONG_STATE", "the run was accepted before and cannot start a second time"
-        if self.sessions.is_leaving(run.federation):
-            return "NOT_LENT", LEAVING
         decision = self.residency.check_run(run, self.site.jurisdiction)
         if not decision.allowed:
             return "RESIDENCY_VIOLATION", f"{decision.rule}: {decision.reason}"
-        if run.request.principal in self.lender.policy.banned_users:
-            return "NOT_LENT", USER_BANNED
-        if run.resources.only_nodes and not run.request.at_home:
-            return "NOT_LENT", GUESTS_NAME_NO_NODES
-        policy = self.lender.policy
-        if reason := admission_refusal(
-            policy_for_holders(policy) if run.request.needs_booking else policy,
-            run.variant_spec,
-            run.project,
-            at_home=run.request.at_home,
-            reclaimable=event.assignment.reclaimable,
-        ):
+        if reason := self._lending_refusal(event.assignment, run):
             return "NOT_LENT", reason
         if reason := self.runs.storage_refusal(run.project):
             return "QUOTA_EXCEEDED", reason
         if self._is_queue_full(run):
             return "QUOTA_EXCEEDED", f"the queue is full ({self.site.max_queue} runs)"
+        if run.federation and self.runs.count_ended(run.federation) >= MAX_UNCLOSED_RANKS:
+            return "QUOTA_EXCEEDED", "the federation has not acknowledged the ends of its runs"
         return None
+
+    def _lending_refusal(self, assignment: Assignment, run: RegionRank) -> str:
+        """Return why the pool's owner does not admit a run, or ""."""
+        policy = self.lender.policy
+        if self.sessions.is_leaving(run.federation):
+            return LEAVING
+        if run.request.principal in policy.banned_users:
+            return USER_BANNED
+        if run.resources.only_nodes and not run.request.at_home:
+            return GUESTS_NAME_NO_NODES
+        return admission_refusal(
+            policy_for_holders(policy) if run.request.needs_booking else policy,
+            run.variant_spec,
+            run.project,
+            at_home=run.request.at_home,
+            reclaimable=assignment.reclaimable,
+        )
 
     def _is_queue_full(self, run: RegionRank) -> bool:
         """Runs of a lower class or of another project fill the queue only at twice its limit."""
@@ -378,7 +389,7 @@ class Assignments:
             len(entries)
             for group, entries in self.queue.classes.items()
             if group.priority < run.priority
-            or (group.priority, group.project) == (run.priority, run.project)
+            or (group.priority, tenant_of(group.project)) == (run.priority, tenant_of(run.project))
         )
 
     def _ack(self, run: Assignment | CancelRun, reason: str = "", message: str = "") -> None:

@@ -99,13 +99,8 @@ def partner_offer_request(request: OfferRequest) -> OfferRequest:
 
 
 def partner_classes(classes: tuple[NodeClass, ...]) -> tuple[NodeClass, ...]:
-    """Return the node classes that can run a partner's tasks, without the names of volumes."""
-    shown = []
-    for each in classes:
-        if PARTNER_RUNS in each.features:
-            software = {k: v for k, v in each.software.items() if not k.startswith(VOLUME)}
-            shown.append(changed(each, software=software))
-    return tuple(shown)
+    """Return the node classes that can run a partner's tasks."""
+    return tuple(each for each in classes if PARTNER_RUNS in each.features)
 
 
 def partner_unavailable(groups: tuple[UnavailableNodes, ...]) -> tuple[UnavailableNodes, ...]:

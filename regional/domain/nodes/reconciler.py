@@ -24,6 +24,7 @@ from regional.domain.nodes.fencing import Fencing, incarnation_of, is_dead, kill
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.restore.status import RestoreStatus
 from regional.domain.runs.barrier import StartBarrier
+from regional.domain.runs.commands import probe_command
 from regional.domain.runs.completion import RunCompletion
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.first_cause import FirstCause
@@ -135,18 +136,7 @@ class RunReconciler:
             self._probe(run)
 
     def _probe(self, run: RegionRank) -> None:
-        """Ask a node to confirm that a run is dead. Absence from its hello does not prove that.
-
-        A node answers a stop command for an unknown run with an ENDED update and `lost` evidence.
-        """
-        command = StopRun(
-            task=run.task,
-            token=run.token,
-            outcome=Outcome.LOST,
-            reason="the node does not list it",
-            notice_ms=0,
-        )
-        self.pool.send(run.node, command)
+        self.pool.send(run.node, probe_command(run))
 
     def on_run_update(self, node: PoolNode, update: AgentRunUpdate) -> None:
         """Apply a state change that a node reports. Ignore duplicate and late reports."""

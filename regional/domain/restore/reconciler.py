@@ -21,6 +21,7 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.federation_session import LastSeenRun
 from intertie.model.partners import OWN_FEDERATION
+from intertie.model.states import RunState
 from intertie.model.token import Token
 from regional.domain.effects import CloseFederationSession, EffectBuffer, ReconnectNodes
 from regional.domain.events import LogReplayed, RestoreDetected
@@ -31,6 +32,7 @@ from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.replay import LoggedRun, apply_log
 from regional.domain.restore.status import RestoreMarker, RestoreStatus
 from regional.domain.rows import RESTORED, SHARD, federation_key
+from regional.domain.runs.commands import probe_command
 from regional.domain.runs.run import RegionRank, key_of, ranks_of
 from regional.domain.runs.store import RunStore
 from serverlib.runtime.effects import Erase, Reply, Write
@@ -168,8 +170,20 @@ class RestoreReconciler:
             logged = marker.unknown_runs.get(rank.key)
             self._save_run(None, self._last_known_state(rank, logged, last_seen))
         self._abandon_on_dead_nodes(run.federation, self.runs.ranks(run))
+        if run.federation:
+            self._probe_unlisted(self.runs.ranks(run))
         self.sessions.report(run)
         return True
+
+    def _probe_unlisted(self, ranks: Sequence[RegionRank]) -> None:
+        """A partner can invent a placement, which must not keep the resources of its node."""
+        for rank in ranks:
+            node = self.pool.nodes.get(rank.node)
+            if node is None or not rank.is_live:
+                continue
+            listed = {(r.task, r.token) for r in node.hello.runs if r.state is not RunState.ENDED}
+            if (rank.task, rank.token) not in listed:
+                self.pool.send(node.id, probe_command(rank))
 
     def _runs_of(self, federation: str) -> list[RegionRank]:
         return [run for run in self.runs.values() if run.federation == federation]

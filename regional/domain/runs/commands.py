@@ -166,6 +166,20 @@ def stop_command(run: RegionRank, notice_ms: int) -> StopRun:
     )
 
 
+def probe_command(run: RegionRank) -> StopRun:
+    """Ask a node to confirm that a run is dead. Absence from its hello does not prove that.
+
+    A node answers a stop command for an unknown run with an ENDED update and `lost` evidence.
+    """
+    return StopRun(
+        task=run.task,
+        token=run.token,
+        outcome=Outcome.LOST,
+        reason="the node does not list it",
+        notice_ms=0,
+    )
+
+
 def save_grace_ms(run: RegionRank, notice_ms: int) -> int:
     """Return the grace period of a run that continues later. `notice_ms` is the region's default.
 

@@ -4,6 +4,7 @@ A guest run stays open until the federation acknowledges its end. A native run i
 its last rank ends. Closed runs exist only in the database.
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -45,11 +46,17 @@ class RunStore:
         self.state_watchers: list[Callable[[RegionRank], None]] = []
         """Called when a rank has changed its state."""
         self._latest_keys: dict[str, str] = {}
+        self._ended_keys = defaultdict[str, set[str]](set)
+        """By federation."""
         self.storage_refusals: Mapping[str, str] = {}
 
     def storage_refusal(self, project: str) -> str:
         """Return why a project gets no new runs, or "" if it is below its limit on stored bytes."""
         return self.storage_refusals.get(tenant_of(project), "")
+
+    def count_ended(self, federation: str) -> int:
+        """Return how many ranks of a federation have ended, but are not closed yet."""
+        return len(self._ended_keys[federation])
 
     def get(self, key: str) -> RegionRank | None:
         """Return the rank with this key."""
@@ -148,6 +155,7 @@ class RunStore:
         for rank in self.ranks(run):
             assert not rank.is_live, "a live run cannot be closed"
             del self.by_key[rank.key]
+            self._ended_keys[rank.federation].discard(rank.key)
             self.effects.emit(Erase(SHARD, RUN, rank.key))
             self.save_closed(rank)
 
@@ -170,6 +178,10 @@ class RunStore:
     def _index(self, run: RegionRank) -> None:
         key = run.key
         self.by_key[key] = run
+        if run.is_live:
+            self._ended_keys[run.federation].discard(key)
+        else:
+            self._ended_keys[run.federation].add(key)
         latest = self.latest(run.task)
         if not run.rank and (latest is None or latest.token.epoch <= run.token.epoch):
             self._latest_keys[run.task] = key

@@ -14,7 +14,7 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.lending import Lending
-from intertie.model.partners import federation_of
+from intertie.model.partners import OWN_FEDERATION, federation_of
 from intertie.model.pool import ResourceRequest
 from intertie.model.reservations import NodeReservation
 from intertie.rules.scheduling.order import priority_number, service_rate
@@ -260,7 +260,13 @@ class Offers:
         closed = self._closed_nodes(job)
         quota = self.lender.quota() if job.is_guest else None
         # What was only offered to a guest must not send a task away from its home.
-        holds = [hold for hold in self._holds.values() if hold.at_home or not request.at_home]
+        # Holds cost nothing, so those of a partner must not keep the pool from other federations.
+        holds = [
+            hold
+            for (holder, _), hold in self._holds.items()
+            if holder in (OWN_FEDERATION, federation_of(job.project))
+            and (hold.at_home or not request.at_home)
+        ]
         available = self.pool.available()
         capacity = self.pool.capacity()
         resources = with_lent_share(resources, request.queue.project, quota, capacity, available)

@@ -158,6 +158,10 @@ async def test_a_private_image_needs_credentials_even_if_cached(
             for project in ("thief", "vision"):
                 with pytest.raises(CallerError, match="unauthorized"):
                     await node.stage(project, secret=secret, image=image)
+        node.images = {"auth_file": str(tmp_path / "auth.json")}
+        assert read_marker(await node.stage("any", image=image)) == "secret"
+        with pytest.raises(CallerError, match="unauthorized"):
+            await node.stage("own.partner", image=image)
         registry.stop()
         assert read_marker(await node.stage(secret=CREDENTIALS, image=image)) == "secret"
         with pytest.raises(IntertieError, match="cannot pull"):

@@ -1,6 +1,5 @@
 """The translation of messages to and from a federation."""
 
-import msgspec
 import pytest
 
 from intertie.api.federation.v1 import session_pb2 as pb
@@ -9,10 +8,8 @@ from intertie.api.federation.v1.pool_pb2 import NodeClass, ResourceRequest, Summ
 from intertie.api.federation.v1.session_service_pb2 import AttachRequest, AttachResponse
 from intertie.api.federation.v1.task_service_pb2 import ReadTaskLogsRequest
 from intertie.errors import IntertieError
-from intertie.model.lending import Lending
 from intertie.model.partners import OWN_FEDERATION
 from regional.adapters.edge.translator import Translator
-from serverlib.scheduling.capacity import RegionProfile
 
 ID = "0a-01890000-0000-7000-8000-000000000001"
 PLAIN = f"projects/lab-team/tasks/{ID}"
@@ -76,18 +73,15 @@ def test_the_session_loses_only_the_refused_message() -> None:
     assert list(EAST.incoming(AttachResponse(messages=[bad, good, bans])).messages) == [bad]
 
 
-def test_a_partner_learns_nothing_about_the_owners_tasks_volumes_and_policy() -> None:
-    lending = Lending(projects=("secret-a",), home_projects=("secret-b",), notice=5)
+def test_a_partner_learns_nothing_about_the_owners_tasks_and_volumes() -> None:
     summary = Summary(
         classes=[NodeClass(software={"volume:secret@lab-team": "1", "cuda": "12"})],
-        profile=msgspec.json.encode(RegionProfile(lending=lending)).decode(),
     )
     update = pb.RunUpdate(task=QUALIFIED, message=f"{QUALIFIED} waits for {PLAIN}")
     batch = [pb.RegionMessage(summary=summary), pb.RegionMessage(run_update=update)]
     first, second = EAST.outgoing(AttachRequest(messages=batch)).messages
     assert b"secret" not in first.SerializeToString()
     assert first.summary.classes[0].software == {"cuda": "12"}
-    assert msgspec.json.decode(first.summary.profile, type=RegionProfile).lending.notice == 5
     assert second.run_update.message == f"{PLAIN} waits for (a task)"
 
 

@@ -1,16 +1,18 @@
 """A restored region resyncs with each federation separately, and a dead partner holds no node."""
 
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
 from intertie.base.values import changed
 from intertie.model.agent_session import AckRun, AckUsage, StartRun, StopRun
 from intertie.model.federation_session import LastSeenRun, LeaseGrant, ResyncDone, RunUpdate
+from intertie.model.lending import Lending
 from intertie.model.partners import Partner
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
+from intertie.model.token import Epoch, Token
 from regional.domain.effects import ReconnectNodes
 from regional.domain.events import (
     AddPartner,
@@ -22,6 +24,7 @@ from regional.domain.events import (
     RemovePartner,
     RenewalSent,
     RestoreDetected,
+    SetLending,
 )
 from regional.domain.rows import RESTORED
 from serverlib.runtime.effects import Fail, Tick
@@ -192,3 +195,34 @@ def test_guest_that_cannot_start_without_its_partner_gives_up_its_node(lab: Lab)
     assert not sent(lab.region.heartbeat(), StopRun)
     lab.region.advance_ms(1)
     assert sent(lab.region.heartbeat(), StopRun)
+
+
+def _claim_invented_run(lab: Lab, sub: int, **changes: Any) -> list[object]:
+    """Restore, and let the overdue partner claim a run that the region has never accepted."""
+    lab.restore(Backup(lab.region))
+    lab.resync_own()
+    lab.wait(TIMING.partner_wait_ms)
+    lab.attach()
+    lab.region.handle(LogReplayed(correlation_id=1, known_runs={}, federation="east"))
+    lab.connect_partner()
+    claim = LastSeenRun(token=Token(Epoch(1, 1), sub), accepted=True, nodes=("n1",))
+    return lab.assign_guest(last_seen=claim, **changes)
+
+
+@pytest.mark.parametrize("factor", [1, 100])
+def test_invented_placement_does_not_keep_its_node(lab: Lab, factor: int) -> None:
+    spec = lab.spec
+    lab.spec = changed(spec, resources=changed(spec.resources, cpu=factor * CAPABILITY.cpu))
+    (probe,) = sent(_claim_invented_run(lab, 1), StopRun)
+    lab.spec = spec
+    lab.region.report_ended("n1", cast(StartRun, probe), **LOST)  # It needs the task and token.
+    assert lab.starts_own_task()
+
+
+@pytest.mark.parametrize("reclaimable", [True, False])
+def test_claimed_run_must_meet_the_lending_policy(lab: Lab, reclaimable: bool) -> None:
+    policy = Lending(home_projects=("vision",))
+    lab.region.handle(SetLending(policy=policy, revision=-1, **REQUEST))
+    _claim_invented_run(lab, 0, reclaimable=reclaimable)
+    out = lab.from_partner(ResyncDone(inventory_id=0)) + lab.attach()
+    assert bool(sent(out, StartRun)) is reclaimable

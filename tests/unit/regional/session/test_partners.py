@@ -8,10 +8,12 @@ from intertie.base.values import changed
 from intertie.model.agent_session import AgentLease, Heartbeat, StartRun, StopRun
 from intertie.model.federation_session import (
     AssignAck,
+    CancelRun,
     InventoryRequest,
     LeaseGrant,
     Offer,
     OfferRequest,
+    RunClosed,
     RunInventory,
 )
 from intertie.model.lending import Lending
@@ -22,6 +24,7 @@ from intertie.model.spec import DataItem, Priority, TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.validate import resource_requests
 from intertie.rules.residency.cache_keys import cache_keys
+from regional.domain.admission import assignments
 from regional.domain.effects import CloseFederationSession
 from regional.domain.events import (
     AddPartner,
@@ -33,7 +36,7 @@ from regional.domain.events import (
     SetLending,
 )
 from serverlib.runtime.effects import Fail, Tick
-from tests.support.regional import CAPABILITY, Region, move_spec, present, sent, task_name
+from tests.support.regional import CAPABILITY, SITE, Region, move_spec, present, sent, task_name
 
 PARTNER_SESSION = 900
 OWN_TASK = task_name(1)
@@ -63,10 +66,12 @@ def _from_partner(region: Region, message: Any) -> list[object]:
     return region.handle(FederationMessage(session_id=PARTNER_SESSION, message=message))
 
 
-def _assign(region: Region, spec: TaskSpec, **changes: Any) -> list[object]:
+def _assign(
+    region: Region, spec: TaskSpec, task: str = PARTNER_TASK, **changes: Any
+) -> list[object]:
     own_session = region.session_id
     region.session_id = PARTNER_SESSION
-    _, out = region.assign(spec, PARTNER_TASK, **changes)
+    _, out = region.assign(spec, task, **changes)
     region.session_id = own_session
     return out
 
@@ -168,3 +173,49 @@ def test_leaving_stops_only_the_partners_runs(lender: Region, spec: TaskSpec) ->
     lender.restart()
     lender.handle(Tick())
     assert isinstance(_connect_partner(lender)[0], CloseFederationSession)
+
+
+def _is_accepted(region: Region, spec: TaskSpec, number: int, project: str) -> bool:
+    task = task_name(number).replace("/vision/", f"/{project}/")
+    return sent(_assign(region, spec, task), AssignAck)[0].accepted
+
+
+def test_partners_holds_count_only_against_itself(lender: Region, spec: TaskSpec) -> None:
+    whole_node = changed(spec, resources=changed(spec.resources, cpu=CAPABILITY.cpu))
+
+    def request(offer_id: str, project: str) -> OfferRequest:
+        return OfferRequest(
+            id=offer_id,
+            resource_requests=tuple(resource_requests(whole_node)),
+            count=1,
+            hold_ms=5_000,
+            queue=QueueInfo(project=project),
+        )
+
+    assert sent(_from_partner(lender, request("a", "vision.east")), Offer)[0].units_now
+    assert not sent(_from_partner(lender, request("b", "other.east")), Offer)[0].units_now
+    assert sent(lender.from_federation(request("c", "vision")), Offer)[0].units_now
+
+
+def test_invented_projects_do_not_fill_the_queue_for_others(lender: Region, spec: TaskSpec) -> None:
+    lender.restart(site=changed(SITE, max_queue=2))
+    lender.connect_federation()
+    _connect_partner(lender)
+    too_large = changed(spec, resources=changed(spec.resources, cpu=2 * CAPABILITY.cpu))
+    accepted = [_is_accepted(lender, too_large, n, f"p{n}.east") for n in range(4)]
+    assert accepted == [True, True, False, False]
+    assert sent(lender.assign(too_large, OWN_TASK)[1], AssignAck)[0].accepted
+
+
+def test_partner_must_close_its_ended_runs(
+    lender: Region, spec: TaskSpec, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(assignments, "MAX_UNCLOSED_RANKS", 1)
+    too_large = changed(spec, resources=changed(spec.resources, cpu=2 * CAPABILITY.cpu))
+    _assign(lender, too_large)
+    token = lender.run(PARTNER_TASK).token
+    _from_partner(lender, CancelRun(task=PARTNER_TASK, epoch=token.epoch, reason="cancelled"))
+    assert not _is_accepted(lender, spec, 2, "vision.east")
+    assert sent(lender.assign(spec, OWN_TASK)[1], AssignAck)[0].accepted
+    _from_partner(lender, RunClosed(task=PARTNER_TASK, token=token))
+    assert _is_accepted(lender, spec, 2, "vision.east")
