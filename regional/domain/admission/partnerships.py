@@ -75,7 +75,7 @@ class Partnerships:
         runs = [run for run in self.runs.values() if run.federation == partner.name]
         if live := [run for run in runs if run.is_live]:
             message = f"{live[0].task} of the partner {partner.name} has not ended."
-            remedy = "Wait for it. If its node is gone for good, see: intertie pool node remove -h"
+            remedy = "Wait for it. If its node is gone for good, use `intertie pool node remove`."
             self.effects.fail(request, error(Reason.WRONG_STATE, message, remedy=remedy))
             return
         for run in runs:

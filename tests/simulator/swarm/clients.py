@@ -148,15 +148,17 @@ class Clients:
                 description = f"revision {request.n} of plan {self._cluster.plan.seed}"
                 for membership in self._cluster.memberships.values():
                     membership.publish_policy(request.n, Policy(description=description))
-            case "add_partner":
-                partner = Partner(name=PARTNER, region=self._cluster.plan.borrowed)
-                make_event = _factory(AddPartner, name, partner=partner)
-                self._operator_request(request.region, name, make_event)
-            case "remove_partner":
-                self._operator_request(
-                    request.region, name, _factory(LeavePartner, name, name=PARTNER)
-                )
-                self._cluster.loop.after(request.ms, self._remove_partner, name, request.region)
+            case "add_partner" | "remove_partner":
+                self._change_partner(name, request)
+
+    def _change_partner(self, name: str, request: ClientRequest) -> None:
+        if request.kind == "add_partner":
+            partner = Partner(name=PARTNER, region=self._cluster.plan.borrowed)
+            make_event = _factory(AddPartner, name, partner=partner)
+            self._operator_request(request.region, name, make_event)
+        else:
+            self._operator_request(request.region, name, _factory(LeavePartner, name, name=PARTNER))
+            self._cluster.loop.after(request.ms, self._remove_partner, name, request.region)
 
     # --- Users -----------------------------------------------------------------------------------
 
