@@ -143,6 +143,7 @@ nav:
           - Limit run times: operate/time-limits.md
           - Lend to other federations: operate/partners.md
           - Reserve nodes: operate/reservations.md
+          - Run tasks as your Unix accounts: operate/unix-accounts.md
           - See who uses the devices: operate/device-use.md
           - Use a machine that you lend: operate/owner-first.md
           - Size the machines: operate/sizing.md

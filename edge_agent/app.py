@@ -27,6 +27,7 @@ from edge_agent.adapters.region.session import SessionToRegion
 from edge_agent.adapters.serving.proxy import NodeProxy
 from edge_agent.adapters.upgrades import UpgradeMonitor
 from edge_agent.data.inputs import InputStep, with_input_space
+from edge_agent.data.region_volumes import RegionVolumes
 from edge_agent.data.remote import RemoteInputs
 from edge_agent.data.site_cache import MAX_UPLOADS, SiteInput
 from edge_agent.data.transfers import Transfers
@@ -188,12 +189,10 @@ class Application:
         self._disk: DiskMonitor | None = None
         self._disk_checks: asyncio.Task[None] | None = None
         self._proxy = NodeProxy(settings, self._running)
-        self._paths = PathMonitor(
-            settings.volumes,
-            settings.sandbox.host_paths,
-            self._use_paths,
-            self.directories.volume_mounts,
-        )
+        mounts_file = self.directories.volume_mounts
+        host_paths = settings.sandbox.host_paths
+        self._paths = PathMonitor(settings.volumes, host_paths, self._use_paths, mounts_file)
+        self._region_volumes = RegionVolumes(settings, self.directories, self._use_paths)
         self._user_caches: UserCaches | None = None
         self._site: SiteMonitor | None = None
         self._links: LinkListeners | None = None
@@ -259,6 +258,7 @@ class Application:
             self._remote_inputs,
             self._site,
             self._paths,
+            self._region_volumes,
             self.supervisor,
             self._telemetry,
             self._commit_loop,
@@ -356,6 +356,7 @@ class Application:
         restrict(sandbox, support)
         if support.sandbox:
             directories.check_traversable()
+        await self._region_volumes.open(sandbox)
         self._use_paths()  # They may have changed during the self-test.
         self._refresh = asyncio.create_task(sandbox.refresh_policy())
         self._site_protection = sandbox.protect_site(directories, self._clock)
@@ -597,6 +598,7 @@ class Application:
         self._site = SiteMonitor(self.settings, sandbox, session.reconnect)
         await self._site.start()
         session.on_network = self._site.inherit
+        session.on_volumes = self._region_volumes.inherit
         self._blobs = connection.blobs(self._rng, lambda: sandbox.site)
         return self._site, self._blobs
 
@@ -663,6 +665,7 @@ class Application:
             self._remote_inputs,
             self._paths,
             partial(list_input_files, connection),
+            region_volumes=self._region_volumes,
             has_sandbox=not self.support.sandbox,
         )
         write_files = partial(write_uploads, cache, self.directory_cache, blobs)
@@ -681,6 +684,7 @@ class Application:
             work_directory,
             self._site.explain_staging,
             self._pinned,
+            self._region_volumes.account_of,
         )
         self._preparer = self.session.preparer = Preparer(
             stager,
@@ -888,6 +892,7 @@ class Application:
             listed += core.orphans.inventory
         assert self._site is not None, "not started"
         capability = self._paths.advertise(self._site.advertise(self._capability))
+        capability = self._region_volumes.advertise(capability)
         if not self.support.sandbox:
             tags = {**capability.sandbox_tags, LINKS: "true"}
             capability = changed(capability, sandbox_tags=tags)

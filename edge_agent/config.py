@@ -32,6 +32,7 @@ from intertie.model.names import NODE
 from intertie.model.pool import Location
 from intertie.model.report_limits import MAX_LOG_BYTES
 from intertie.model.units import parse_milli
+from intertie.model.unix_accounts import TRUST_NOTICE, volume_path_error
 from intertie.rules.capability.simulated import simulated_devices
 from intertie.rules.capability.sizing import THREADS
 from intertie.rules.capability.topology import DOMAIN_NAME
@@ -453,6 +454,12 @@ class VolumeSection(Section):
         return self
 
 
+def _account_directory(text: str) -> str:
+    if problem := volume_path_error(text):
+        raise ValueError(problem)
+    return text
+
+
 def _this_version(directory: str) -> str:
     """Replace the bundle's link to its current version, so that an upgrade changes no run."""
     is_own = Path(directory) == commands_directory()
@@ -562,6 +569,12 @@ class Config(Settings):
         default={},
         description="Directories that tasks may mount, by name: `path`, `projects`, `writable`.",
     )
+    account_directories: list[Annotated[str, AfterValidator(_account_directory)]] = Field(
+        default=[],
+        description="Directories in which the region may declare volumes. With any, the region may "
+        f"run tasks as the regular accounts of this host. Then {TRUST_NOTICE} "
+        "(docs/operate/unix-accounts.md).",
+    )
     capacity: CapacitySection = CapacitySection()
     topology: TopologySection = TopologySection()
     timing: TimingSection = TimingSection()
@@ -610,6 +623,7 @@ class Config(Settings):
                 name: Volume(path=str(v.path), projects=tuple(v.projects), writable=v.writable)
                 for name, v in self.volumes.items()
             },
+            account_directories=tuple(self.account_directories),
             transfer_stall_ms=self.timing.transfer_stall,
             staging_ms=self.timing.staging,
             cpu=self.capacity.cpu_millis,

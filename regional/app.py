@@ -23,6 +23,7 @@ from intertie.model.federation_session import RegionHello
 from intertie.model.grid import GridData
 from intertie.model.service_routes import ServiceLoadReport
 from intertie.model.shards import METERING_LOG_SHARD, REGION_ENROLLMENT_SHARD
+from intertie.model.unix_accounts import TRUST_NOTICE
 from intertie.rules.scheduling.rehearsal import Change
 from intertie.transport.renewal import Renewal, self_renewal
 from intertie.transport.versions import software
@@ -310,6 +311,8 @@ class Application(BaseApplication):
         self._telemetry = TelemetryServer(self.metrics.registry, self._is_healthy)
         self.metrics_port = await self._telemetry.start(config.metrics_port, config.metrics_host)
         self.metrics.gauge(BUILD, software(), "regional").set(1)
+        if self.config.accounts:
+            _log.warning(f"[accounts] is set: {TRUST_NOTICE}")
         _log.info("serving", address=self.address, metrics_port=self.metrics_port)
 
     def _make_partners(

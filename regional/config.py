@@ -21,12 +21,15 @@ from intertie.errors import IntertieError
 from intertie.formats.lending_file import load_lending
 from intertie.model.forecast import STEP_MS
 from intertie.model.grid import MAX_PUE
+from intertie.model.inputs import VOLUME_NAME
 from intertie.model.jurisdiction import path_error
 from intertie.model.lending import Lending
+from intertie.model.names import PROJECT
 from intertie.model.position import parse_position
 from intertie.model.requires import requirement_error
 from intertie.model.site_network import default_data_port
 from intertie.model.tags import TAGS
+from intertie.model.unix_accounts import ACCOUNT_NAME, TRUST_NOTICE, RegionVolume, volume_path_error
 from intertie.rules.scheduling.order import DEFAULT_ORDER, OrderMode, OrderPolicy
 from intertie.rules.scheduling.settings import (
     PlacementPolicy,
@@ -58,6 +61,8 @@ from serverlib.config import (
 )
 
 _KEY_BYTES = 32
+_MAX_VOLUME_OFFERS = 128
+"""A node lists each volume once for each project, in a hello of limited size."""
 
 NODES_PER_STEP = 500
 """The default timeouts of nodes are multiplied by the number of such steps in `max_nodes`."""
@@ -592,6 +597,42 @@ def _check_lending(path: Path | None) -> Path | None:
     return path
 
 
+def _volume_path(text: str) -> str:
+    if problem := volume_path_error(text):
+        raise ValueError(problem)
+    return text
+
+
+class RegionVolumeSection(Section):
+    """A directory that tasks see at its own path (docs/operate/unix-accounts.md)."""
+
+    path: Annotated[str, AfterValidator(_volume_path)] = Field(
+        description="Absolute path of the directory, on all nodes and in the sandbox."
+    )
+    projects: tuple[Annotated[str, Field(pattern=rf"^(\*|{PROJECT.pattern})$")], ...] = Field(
+        min_length=1, description="The projects that may use it. `*` allows all projects."
+    )
+    writable: bool = Field(default=False, description="Allow `mode: write`.")
+
+
+def _accounts(projects: dict[str, dict[str, str]]) -> dict[str, dict[str, str]]:
+    """One person may be in several projects, so an account may repeat with the same member."""
+    owners: dict[str, tuple[str, str]] = {}
+    for project, members in projects.items():
+        if not PROJECT.fullmatch(project):
+            raise ValueError(f"{project[:80]!r} is not a project of this federation")
+        for member, account in members.items():
+            if not member or not ACCOUNT_NAME.fullmatch(account):
+                raise ValueError(f"{project}.{member}: {account[:80]!r} is not an account's name")
+            first_project, first = owners.setdefault(account, (project, member))
+            if first != member:
+                raise ValueError(
+                    f"{first_project}.{first} and {project}.{member} both have the account "
+                    f"{account}. Give each member an account, and share files through a group"
+                )
+    return projects
+
+
 class Config(ServiceSettings):
     """Top-level settings of a regional scheduler."""
 
@@ -672,6 +713,18 @@ class Config(ServiceSettings):
             "Without it, the region lends everything."
         ),
     )
+    volumes: dict[
+        Annotated[str, Field(pattern=f"^{VOLUME_NAME.pattern}$")], RegionVolumeSection
+    ] = Field(
+        default={},
+        description="Directories that tasks see at their own paths, on the nodes that agree, by "
+        "name: `path`, `projects`, `writable` (docs/operate/unix-accounts.md).",
+    )
+    accounts: Annotated[dict[str, dict[str, str]], AfterValidator(_accounts)] = Field(
+        default={},
+        description="For each project, the Unix accounts of its members. A task at home that names "
+        f"one of `volumes` runs as its user's account. Then {TRUST_NOTICE}.",
+    )
     federation: FederationSection = FederationSection()
     placement: PlacementSection = PlacementSection()
     network: RegionNetworkSection = RegionNetworkSection()
@@ -745,6 +798,10 @@ class Config(ServiceSettings):
             providers=tuple(section.as_policy(name) for name, section in self.providers.items()),
             lending=self.lending(),
             placement=self.as_scheduler().placement,
+            volumes=tuple(
+                RegionVolume(name=name, **each.model_dump()) for name, each in self.volumes.items()
+            ),
+            accounts=self.accounts,
         )
 
     def as_scheduler(self) -> SchedulerSettings:
@@ -794,6 +851,19 @@ class Config(ServiceSettings):
         ):
             if self.providers and addresses[0].startswith(("0.0.0.0:", "[::]:")):
                 raise ValueError(f"enrollment.{key}: set the host:port that pilots connect to")
+        return self
+
+    @model_validator(mode="after")
+    def _check_volumes(self) -> Self:
+        offered = [project for volume in self.volumes.values() for project in volume.projects]
+        if len(offered) > _MAX_VOLUME_OFFERS:
+            raise ValueError(f"volumes: they may list at most {_MAX_VOLUME_OFFERS} projects in all")
+        for project in self.accounts:
+            if not {"*", project} & set(offered):
+                raise ValueError(
+                    f"accounts.{project}: only a task with a volume runs as an account, and no "
+                    "volume lists this project. Add it to `projects` of a table [volumes.NAME]"
+                )
         return self
 
     @field_validator("timing")

@@ -61,6 +61,7 @@ class InputStep:
         remote: Fetches remote inputs.
         paths: Has the operator's volumes.
         list_files: Returns the entries and extents of a `task:` input.
+        region_volumes: Has the region's volumes, which take precedence.
         has_sandbox: Whether runs get inputs as mounts. Otherwise they get symbolic links.
     """
 
@@ -74,8 +75,10 @@ class InputStep:
         paths: PathMonitor,
         list_files: ListFiles,
         *,
+        region_volumes: PathMonitor | None = None,
         has_sandbox: bool = True,
     ) -> None:
+        self._region_volumes = region_volumes
         self._cache = cache
         self._chunks = chunks
         self._region = region
@@ -105,7 +108,8 @@ class InputStep:
                     if item.mode != inputs.MOUNT:
                         await self._cached(run, field, item)
                 elif item.uri.startswith(inputs.VOLUME):
-                    mounts += await self._attach_volume(run, field, item)
+                    attached = await self._attach_volume(run, field, item)
+                    mounts += [each for each in attached if each not in mounts]
                 elif item.mode == inputs.MOUNT:
                     bucket = await self._attach_bucket(run, field, item)
                     buckets.append(bucket)
@@ -252,16 +256,22 @@ class InputStep:
 
     async def _attach_volume(self, run: StagingContext, field: str, item: DataItem) -> list[Mount]:
         name, path = inputs.volume_of(item)
-        volume, project = self._paths.volumes.get(name), TaskName.parse(run.command.task).project
+        paths = self._paths
+        if self._region_volumes is not None and name in self._region_volumes.volumes:
+            paths = self._region_volumes
+        volume = paths.volumes.get(name)
+        project = TaskName.parse(run.command.task).project
         if volume is None or federation_of(project) or not {"*", project} & set(volume.projects):
             raise error(Reason.NOT_FOUND, f"{field}: the node has no volume {name} for {project}.")
         if item.mode == inputs.WRITE and not volume.writable:
             raise error(Reason.PERMISSION_DENIED, f"{field}.mode: the volume {name} is read-only.")
-        await self._paths.check(volume.path)
-        if problem := self._paths.problems.get(volume.path):
+        await paths.check(volume.path)
+        if problem := paths.problems.get(volume.path):
             message = f"{field}: the volume {name} is unavailable: {problem}."
             raise error(Reason.UNREACHABLE, message, metadata={Evidence.VOLUME: name})
-        root = Path(self._paths.resolved[volume.path])
+        root = Path(paths.resolved[volume.path])
+        if paths is self._region_volumes:
+            return [_attach_at_own_path(run, item, paths, root)]
         if not path:
             return [changed(each, is_external=True) for each in self._attach(run, item, root)]
         try:
@@ -279,6 +289,19 @@ class InputStep:
         _link(run, inputs.path_of(item), portable_name(str(target / relative)))
         writable = item.mode == inputs.WRITE
         return [Mount(source=str(root), target=target, writable=writable, is_external=True)]
+
+
+def _attach_at_own_path(
+    run: StagingContext, item: DataItem, paths: PathMonitor, real: Path
+) -> Mount:
+    """The agent does not look into the volume, because its errors would reveal private names."""
+    name, path = inputs.volume_of(item)
+    target = paths.volumes[name].path
+    _link(run, inputs.path_of(item), str(Path(portable_name(target), path)))
+    # A path has only one mount, even if several inputs name it.
+    written = inputs.written_volumes(*run.command.data, *run.command.model_weights)
+    writable = any(paths.volumes[each].path == target for each in paths.volumes.keys() & written)
+    return Mount(source=str(real), target=target, writable=writable, is_external=True)
 
 
 def with_input_space(capability: NodeCapability, capacity_bytes: int) -> NodeCapability:

@@ -32,7 +32,7 @@ try:
     path = os.path.realpath(sys.argv[1], strict=True)
     os.statvfs(path)  # Unlike attributes and listings, this is not served from a cache.
     kind = "directory" if os.path.isdir(path) else "file"
-    if kind == "directory":
+    if kind == "directory" and sys.argv[2] == "enter":
         os.stat(path + "/.")  # It cannot be used if it cannot be entered.
     if kind == "directory" and os.access(path, os.R_OK) and not any(os.scandir(path)):
         kind = "empty"
@@ -54,6 +54,9 @@ class PathMonitor:
         resolved: The real path of each configured path that is available.
         problems: Why each other one is not.
     """
+
+    must_enter = True
+    """Whether a directory is unavailable if the agent cannot enter it."""
 
     def __init__(
         self,
@@ -82,6 +85,13 @@ class PathMonitor:
         paths = set(self._parts.values())
         await asyncio.gather(*map(self.check, paths))
         self._watchers = [asyncio.create_task(self._watch(path)) for path in paths]
+
+    async def replace(self, volumes: Mapping[str, Volume]) -> None:
+        """Like `start`, with only these volumes."""
+        await cancel_and_wait(*self._watchers)
+        self.volumes = volumes
+        self._parts = {inputs.VOLUME + name: each.path for name, each in volumes.items()}
+        await self.start()
 
     async def stop(self) -> None:
         """Stop checking. Idempotent."""
@@ -112,8 +122,9 @@ class PathMonitor:
         key = (path, mount_of(self._last_real.get(path, path))[0])
         self._killed = {k: each for k, each in self._killed.items() if each.returncode is None}
         if key not in self._killed:
+            argv = (sys.executable, "-ISc", _PROBE, path, "enter" if self.must_enter else "")
             process = await asyncio.create_subprocess_exec(
-                sys.executable, "-ISc", _PROBE, path, stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL
+                *argv, stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL
             )
             try:
                 with suppress(TimeoutError, ValueError):
@@ -158,9 +169,8 @@ class PathMonitor:
         except OSError as exc:
             problem = exc.strerror or str(exc)
             if isinstance(exc, PermissionError):
-                problem += (
-                    " for the agent, as with root_squash; run chmod o+x on it and its parents"
-                )
+                closed = "it and its parents" if self.must_enter else "its parents"
+                problem += f" for the agent, as with root_squash; run chmod o+x on {closed}"
             if self.problems.get(path) == problem:
                 return
             _log.warning("a path is unavailable", path=path, problem=problem)

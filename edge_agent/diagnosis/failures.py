@@ -231,7 +231,10 @@ def volume_error(line: str, command: StartRun) -> Diagnosis | None:
         action = "delete files there or ask its operator for space, and run intertie task retry"
     elif _DENIED.search(line) and any(inputs.path_of(item) in line for item in items):
         summary = f"the volume {volumes} refused its user"
-        action = "use a directory of your own there, or ask its operator to give it mode 1777"
+        action = (
+            "use a directory of your own there, or ask its operator to map you to a Unix "
+            "account in the project's home region (docs/operate/unix-accounts.md)"
+        )
     else:
         return None
     return Diagnosis(

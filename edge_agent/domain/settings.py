@@ -133,6 +133,7 @@ class AgentSettings(Value, frozen=True, kw_only=True):
     fake_gpus: str = ""
     check_command: str = ""
     check_timeout_ms: int = 120_000
+    account_directories: tuple[str, ...] = ()
     services_listen: str = ""
     services_without_sandbox: bool = False
     pilot_grace_ms: int | None = None

@@ -19,10 +19,12 @@ from edge_agent.run_files.directories import (
     RunDirectories,
     has_entries,
 )
+from edge_agent.run_files.host_accounts import HostAccount
 from edge_agent.run_files.image_users import run_tree, share_directories
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.steps import Image, Mount, Prepared
 from edge_agent.sandbox import image, oci, toolbox
+from edge_agent.sandbox.account_user import use_account
 from edge_agent.sandbox.image import SandboxUser
 from edge_agent.sandbox.overlay import Overlay
 from edge_agent.sandbox.runtime import (
@@ -51,6 +53,10 @@ from intertie.tree.paths import local_name, portable_name
 SHM_BYTES = 1 << 30
 """Size of /dev/shm for a run without a memory limit."""
 _HIDDEN = "/dev/.intertie"
+_ACCOUNT_ON_HOST_NETWORK = (
+    "it would use the host's network, where a task with a Unix account could reach the sockets of "
+    "its user's other processes; remove gang.rdma, or ask the operator to enable sandbox.veth"
+)
 _NO_GANG_PORTS = (
     "other gangs use all its ports, another rank uses this host's network, or a node of the gang "
     "has no IPv4 address that the others reach; set the agents' `address`, or "
@@ -58,12 +64,19 @@ _NO_GANG_PORTS = (
 )
 
 
-def container_user(prepared: Prepared, uid: int | None, name: str) -> SandboxUser:
-    """Return the image's user, or else the run's user on the host, called `name`.
+def container_user(
+    prepared: Prepared, uid: int | None, name: str, account: HostAccount | None = None
+) -> SandboxUser:
+    """Return the account, the image's user, or else the run's user on the host, called `name`.
 
     Raises:
         ImageError: The image names a user that it does not have.
     """
+    if account is not None:
+        volumes = (mount.target for mount in prepared.mounts if mount.is_external)
+        has_home = any(map(Path(account.home).is_relative_to, volumes))
+        home = account.home if has_home else INSIDE.work
+        return SandboxUser(account.name, account.uid, account.gid, home)
     if prepared.image is None:
         return SandboxUser(name, uid or os.geteuid(), uid or os.getegid(), INSIDE.work)
     user = image.find_user(prepared.image.rootfs, prepared.image.user)
@@ -174,17 +187,20 @@ def describe_run(
     uid: int | None,
     user: SandboxUser,
     device_mounts: Sequence[oci.Config],
+    account: HostAccount | None = None,
 ) -> ContainerSpec:
     """Return the container of a run, and create the mount points in its directory.
 
     The run's directories are one mount, so that rename(2) works between them.
     """
     network = network_of(command, sandbox)
+    if account is not None and network == HOST_NETWORK:
+        raise invalid("gang", _ACCOUNT_ON_HOST_NETWORK)
     for mount in prepared.mounts:
         _create_mount_point(directories, mount)
     source = prepared.image
-    has_range = source is not None and source.has_owners
-    if has_range:
+    has_range = source is not None and source.has_owners and account is None
+    if has_range or account is not None:  # An account does not have the group of its directory.
         share_directories(directories, writable=user.uid == 0)  # Only root can change its user.
     missing_tmp = [
         path for path in SHARED_TMP if not (source and image.resolve(source.rootfs, path).is_dir())
@@ -208,6 +224,8 @@ def describe_run(
             *map(bind, prepared.mounts),
         ],
     )
+    if account is not None:
+        use_account(container, account, user.home)
     container.files.update(toolbox.login_files(user, source.rootfs if source else None))
     if source is not None and source.stop_signal:
         container.config.setdefault("annotations", {})[STOP_SIGNAL] = str(source.stop_signal)

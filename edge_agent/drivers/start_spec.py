@@ -139,7 +139,7 @@ class StartSpecBuilder:
         check_relative_cwd(command.execution.cwd, directories)
         groups: tuple[int, ...] = ()
         if self._sandbox.unavailable:
-            self._check_runs_without_sandbox(command, prepared)
+            self._check_runs_without_sandbox(command, prepared, directories)
             groups = device_access.groups_of(device_files.values())
             if uid is not None:
                 allow_host_access(directories)
@@ -152,7 +152,7 @@ class StartSpecBuilder:
         else:
             paths = INSIDE
             cwd = working_directory(command, prepared.image)
-            user = container_user(prepared, uid, user_name(uid))
+            user = container_user(prepared, uid, user_name(uid), directories.read_account())
             user = replace(user, home=paths.checkpoint) if command.workspace else user
             container = self._container(command, directories, prepared, uid, user, device_files)
             command = with_private_master(command)
@@ -242,9 +242,11 @@ class StartSpecBuilder:
             **({"TMPDIR": INSIDE.scratch} if container else {}),
         }
 
-    def _check_runs_without_sandbox(self, command: StartRun, prepared: Prepared) -> None:
+    def _check_runs_without_sandbox(
+        self, command: StartRun, prepared: Prepared, directories: RunDirectories
+    ) -> None:
         """Raise OSError for a run that the region placed before the node lost its sandbox."""
-        has_mounts = prepared.image or prepared.buckets
+        has_mounts = prepared.image or prepared.buckets or directories.read_account()
         if has_mounts or command.workspace or command.execution.network == NO_NETWORK:
             raise OSError(errno.ENOTSUP, f"it has no sandbox: {self._sandbox.unavailable}")
 
@@ -301,7 +303,14 @@ class StartSpecBuilder:
         named = nccl.mounts(settings, self._sandbox.settings.env, has_image=bool(prepared.image))
         prepared = changed(prepared, mounts=(*prepared.mounts, fallback, *named))
         container = describe_run(
-            self._sandbox, command, directories, prepared, uid=uid, user=user, device_mounts=mounts
+            self._sandbox,
+            command,
+            directories,
+            prepared,
+            uid=uid,
+            user=user,
+            device_mounts=mounts,
+            account=directories.read_account(),
         )
         container.files.update(settings)
         if command.workspace is not None:

@@ -7,6 +7,7 @@
       ballast/        0700   files that are deleted when the disk is full, for the journals
       crashes         0600   which runs the agent is working on, in case it crashes
       volume-mounts   0600   the mount point on which each volume was last seen
+      region-volumes, region-volume-mounts  0600   the region's volumes, and their mount points
       supervisor/     0700   the supervisor's journal and socket
       cache/          0700   chunk cache
       trees/          0711   directory cache: images, environments, remote inputs
@@ -33,12 +34,15 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+import msgspec
+
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.settings import VOLUME_UIDS
+from edge_agent.run_files.host_accounts import HostAccount
 from edge_agent.run_files.task_commands import install_task_commands
 from intertie.errors import Reason, error
 from intertie.model.agent_session import StartRun
-from intertie.model.inputs import volume_of
+from intertie.model.inputs import volume_of, written_volumes
 from intertie.model.names import TaskName
 from intertie.model.partners import federation_of
 from serverlib.store.ownership import OWNER_FILE, claim_directory
@@ -124,6 +128,18 @@ class RunDirectories:
         return f"{self.root}/{LOGS}/prepared.json"
 
     @property
+    def account(self) -> str:
+        """The agent's private record of the run's Unix account, if it has one."""
+        return f"{self.root}/{LOGS}/account.json"
+
+    def read_account(self) -> HostAccount | None:
+        """Return the account with which the directories were created. It never changes."""
+        try:
+            return msgspec.json.decode(Path(self.account).read_bytes(), type=HostAccount)
+        except FileNotFoundError:
+            return None
+
+    @property
     def staged(self) -> str:
         """An empty file whose change time separates the run's inputs from what it wrote."""
         return f"{self.root}/{LOGS}/staged"
@@ -204,6 +220,8 @@ class Directories:
         self.journal = state / "journal"
         self.crashes = state / "crashes"
         self.volume_mounts = state / "volume-mounts"
+        self.region_volumes = state / "region-volumes"
+        self.region_volume_mounts = state / "region-volume-mounts"
         self.supervisor = state / "supervisor"
         self.cache = state / "cache"
         self.trees = state / "trees"
@@ -278,17 +296,22 @@ class Directories:
     def uid(self, slot: int, command: StartRun | None = None) -> int | None:
         """Return the user ID of a run, or None if runs use the agent's user.
 
-        That is the ID of its slot, unless it uses a writable volume. Those files outlive the run,
-        so it then has its user's ID, which is the same on all nodes. A shared group would not open
-        files with mode 0600, and NFS and Lustre have no ID-mapped mounts.
+        That is the ID of its Unix account, or else of its slot, unless it uses a writable volume.
+        Those files outlive the run, so it then has its user's ID, which is the same on all nodes. A
+        shared group would not open files with mode 0600, and NFS and Lustre have no ID-mapped
+        mounts.
         """
         if self._first_uid is None:
             return None
         items = (*command.data, *command.model_weights) if command else ()
-        if command and any(volume_of(item)[0] in self._writable_volumes for item in items):
-            user = f"{TaskName.parse(command.task).project}/{command.principal}"
-            number = int.from_bytes(hashlib.sha256(user.encode()).digest())
-            return VOLUME_UIDS[number % len(VOLUME_UIDS)]
+        volumes = {volume_of(item)[0] for item in items} - {""}
+        if command and volumes:
+            if account := self.for_run(RunKey(command.task, command.token)).read_account():
+                return account.uid
+            if written_volumes(*items) or not volumes.isdisjoint(self._writable_volumes):
+                user = f"{TaskName.parse(command.task).project}/{command.principal}"
+                number = int.from_bytes(hashlib.sha256(user.encode()).digest())
+                return VOLUME_UIDS[number % len(VOLUME_UIDS)]
         return self._first_uid + slot
 
     def slot(self, key: RunKey) -> int | None:

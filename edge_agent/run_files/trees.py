@@ -9,6 +9,9 @@ import os
 import queue
 import threading
 from collections.abc import Iterable
+from pathlib import Path
+
+import msgspec
 
 from edge_agent.domain.events import RunKey
 from edge_agent.run_files.directories import (
@@ -18,6 +21,7 @@ from edge_agent.run_files.directories import (
     Directories,
     RunDirectories,
 )
+from edge_agent.run_files.host_accounts import HostAccount
 from edge_agent.supervisor.machine import project_quota
 from intertie.base.logs import logger
 from intertie.base.removal import delete_tree
@@ -56,7 +60,13 @@ class RunTrees:
             self._thread.join()
             self._thread = None
 
-    def create(self, key: RunKey, slot: int, command: StartRun | None = None) -> RunDirectories:
+    def create(
+        self,
+        key: RunKey,
+        slot: int,
+        command: StartRun | None = None,
+        account: HostAccount | None = None,
+    ) -> RunDirectories:
         """Create the directories of a run, owned by its user. Existing ones are left unchanged.
 
         Raises:
@@ -68,9 +78,14 @@ class RunTrees:
             tree = RunDirectories(_build_tree(directories.root))
             uid = self._directories.uid(slot, command)
             if uid is not None:
-                os.chown(tree.root, -1, uid, follow_symlinks=False)
+                # With the group of an account, other users of the host could enter the tree.
+                gid = self._directories.uid(slot) if account else uid
+                os.chown(tree.root, -1, gid or uid, follow_symlinks=False)
+                if account is not None:
+                    uid = account.uid
+                    Path(tree.account).write_bytes(msgspec.json.encode(account))
                 for path in tree.task_owned():
-                    os.chown(path, uid, uid, follow_symlinks=False)
+                    os.chown(path, uid, account.gid if account else uid, follow_symlinks=False)
             if self._has_quotas and not project_quota.why_unavailable(tree.root):
                 project_quota.assign(tree.task_owned())
             # The rename is atomic, so a crash cannot leave an incomplete tree under this name.

@@ -39,7 +39,7 @@ def base_config(
     *,
     root: str,
     user: tuple[int, int],
-    host_id: int,
+    host_user: tuple[int, int],
     shm_bytes: int,
     host_network: bool,
     has_range: bool,
@@ -49,7 +49,7 @@ def base_config(
     Args:
         root: The path of the root file system.
         user: The user and group ID inside the container.
-        host_id: The user and group ID that they map to.
+        host_user: The user and group ID that they map to.
         shm_bytes: The size of /dev/shm.
         host_network: Whether to share the host's network and host name.
         has_range: Whether other IDs exist too (`id_ranges`).
@@ -80,8 +80,8 @@ def base_config(
         ],
         "linux": {
             "namespaces": [{"type": name} for name in namespaces],
-            "uidMappings": mappings(user[0], host_id),
-            "gidMappings": mappings(user[1], host_id),
+            "uidMappings": mappings(user[0], host_user[0]),
+            "gidMappings": mappings(user[1], host_user[1]),
             "seccomp": _seccomp(has_only_root=user[0] == 0 and not has_range),
             "maskedPaths": list(_MASKED),
             "readonlyPaths": ["/proc/sys", "/proc/sysrq-trigger", "/proc/irq", "/proc/bus"],

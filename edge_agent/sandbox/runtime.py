@@ -46,7 +46,7 @@ from edge_agent.supervisor.container import id_ranges, sockets, veth
 from edge_agent.supervisor.container.launcher import ContainerCommand
 from edge_agent.supervisor.container.layers import Layers
 from edge_agent.supervisor.container.limited_helper import NOT_STARTED
-from edge_agent.supervisor.container.spec import ContainerSpec
+from edge_agent.supervisor.container.spec import EXTERNAL, ContainerSpec
 from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
 from edge_agent.supervisor.machine.containment import remove_helper_groups
 from edge_agent.supervisor.machine.linux import memory_file
@@ -68,8 +68,6 @@ MAX_OUTPUT_BYTES = 4 << 20
 REFRESH_S = 30
 SUBNET_POLL_S = 2
 _LAUNCHER = (launch.PYTHON, "-I", "-S", str(Path(container.__file__).with_name("__main__.py")))
-_EXTERNAL = "intertie.external"
-"""`Mount.is_external` in an OCI mount. Runtimes ignore properties that they do not know."""
 _SLIRP = ("--configure", "--mtu=65520", f"--cidr={SUBNET}", "--enable-sandbox", "--enable-seccomp")
 _SYSCTL = {
     "net.ipv4.conf.all.route_localnet": "1",  # for allowed ports of the host's loopback
@@ -127,6 +125,8 @@ class Sandbox:
         """Whether an image gets a range of user IDs."""
         self.has_bucket_mounts = False
         self.has_shared_directories = False
+        self.group_of: Callable[[int], int] = lambda uid: uid
+        """Returns the host's group ID for a container that has this user ID there."""
         self.has_rdma = True
         """Whether gangs get the node's RDMA devices. NCCL would choose them even if they fail."""
         self.preparations: Mapping[str, Preparation] = {}
@@ -350,7 +350,7 @@ class Sandbox:
         config = oci.base_config(
             root=f"{self._mount_dir}/rootfs",
             user=(user.uid, user.gid),
-            host_id=uid or 0,
+            host_user=(uid, self.group_of(uid)) if uid else (0, 0),
             shm_bytes=shm_bytes,
             host_network=network == HOST_NETWORK,
             has_range=has_range,
@@ -451,7 +451,7 @@ class Sandbox:
     def _hide_private(self, mounts: Sequence[oci.Config]) -> list[oci.Config]:
         hidden = []
         for mount in mounts if self._private else ():
-            source = mount["source"] if _EXTERNAL in mount else os.path.realpath(mount["source"])
+            source = mount["source"] if EXTERNAL in mount else os.path.realpath(mount["source"])
             hidden += [
                 oci.empty(str(mount["destination"] / path.relative_to(source)))
                 for path in self._private
@@ -697,7 +697,7 @@ def bind(mount: Mount) -> oci.Config:
     """Describe a bind mount. Mounts below a read-only directory become read-only too."""
     config = oci.bind(mount.source, os.path.normpath(mount.target), writable=mount.writable)
     if mount.is_external:
-        config[_EXTERNAL] = True
+        config[EXTERNAL] = True
     return config
 
 

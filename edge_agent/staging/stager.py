@@ -29,6 +29,7 @@ from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.directories import PRIVATE, Directories, RunDirectories
 from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.run_files.host_accounts import HostAccount
 from edge_agent.run_files.image_users import shared_mode
 from edge_agent.run_files.progress import (
     ProgressReporter,
@@ -105,7 +106,9 @@ class Stager:
         find_work: FindWork,
         find_outage: Callable[[set[str], IntertieError], Awaitable[str]],
         pinned: PinnedDisks,
+        find_account: Callable[[StartRun], Awaitable[HostAccount | None]],
     ) -> None:
+        self._find_account = find_account
         self._pinned = pinned
         self._find_outage = find_outage
         self._find_work = find_work
@@ -182,7 +185,16 @@ class Stager:
     async def _stage(
         self, request: Stage, progress: ProgressSink, post: EventSink
     ) -> Staged | StagingFailed:
-        directories = self._trees.create(request.key, request.slot, request.command)
+        try:
+            account = await self._find_account(request.command)
+        except CallerError as exc:
+            return StagingFailed(key=request.key, message=str(exc), evidence=Evidence.STAGING_USER)
+        directories = self._trees.create(request.key, request.slot, request.command, account)
+        return await self._fill(request, directories, progress, post)
+
+    async def _fill(
+        self, request: Stage, directories: RunDirectories, progress: ProgressSink, post: EventSink
+    ) -> Staged | StagingFailed:
         uid = self._directories.uid(request.slot, request.command)
         start = request.command
         secrets: dict[str, str] = {}

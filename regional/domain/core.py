@@ -255,7 +255,7 @@ class RegionCore:
         residency = self.residency
         fencing = self._fencing = Fencing(effects, runs, pool)
         controller = self._controller = RunController(
-            timing, effects, runs, pool, sessions, fencing, site.region, residency.zone_paths
+            timing, effects, runs, pool, sessions, fencing, site, residency.zone_paths
         )
         self._rates = RateTracker(effects, runs)
         self._stops = DelayedStops(

@@ -7,6 +7,7 @@ from intertie.model.forecast import STEP_MS
 from intertie.model.lending import Lending
 from intertie.model.pilots import PILOT_PREFIX
 from intertie.model.pool import NodeCapability
+from intertie.model.unix_accounts import RegionVolume
 from intertie.rules.scheduling.settings import PlacementPolicy, QueuePolicy
 
 
@@ -60,6 +61,7 @@ class Site(Value, frozen=True, kw_only=True):
         is_shared: Whether another scheduler can take over the store while this one is running.
         declared: Capability tags that the operator declares for all nodes.
         lending: The lending policy until an operator sets one.
+        accounts: The Unix accounts of members, by project and member.
     """
 
     region: str
@@ -74,6 +76,8 @@ class Site(Value, frozen=True, kw_only=True):
     health: HealthPolicy = HealthPolicy()
     providers: tuple[ProviderPolicy, ...] = ()
     lending: Lending = Lending()
+    volumes: tuple[RegionVolume, ...] = ()
+    accounts: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
 
 class Timing(Value, frozen=True, kw_only=True):

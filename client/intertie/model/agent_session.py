@@ -21,6 +21,7 @@ from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef, KeepSnapshots, OutputTree, StoredFile
 from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
+from intertie.model.unix_accounts import RegionVolume
 from intertie.model.workspaces import SetIdleTimeout
 
 UNCHANGED = "UNCHANGED"
@@ -238,6 +239,7 @@ class AgentWelcome(Value, frozen=True, kw_only=True):
     kill_ms: int = 0
     delta_ms: int = 0
     network: SiteNetwork | None = None
+    volumes: tuple[RegionVolume, ...] = ()
 
 
 class PartnerLease(Value, frozen=True, kw_only=True):
@@ -343,6 +345,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     needs_rdma: bool = False
     announces_snapshot: bool = False
     pinned_token: Token | None = None
+    account: str = ""
 
     @property
     def is_merged_gang(self) -> bool:

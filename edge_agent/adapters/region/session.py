@@ -54,6 +54,7 @@ from intertie.model.sharing import MERGE_REMOVED
 from intertie.model.site_network import SiteNetwork
 from intertie.model.task import KeepSnapshots
 from intertie.model.telemetry import NodeTelemetry
+from intertie.model.unix_accounts import RegionVolume
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_of_call, preserve_status
 from intertie.transport.versions import check_release, negotiate
@@ -131,6 +132,7 @@ class SessionToRegion:
         """A node that cannot record its runs stays away, so that the region can move them."""
         self.preparer: Preparer | None = None
         self.on_network: Callable[[SiteNetwork], Awaitable[None]] | None = None
+        self.on_volumes: Callable[[tuple[RegionVolume, ...]], Awaitable[None]] | None = None
         self._is_hello_outdated = False
         self.health: DeviceHealth | None = None
         self._task: asyncio.Task[None] | None = None
@@ -247,6 +249,8 @@ class SessionToRegion:
             margin = self._margin.negotiate(welcome.kill_ms, welcome.delta_ms)
             if self.on_network is not None and welcome.network is not None:
                 await self.on_network(welcome.network)
+            if self.on_volumes is not None:
+                await self.on_volumes(welcome.volumes)
             if self._is_hello_outdated:
                 return
             await self._serve(stream, responses, welcome, margin, first)

@@ -8,13 +8,24 @@ import errno
 import os
 from typing import Final
 
-from edge_agent.supervisor.container.spec import ContainerSpec
+from edge_agent.supervisor.container.spec import EXTERNAL, ContainerSpec
 from edge_agent.supervisor.machine import linux
 
 HOST_SOURCE: Final = "intertie.source"
 """The original source in an OCI mount. Runtimes ignore properties that they do not know."""
 _UNREACHABLE: Final = (errno.ENOENT, errno.ENOTDIR, errno.EINVAL, errno.EACCES)
 """Another mount covers this one, or a closed directory leads to it."""
+
+
+def _bind_real_path(source: str, target: str) -> None:
+    """The agent has checked a real path, but a user may have put a link in its place since."""
+    fd = os.open(source, os.O_PATH)
+    try:
+        if os.readlink(f"/proc/self/fd/{fd}") != source:
+            raise OSError(errno.ELOOP, f"{source} has been replaced with a symbolic link")
+        linux.bind(f"/proc/self/fd/{fd}", target)
+    finally:
+        os.close(fd)
 
 
 def mount_all(spec: ContainerSpec) -> None:
@@ -34,7 +45,10 @@ def mount_all(spec: ContainerSpec) -> None:
             os.mkdir(name)
         else:
             os.mknod(name)
-        linux.bind(source, name)
+        if EXTERNAL in mount:
+            _bind_real_path(source, name)
+        else:
+            linux.bind(source, name)
         mount[HOST_SOURCE] = source
         # Relative to the bundle. With an absolute path, crun 1.8.1 omits the mounts below it.
         mount["source"] = name

@@ -20,7 +20,7 @@ import signal
 import socket
 import stat
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from edge_agent.supervisor.container import (
@@ -35,6 +35,7 @@ from edge_agent.supervisor.container import (
     veth,
 )
 from edge_agent.supervisor.container.spec import (
+    AS_ACCOUNT,
     NAME,
     ContainerSpec,
     MountServer,
@@ -138,7 +139,7 @@ def launch(
     helpers = (init, _connect(spec, init, lifeline)) if spec.network else (init,)
     if annotation := spec.config.get("annotations", {}).get(links.ANNOTATION):
         links.hand_over(annotation, init)
-    _check_command(command, init, "in the image" if spec.image else "on the node")
+    _check_command(spec, command, init)
     _wait_for_exec(init)
     before_command(init)
     for pid in (*helpers, 0):
@@ -342,20 +343,37 @@ def _spawn(argv: Sequence[str], streams: Mapping[int, int], blocked: Sequence[in
     )
 
 
-def _check_command(command: ContainerCommand, init: int, where: str) -> None:
+@contextlib.contextmanager
+def _access_of_account(spec: ContainerSpec) -> Iterator[None]:
+    """A file server may refuse root, and root must not reveal what is in another user's home."""
+    user = spec.config["process"]["user"]
+    groups = os.getgroups()
+    os.setgroups(user["additionalGids"])
+    linux.set_file_user(user["uid"], user["gid"])
+    try:
+        yield
+    finally:
+        linux.set_file_user(0, os.getegid())
+        os.setgroups(groups)
+
+
+def _check_command(spec: ContainerSpec, command: ContainerCommand, init: int) -> None:
     """Look for the program inside the container, because crun cannot report most exec errors."""
     texts = (*command.argv, *(f"{name}={value}" for name, value in command.env.items()))
     sizes = [len(os.fsencode(text)) + 1 for text in texts]
     if max(sizes) > 32 * os.sysconf("SC_PAGE_SIZE") or sum(sizes) > os.sysconf("SC_ARG_MAX"):
         message = "the arguments and environment exceed the limits of execve(2)"
         raise StageError("exec", errno.E2BIG, message)
+    where = "in the image" if spec.image else "on the node"
+    has_account = AS_ACCOUNT in spec.config.get("annotations", {})
     host = os.open("/", os.O_PATH)
     os.chroot(f"/proc/{init}/root")
     try:
-        if not os.path.isdir(command.cwd):
-            raise OSError(errno.ENOENT, f"run.cwd: {command.cwd!r} is not a directory {where}")
-        os.chdir(command.cwd)
-        programs.check(command.argv[0], command.env, where)
+        with _access_of_account(spec) if has_account else contextlib.nullcontext():
+            if not os.path.isdir(command.cwd):
+                raise OSError(errno.ENOENT, f"run.cwd: {command.cwd!r} is not a directory {where}")
+            os.chdir(command.cwd)
+            programs.check(command.argv[0], command.env, where, by_mode=has_account)
     except OSError as error:
         raise StageError("exec", error.errno, error.strerror) from None
     finally:

@@ -5,7 +5,7 @@ import os
 import stat
 from collections.abc import Iterable
 
-from edge_agent.supervisor.container.id_ranges import ImageIdMap
+from edge_agent.supervisor.container.id_ranges import ImageIdMap, has_range
 from edge_agent.supervisor.container.layers import Layers, status_of
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.machine import linux, project_quota
@@ -40,7 +40,9 @@ def build(spec: ContainerSpec, owner: int) -> None:
         return
     status = os.stat(spec.image[0])
     users = ImageIdMap(spec.config["linux"]["uidMappings"], status.st_uid)
-    groups = ImageIdMap(spec.config["linux"]["gidMappings"], status.st_gid)
+    gids = spec.config["linux"]["gidMappings"]
+    # The further groups of an account are those of the host, and not those of the image.
+    groups = ImageIdMap(gids if has_range(spec.config) else gids[:1], status.st_gid)
     _fill_layer(spec, owner, users, groups)
     mount_layers("rootfs", spec.image, spec.writable_layer, spec.state_dir, users, groups)
 

@@ -14,12 +14,19 @@ def candidates(name: str, environment: Mapping[str, str]) -> Iterator[str]:
         yield os.path.join(directory, name)
 
 
-def check(name: str, environment: Mapping[str, str], where: str) -> None:
-    """Raise the OSError that executing a program would give, as far as its file shows that."""
+def check(name: str, environment: Mapping[str, str], where: str, *, by_mode: bool = False) -> None:
+    """Raise the OSError that executing a program would give, as far as its file shows that.
+
+    `by_mode` avoids access(2), which ignores the user that setfsuid(2) has set.
+    """
+
+    def is_executable(path: str) -> bool:
+        return bool(os.stat(path).st_mode & 0o111) if by_mode else os.access(path, os.X_OK)
+
     found = [path for path in candidates(name, environment) if os.path.exists(path)]
     if not found:
         raise not_found(name, environment, where)
-    path = next((p for p in found if os.path.isfile(p) and os.access(p, os.X_OK)), None)
+    path = next((p for p in found if os.path.isfile(p) and is_executable(p)), None)
     if path is None:
         raise cannot_run(found[0], errno.EACCES, where)
     line = _first_line(path)

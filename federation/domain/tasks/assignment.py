@@ -39,6 +39,7 @@ from intertie.base.values import changed
 from intertie.billing.metering.grant import Grant, grant_sha256, parse_grant
 from intertie.model.codes import EventReason
 from intertie.model.federation_session import CancelRun, LastSeenRun, Offer
+from intertie.model.inputs import volume_requirements
 from intertie.model.names import shard_of_id
 from intertie.model.run_record import image_origins
 from intertie.model.spec import TaskSpec
@@ -323,7 +324,7 @@ class Assigner:
                 deadline_ms=remaining_ms(task, now.utc_ms),
                 last_seen=last_seen,
                 preparation=preparation,
-                names_user=task.region in self._projects.trust(task.project).regions,
+                names_user=self._names_user(task),
                 has_other_copy=bool(self._checkpoints.other_location(task)),
                 max_share=task.run.max_share if task.run and has_quota else 0,
                 image_digests=self._image_digests(task),
@@ -331,6 +332,13 @@ class Assigner:
                 session=self._fleet.session_of(task.region),
             )
         )
+
+    def _names_user(self, task: Task) -> bool:
+        """A home needs the name for a task with a volume, to find the user's Unix account."""
+        if task.region in self._projects.trust(task.project).regions:
+            return True
+        is_at_home = task.run is not None and task.run.at_home
+        return is_at_home and bool(volume_requirements(spec_of(task), task.project))
 
     def _image_digests(self, task: Task) -> dict[int, str]:
         """Return the digests of the task's earlier runs, or else of its array, by variant.

@@ -3,10 +3,12 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from intertie.base.values import changed
 from intertie.model.agent_session import AgentLease, AgentWelcome, Heartbeat, PartnerLease
 from intertie.model.features import PARTNER_RUNS
 from intertie.model.states import RunState
 from intertie.model.token import Token
+from regional.domain.accounts import without_rival_volumes
 from regional.domain.effects import EffectBuffer, RejectNode
 from regional.domain.events import NodeConnected, NodeDisconnected, NodeMessage
 from regional.domain.health.controller import HealthController
@@ -61,12 +63,15 @@ class NodeController:
             jurisdiction=self.site.jurisdiction,
             kill_ms=self.timing.kill_ms,
             delta_ms=self.timing.delta_ms,
+            volumes=self.site.volumes,
         )
         self.pool.send(node.id, welcome)
         return node
 
     def _new_node(self, event: NodeConnected) -> PoolNode:
-        hello, now = event.hello, self.effects.now
+        now = self.effects.now
+        capability = without_rival_volumes(event.hello.capability, self.site.volumes)
+        hello = changed(event.hello, capability=capability)
         previous = self.pool.nodes.get(hello.node)
         node = PoolNode(
             hello,

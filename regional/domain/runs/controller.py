@@ -6,7 +6,9 @@ from intertie.base.values import changed
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Token
+from intertie.model.unix_accounts import ACCOUNTS_SOFTWARE
 from intertie.model.workspaces import SetIdleTimeout
+from regional.domain.accounts import account_of
 from regional.domain.effects import EffectBuffer
 from regional.domain.federations import FederationSessions
 from regional.domain.nodes.fencing import Fencing
@@ -22,7 +24,7 @@ from regional.domain.runs.commands import (
 from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
-from regional.domain.settings import Timing
+from regional.domain.settings import Site, Timing
 
 
 @dataclass(eq=False)
@@ -35,10 +37,11 @@ class RunController:
     pool: NodePool
     sessions: FederationSessions
     fencing: Fencing
-    region: str
+    site: Site
     zone_paths: ZonePaths
 
     def __post_init__(self) -> None:
+        self.region = self.site.region
         self._deferred_starts: dict[str, Token] = {}
 
     def update(self, before: RegionRank, after: RegionRank) -> None:
@@ -78,6 +81,10 @@ class RunController:
             command = changed(
                 command, long_lease_ms=long_ms, save_ms=self.sessions.of(run).save_ms(run)
             )
+        node = self.pool.nodes.get(run.node)
+        # An agent of 0.6.1 would refuse the field.
+        if node is not None and ACCOUNTS_SOFTWARE in node.hello.capability.software:
+            command = changed(command, account=account_of(run, self.site))
         self.pool.send(run.node, command)
 
     def send_idle_timeout(self, run: RegionRank) -> None:

@@ -152,6 +152,11 @@ class RunRequest(Value, frozen=True, kw_only=True):
         """Whose caches the run uses. What another run has submitted must not write the user's."""
         return self.principal + self.cache_scope
 
+    @property
+    def code_writers(self) -> set[str]:
+        """The regions that ran the task's ancestors. `cache_scope` is `/ROOT/REGION,REGION`."""
+        return set(self.cache_scope.rpartition("/")[2].split(",")) - {""}
+
 
 class UsageInterval(Value, frozen=True, kw_only=True):
     """The sum of consecutive samples. When it is closed, it becomes one record for each meter."""

@@ -15,7 +15,9 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.identity.join_string import parse_join_string
 from intertie.model.units import DAY_MS
 from intertie.sdk.membership import systemd
+from intertie.sdk.membership.config_file import read_config
 from intertie.sdk.membership.operator import OperatorClient
+from intertie.sdk.membership.ports import describe_accounts
 from serverlib.cli.lab import backups, home, installers, restore, sharing, steps, tenants, workers
 from serverlib.cli.lab.choice import check_given, find_lab
 from serverlib.cli.lab.invitations import invite_colleague
@@ -175,6 +177,7 @@ def _add_members(
         lambda client: client.create_node_token(max_uses=_MAX_WORKERS, ttl_ms=DAY_MS),
     ).token
     _try_to_set_home(lab)
+    print_lines(describe_accounts(read_config(lab.config("region"))))
     if with_worker:
         steps.start_node(lab, node_token)
     installer = publish_installers(lab, archives)

@@ -9,6 +9,7 @@ import typer
 
 from intertie.cli.printing import print_lines, print_notice
 from intertie.errors import IntertieError
+from intertie.model.unix_accounts import NODE_OPTION, TRUST_NOTICE
 from intertie.sdk.membership.config_file import describe_changes, edit_config, read_config
 from intertie.sdk.membership.features import REPLICAS_PORT, MemberFeatures, port_problem
 from intertie.sdk.membership.ports import (
@@ -28,7 +29,13 @@ REGION_OPTIONS = (
     "--beacon-advertise",
     "--coordinates",
 )
-NODE_OPTIONS = ("--gangs", "--gang-host-network", "--address", "--try-services")
+NODE_OPTIONS = (
+    "--gangs",
+    "--gang-host-network",
+    "--address",
+    "--try-services",
+    NODE_OPTION,
+)
 SERVER_OPTIONS = ("--services", "--services-listen", "--systemd")
 
 
@@ -78,6 +85,15 @@ GangHostNetwork = Annotated[
     bool | None,
     _switch("gang-host-network", "Give gangs the unfiltered network for RDMA, or without veth."),
 ]
+AllowAccounts = Annotated[
+    list[str] | None,
+    typer.Option(
+        NODE_OPTION,
+        metavar="DIR",
+        help="Let the region run tasks as this host's Unix accounts, and declare volumes in DIR. "
+        f"Then {TRUST_NOTICE}. Repeatable. `none` withdraws this.",
+    ),
+]
 NodeAddress = Annotated[
     str, typer.Option("--address", metavar="IP", help="Address at which other nodes reach it.")
 ]
@@ -102,6 +118,8 @@ def apply_features(features: MemberFeatures, config: Path) -> tuple[bool, list[I
             print_notice(f"warning: the region may not start. {problem}")
     ports = node_ports(current | settings) if is_node else region_ports(current | settings)
     print_lines([*describe_changes(config, changes), *describe_ports(ports)])
+    if features.allows_accounts:
+        print_notice(f"warning: tasks may now run as the accounts of this host: {TRUST_NOTICE}.")
     if not is_node:
         print_lines(describe_access(current | settings, config.parent))
     return bool(changes), ports

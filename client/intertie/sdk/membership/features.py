@@ -4,11 +4,13 @@ Settings have dotted names, as `config_file.read_config` returns them. A feature
 empty stays as it is. Only a new region has defaults: see `MemberFeatures.for_new_region`.
 """
 
+import os
 import re
 import socket
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
+from pathlib import Path
 from typing import Any
 
 from intertie.base.programs import find_program
@@ -16,6 +18,7 @@ from intertie.errors import invalid
 from intertie.identity.authority import is_address
 from intertie.identity.hosts import check_host_syntax
 from intertie.model.position import parse_position
+from intertie.model.unix_accounts import NODE_OPTION, volume_path_error
 from intertie.sdk.membership.selftest import host_problems, veth_problem
 
 REGION_PORT = 7171
@@ -43,6 +46,8 @@ class MemberFeatures:
     gangs: bool = False
     gang_host_network: bool | None = None
     address: str = ""
+    allow_accounts: tuple[str, ...] = ()
+    """Directories to add to `account_directories`, or only `none` to empty that."""
 
     def check(self) -> None:
         """Raise INVALID_FIELD for options that contradict each other, or cannot work here."""
@@ -66,11 +71,35 @@ class MemberFeatures:
             raise invalid("--coordinates", problem, remedy="For Frankfurt, pass 50.11,8.68.")
         if self.address:
             check_host_syntax(self.address, "--address")
+        if self.allows_accounts:
+            self._check_accounts()
         if self._serves and self.gateway is False:
             raise invalid("--services", "needs the gateway.", remedy="Omit --no-gateway.")
         if self._serves and not find_program("haproxy"):
             remedy = "Run `apt-get install haproxy`. Its system service is not needed."
             raise invalid("--services", "needs HAProxy, which is not installed.", remedy=remedy)
+
+    @property
+    def allows_accounts(self) -> bool:
+        """Whether the options let the region run tasks as Unix accounts."""
+        return self.allow_accounts not in ((), ("none",))
+
+    def _check_accounts(self) -> None:
+        for directory in self._account_directories():
+            if problem := volume_path_error(directory):
+                raise invalid(NODE_OPTION, f"{problem}.", remedy="Name another directory.")
+            if not Path(directory).is_dir():
+                problem = f"{directory} is not a directory that root can reach."
+                raise invalid(NODE_OPTION, problem, remedy="Mount it first.")
+        if os.geteuid() != 0:
+            raise invalid(NODE_OPTION, "needs an agent that is root.", remedy="Join as root.")
+        if problem := host_problems()["sandbox"]:
+            raise invalid(NODE_OPTION, f"needs a sandbox: {problem}.")
+
+    def _account_directories(self) -> list[str]:
+        """The agent trusts no link, so a directory that is one is also listed by its real path."""
+        given = [each.rstrip("/") or "/" for each in self.allow_accounts]
+        return [*given, *map(os.path.realpath, given)]
 
     def for_new_region(
         self, current: Mapping[str, Any], warn: Callable[[str], None]
@@ -141,6 +170,11 @@ class MemberFeatures:
             settings["services.listen"] = self.services_listen or default
         if self.address:
             settings["address"] = self.address
+        if self.allows_accounts:
+            listed = [*current.get("account_directories", ()), *self._account_directories()]
+            settings["account_directories"] = list(dict.fromkeys(listed))
+        elif self.allow_accounts and current.get("account_directories"):
+            settings["account_directories"] = []
         if self.gang_host_network is not None:
             settings["sandbox.gang_host_network"] = self.gang_host_network
         if self.gangs and not veth_problem():

@@ -9,6 +9,7 @@ from typing import Any
 
 from intertie.model.egress import GANG_PORTS, RENDEZVOUS_PORTS
 from intertie.model.site_network import default_data_port
+from intertie.model.unix_accounts import TRUST_NOTICE
 from intertie.sdk.membership.features import port_of
 
 
@@ -95,7 +96,13 @@ def describe_access(settings: Mapping[str, Any], directory: Path) -> list[str]:
             lines.append(f"{tasks} need the {name} at {address}; `intertie status` checks it")
         else:
             lines.append(f"without a {name}, the region gets no {tasks}: {command} --{name}")
-    return lines
+    return lines + describe_accounts(settings)
+
+
+def describe_accounts(settings: Mapping[str, Any]) -> list[str]:
+    """Return a warning if a region's settings map members to Unix accounts."""
+    has_accounts = any(name.startswith("accounts.") for name in settings)
+    return [f"warning: [accounts] is set: {TRUST_NOTICE}"] if has_accounts else []
 
 
 def _listening(settings: Mapping[str, Any], listeners: _Listeners) -> list[InboundPort]:
