@@ -79,7 +79,9 @@ def test_project_gets_its_share_back_after_the_minimum_run_time(
     light = jobs("light", count, DAY, resources=request_, **more)
     heavy = jobs("heavy", count, DAY, resources=request_, weight=7, submit_ms=MINUTE, **more)
     early, late = Devices(0, 10 * MINUTE), Devices(11 * MINUTE, 12 * HOUR)
-    run(light + heavy, early, late, mode=mode)
+    # A node would keep most of its cores for its free devices.
+    nodes = ONE_NODE if request_.devices else {"n1": changed(ONE_NODE["n1"], devices=())}
+    run(light + heavy, early, late, mode=mode, nodes=nodes)
     assert early.mean == pytest.approx({"light": 8, "heavy": 0})
     assert late.mean == pytest.approx({"light": 1, "heavy": 7}, abs=0.05)
 
