@@ -180,7 +180,8 @@ class LivenessChecker(Checker):
         elif task.state is TaskState.PENDING:
             candidates = [r for r in sorted(healed.regions) if self._could_run(task, r, healed)]
             may_wait = self._waits_for_money(task, healed) or self._waits_for_input(task, healed)
-            if candidates and not may_wait:
+            # The runs that wait for such nodes can fill the region's queue.
+            if candidates and not (may_wait or self._needs_nodes_of_stuck_gang(task, healed)):
                 self.fail(
                     "L1", at_ms, f"{task.id} is pending, but could run in {', '.join(candidates)}"
                 )
