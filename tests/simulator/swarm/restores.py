@@ -11,10 +11,12 @@ from federation.domain.restore.generation import (
     next_generation,
 )
 from federation.domain.rows import REGION
+from intertie.base.values import changed
 from intertie.model.partners import OWN_FEDERATION
 from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
 from regional.domain.restore.status import RestoreMarker
-from regional.domain.rows import METERED, PARTNER, PENDING, REMOVED, RESTORED, federation_key
+from regional.domain.rows import METERED, PARTNER, PENDING, REMOVED, RESTORED, RUN, federation_key
+from regional.domain.runs.run import RegionRank
 from tests.simulator.engine.history import StoreRestored
 from tests.simulator.services.federation import FEDERATION
 from tests.simulator.swarm.cluster import Cluster
@@ -91,6 +93,9 @@ def region_restore(cluster: Cluster, fault: Fault) -> Callable[[], None]:
         marker = RestoreMarker(detected_ms=host.clock.now().utc_ms)
         federations = (OWN_FEDERATION, *backup.rows.get(PARTNER, {}))
         backup.rows[RESTORED] = dict.fromkeys(map(federation_key, federations), marker)
+        runs = backup.rows.get(RUN, {}).values()
+        natives = frozenset(run.key for run in runs if isinstance(run, RegionRank) and run.native)
+        backup.rows[RESTORED][federation_key(OWN_FEDERATION)] = changed(marker, native_keys=natives)
         cluster.recorder.add(
             StoreRestored(cluster.loop.now_ms, host.name, host.disk.restore(backup))
         )

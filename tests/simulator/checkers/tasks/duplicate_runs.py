@@ -7,17 +7,21 @@ I2b: a `move` run has no process after its deadline.
 
 Both depend on the clock assumptions in docs/internals/guarantees.md. A task is exempt after one of
 its processes was unkillable (assumption C3). A process on a suspended host does not count until the
-host resumes.
+host resumes. Nor does a process of a native run whose start a restore has lost from both the store
+and the mirrored log (ADR 10).
 """
 
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from intertie.model.names import TaskName
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from intertie.model.token import Token
+from regional.domain.rows import PENDING
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
-from tests.simulator.engine.history import ProcessEvent
+from tests.simulator.engine.history import ProcessEvent, StoreRestored
 
 SLACK_MS = 5
 ProcessKey = tuple[str, Token]
@@ -38,10 +42,21 @@ class DuplicateRunChecker(Checker):
         self._resumed_ms: dict[tuple[str, ProcessKey], int] = {}
         self._pending_checks: list[tuple[ProcessEvent, ProcessKey]] = []
         self._exempt: set[str] = set()
+        self._forgotten: set[tuple[str, ProcessKey]] = set()
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:
-        return {ProcessEvent: self._on_process}
+        return {ProcessEvent: self._on_process, StoreRestored: self._on_restore}
+
+    def _on_restore(self, entry: StoreRestored) -> None:
+        lost = [key for kind, key, row in entry.rows if kind == PENDING and row is None]
+        natives = (row for _, _, row in entry.rows if isinstance(row, RegionRank) and row.native)
+        for run in natives:
+            task_id = TaskName.parse(run.task).id
+            for process_key, process in self._running.get(run.task, {}).items():
+                start = f"{task_id}/{process.token}/{process.rank}/placement"
+                if any(key.endswith(start) for key in lost):
+                    self._forgotten.add((run.task, process_key))
 
     def _on_process(self, entry: ProcessEvent) -> None:
         process_key = (entry.node, entry.token)
@@ -66,6 +81,7 @@ class DuplicateRunChecker(Checker):
                     self._check_deadline(entry, process_key)
                 running.pop(process_key, None)
                 self._suspended.discard((entry.task, process_key))
+                self._forgotten.discard((entry.task, process_key))
 
     def _check_exclusive(
         self,
@@ -81,6 +97,8 @@ class DuplicateRunChecker(Checker):
             if other != process_key and (other[1] != entry.token or process.rank == entry.rank)
         ]
         for node, token in others:
+            if (entry.task, (node, token)) in self._forgotten:
+                continue
             text = f"{entry.task} runs on {entry.node} as {entry.token} and on {node} as {token}"
             self.fail("I2a", entry.at_ms, text)
 
