@@ -14,7 +14,7 @@ from intertie.model.states import Outcome, Party
 from regional.domain.admission.lending import Lender
 from regional.domain.admission.partner_rules import LEAVING
 from regional.domain.admission.residency import ResidencyPolicy
-from regional.domain.effects import EffectBuffer
+from regional.domain.effects import EffectBuffer, ReconnectNodes
 from regional.domain.events import AddPartner, LeavePartner, RemovePartner
 from regional.domain.federations import FederationSessions
 from regional.domain.restore.reconciler import RestoreReconciler
@@ -61,6 +61,9 @@ class Partnerships:
         """Admit no more runs of a partner, and stop those that the region has."""
         if (partner := self._find(request)) is None:
             return
+        if not partner.is_leaving and self.restorer.status.is_overdue(partner.name):
+            # The nodes send the samples that have waited for its log only in a new session.
+            self.effects.emit(ReconnectNodes(reason=f"The region leaves {partner.name}."))
         partner = changed(partner, is_leaving=True)
         self._save(partner)
         self.lender.stop_runs(lambda run: run.federation == partner.name, LEAVING)

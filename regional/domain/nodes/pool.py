@@ -154,6 +154,8 @@ class PoolNode:
     """Task and token of the live runs that it reported, and that a restored store does not have."""
     orphans: set[tuple[str, Token]] = field(default_factory=set)
     """Task and token of such runs that are still alive although the restore did not adopt them."""
+    will_resend: bool = False
+    """Whether this session began before a resync. The next one repeats the samples it held back."""
     hardware: Hardware = field(init=False)
     """Set by `NodePool.put_node`."""
     topology_error: str = ""

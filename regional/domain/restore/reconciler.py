@@ -128,6 +128,7 @@ class RestoreReconciler:
             return
         # Nodes may have placements and samples that reached neither the log nor the federation.
         for node in self.pool.nodes.values():
+            node.will_resend = True
             self._adopt_newer_placements(node, lambda run: run.federation == federation)
         for run in [run for run in self._runs_of(federation) if run.is_live and run.node]:
             self.runs.save(run, run.with_restore(may_skip_samples=True).revised())

@@ -65,8 +65,10 @@ class RunProgress:
             return
         if not (sample.boot_ms or run.native) and self.restore.is_restoring(run.federation):
             return  # A node sends this for a run that it has purged. The log has the real sample.
+        if self._awaits_log(run):
+            return  # The node keeps the sample, and sends it again after the resync.
         if sample.interval > run.placement.intervals + 1:
-            if not run.restore.may_skip_samples or not run.is_live:
+            if not run.restore.may_skip_samples or not run.is_live or node.will_resend:
                 return
             before = run
             run = run.with_usage_closed().with_placement(intervals=sample.interval - 1)
@@ -78,6 +80,18 @@ class RunProgress:
         # The node keeps the samples of an open interval, in case this region is restored.
         if not interval.is_open or sample.interval < interval.first_sample:
             self._ack_sample(node.id, sample)
+
+    def _awaits_log(self, run: RegionRank) -> bool:
+        """Return whether the log may have records of a guest that the restored store lacks.
+
+        The log keeps only the first record of each interval. If the samples were grouped into
+        intervals a second time, some would be in no record and others in two. The runs of a partner
+        that the region leaves end without the log, so they cannot wait for it.
+        """
+        federation = run.federation
+        if run.native or not self.restore.is_restoring(federation):
+            return False
+        return not (self.restore.is_replayed(federation) or self.sessions.is_leaving(federation))
 
     def on_link_traffic(self, event: LinkTrafficCounted) -> None:
         """Add bytes to the next usage record of a rank. Those that left the region are egress."""

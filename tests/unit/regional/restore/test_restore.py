@@ -11,8 +11,7 @@ from intertie.model.federation_session import CancelRun, RunClosed, RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from regional.domain.effects import ReconnectNodes, RejectNode
-from regional.domain.events import CreateNative, LogReplayed, NoFederation, RestoreDetected
-from regional.domain.restore.replay import LogReplay
+from regional.domain.events import CreateNative, NoFederation, RestoreDetected
 from regional.domain.restore.status import RestoreMarker
 from regional.domain.rows import RESTORED, SINGLETON_KEY
 from tests.support.regional import (
@@ -156,27 +155,27 @@ def test_end_of_an_unknown_placement_is_not_acknowledged_early(
     assert region.run(task).result.outcome is Outcome.SUCCEEDED
 
 
-def test_samples_during_the_replay_are_kept(connected: Region, spec: TaskSpec) -> None:
+def test_samples_wait_on_the_node_until_the_log_was_read(connected: Region, spec: TaskSpec) -> None:
     task, out = connected.assign(spec)
     (start,) = sent(out, StartRun)
     connected.report_running("n1", start)
     backup = Backup(connected)
-    run_at_backup = connected.run(task)
     connected.sample("n1", start, 1)
-    replay = LogReplay([run_at_backup])
-    for record in backup.restore():
-        replay.add(record)
+    records = backup.restore()
     connected.attach("n1", runs=[start])
-    connected.sample("n1", start, 1)
-    connected.sample("n1", start, 2)
-    connected.handle(
-        LogReplayed(
-            correlation_id=1,
-            known_runs=replay.known_runs(),
-            metered_until_ms=replay.metered_until_ms,
-        )
-    )
-    assert connected.run(task).placement.intervals == 2
+    for number in (1, 2):
+        assert not sent(connected.sample("n1", start, number), AckUsage)
+    assert connected.run(task).placement.intervals == 0
+    backup.replay(records)
+    assert connected.run(task).placement.intervals == 1
+    connected.connect_federation()
+    assert MARK not in connected.rows
+    assert not sent(connected.sample("n1", start, 3), AckUsage), "sample 2 is still on the node"
+    connected.attach("n1", runs=[start])
+    for number in (1, 2, 3):
+        connected.sample("n1", start, number)
+    assert connected.run(task).placement.intervals == 3
+    assert not connected.run(task).billing.usage_lost
 
 
 def submit_native(region: Region, spec: TaskSpec) -> None:
