@@ -17,6 +17,7 @@ from intertie.model.workspaces import Workspace
 _CONDITIONS = {
     ConditionKind.CHECKPOINT_FAILING: "is not saving its checkpoint",
     ConditionKind.POSSIBLE_HANG: "may be stuck",
+    ConditionKind.NODE_RESERVED: "will be stopped for a reservation, unless it ends first",
 }
 _LASTING_WAITS = {
     WaitReason.BUDGET: "is waiting because a budget is too low",

@@ -355,11 +355,12 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         home = self._tasks.core.router.home_of(project)
         if not home:
             return (_NO_HOME_FOR_NODES,)
-        # The smallest task gets an answer from any region that has a node, and no other warning.
+        # The smallest and shortest task gets an answer from any region that has a node. It gets no
+        # other warning, such as one about a default run time or a reservation.
         at_home = Placement(
             only=(home,), only_nodes=placement.only_nodes, never_nodes=placement.never_nodes
         )
-        probe = TaskSpec(run=RunSpec(command=("true",)), placement=at_home)
+        probe = TaskSpec(run=RunSpec(command=("true",), timeout=1_000), placement=at_home)
         plan = await self._commit_loop.call(
             lambda number: PlanTask(correlation_id=number, spec=probe, project=project)
         )

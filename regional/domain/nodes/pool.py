@@ -235,7 +235,7 @@ class NodePool:
         self.pilots: dict[str, PilotRecord] = {}
         """The pilots that have connected and have not ended."""
         self.reservations: tuple[NodeReservation, ...] = ()
-        """The operator's current and future reservations, ordered by start."""
+        """The operator's reservations, ordered by start. Some may have ended."""
         self.placed_runs = 0
         self.size = Quantity()
         """The summed capacity of all nodes in the pool, whether free or allocated."""
@@ -361,7 +361,7 @@ class NodePool:
         """Describe a node's current or next reservation, and return whether it has begun."""
         now_ms = self.effects.now.utc_ms
         for each in self.reservations:
-            if node_id in each.nodes:
+            if node_id in each.nodes and not each.has_ended(now_ms):
                 return format_reservation(each, each.nodes, now_ms), each.is_active(now_ms)
         return "", False
 

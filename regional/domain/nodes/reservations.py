@@ -4,11 +4,13 @@ The scheduler decides what may start (`regional.domain.scheduler.node_reservatio
 in the way all the same is warned, and then preempted so early that its notice ends before the
 period. A holder's run that has only reserved nodes is booked: lending limits do not apply to it.
 
-The end of a period needs no request, and nothing here needs the federation.
+The end of a period needs no request, and nothing here needs the federation. Periods follow the wall
+clock, which can be wrong for a while. So a row is erased only when the boot clock also says that
+its period is over, and until then it applies again if the wall clock is set back.
 """
 
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
@@ -19,6 +21,7 @@ from intertie.formats.text import format_time
 from intertie.model.reservations import InterruptedRun, NodeReservation
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.texts import abbreviated
+from intertie.model.units import HOUR_MS
 from intertie.model.validate.lending import PSEUDONYM
 from regional.domain.admission.lending import Lender
 from regional.domain.effects import EffectBuffer
@@ -47,6 +50,8 @@ _REVIEW_MS = 1_000
 """Changes of runs within this time share one review."""
 _MAX_PAUSE_MS = 60_000
 """Periods follow the wall clock, which can be set while a timer waits."""
+_CLOCK_CORRECTION_MS = HOUR_MS
+"""How long a row is kept that seems to have ended when it is loaded."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,13 +84,14 @@ class NodeReservations:
         """When the next review is due (boot_ns)."""
         self.digest = 0
         """Changes when a reservation is created, begins, ends or is deleted. 0 if there is none."""
+        self._keep_until_ns: dict[str, int] = {}
         self._nodes: set[str] = set()
         self._marked: set[str] = set()
         """The keys of the ranks that are warned, are booked or need a booking."""
 
     def load(self, row: NodeReservation) -> None:
         """Load a stored row."""
-        self._set((*self.pool.reservations, row))
+        self._add(row)
         self._review_within(0)
 
     def on_run_change(self, run: RegionRank) -> None:
@@ -110,7 +116,7 @@ class NodeReservations:
         nodes = self.pool.capacity().nodes
         return [
             changed(each, unavailable_nodes=tuple(n for n in each.nodes if n not in nodes))
-            for each in self.pool.reservations
+            for each in self._not_ended()
         ]
 
     def plan(self, new: NodeReservation) -> list[InterruptedRun]:
@@ -144,17 +150,17 @@ class NodeReservations:
             remedy = "Choose a later start or other nodes, or confirm it (--yes, `may_interrupt`)."
             self.effects.fail(request, error(Reason.WRONG_STATE, message, remedy=remedy))
             return
-        self._set((*self.pool.reservations, new))
+        self._add(new)
         self.effects.emit(Write(SHARD, RESERVATION, new.name, new))
         self.effects.reply(request, new.name, result=new.name)
         self._review()
 
     def delete(self, request: DeleteReservation) -> None:
         """End a reservation now, or withdraw one that has not begun."""
-        if all(each.name != request.name for each in self.pool.reservations):
+        if request.name not in self._keep_until_ns:
             self.effects.fail(request, reservation_not_found_error(request.name))
             return
-        self._erase(lambda each: each.name == request.name)
+        self._erase(request.name)
         self.effects.reply(request, request.name, result=request.name)
         self._review()
 
@@ -172,7 +178,7 @@ class NodeReservations:
             allocation = self.pool.allocations.get(node_id)
             if node_id not in self.pool.nodes and not (allocation and allocation.is_known):
                 raise node_not_found_error(node_id)
-        for other in self.pool.reservations:
+        for other in self._not_ended():
             remedy = f"or first run: intertie pool reservation delete {other.id}"
             if other.name == new.name:
                 message = f"The reservation {new.id} exists already."
@@ -182,7 +188,7 @@ class NodeReservations:
                 message = f"It overlaps {other.id}: {format_reservation(other, shared, now_ms)}."
                 remedy = f"Choose other nodes or another period, {remedy}"
                 raise error(Reason.WRONG_STATE, message, remedy=remedy)
-        if len(self.pool.reservations) >= MAX_RESERVATIONS:
+        if len(self._not_ended()) >= MAX_RESERVATIONS:
             message = f"A region has at most {MAX_RESERVATIONS} reservations."
             raise error(Reason.QUOTA_EXCEEDED, message, remedy="Delete one first.")
         return new
@@ -201,14 +207,28 @@ class NodeReservations:
                 raise invalid("users", problem, remedy=f"Write PROJECT/{user}.")
         return tuple(dict.fromkeys(qualified))
 
+    def _not_ended(self) -> list[NodeReservation]:
+        now_ms = self.effects.now.utc_ms
+        return [each for each in self.pool.reservations if not each.has_ended(now_ms)]
+
+    def _add(self, row: NodeReservation) -> None:
+        """Add a row. It replaces one of the same name that has ended."""
+        now = self.effects.now
+        left_ms = _CLOCK_CORRECTION_MS if row.has_ended(now.utc_ms) else row.until_ms - now.utc_ms
+        self._keep_until_ns[row.name] = now.boot_ns + left_ms * NS_PER_MS
+        self._set((*self._others(row.name), row))
+
+    def _erase(self, name: str) -> None:
+        del self._keep_until_ns[name]
+        self._set(self._others(name))
+        self.effects.emit(Erase(SHARD, RESERVATION, name))
+
+    def _others(self, name: str) -> list[NodeReservation]:
+        return [each for each in self.pool.reservations if each.name != name]
+
     def _set(self, reservations: Iterable[NodeReservation]) -> None:
         self.pool.reservations = tuple(sorted(reservations, key=lambda r: (r.since_ms, r.name)))
         self._nodes = {node for each in self.pool.reservations for node in each.nodes}
-
-    def _erase(self, is_over: Callable[[NodeReservation], bool]) -> None:
-        for each in filter(is_over, self.pool.reservations):
-            self.effects.emit(Erase(SHARD, RESERVATION, each.name))
-        self._set(each for each in self.pool.reservations if not is_over(each))
 
     # --- enforcement -----------------------------------------------------------------------------
 
@@ -218,7 +238,12 @@ class NodeReservations:
     def _review(self) -> None:
         now_ms = self.effects.now.utc_ms
         self.deadline = None
-        self._erase(lambda each: each.has_ended(now_ms))
+        for each in self.pool.reservations:
+            if (
+                each.has_ended(now_ms)
+                and self._keep_until_ns[each.name] <= self.effects.now.boot_ns
+            ):
+                self._erase(each.name)
         reservations = self.pool.reservations
         times_ms = [at_ms for each in reservations for at_ms in (each.since_ms, each.until_ms)]
         for run in self._runs_on(self._nodes, self._marked):
@@ -233,7 +258,7 @@ class NodeReservations:
         if reservations:
             delays_ms = (at_ms - now_ms for at_ms in times_ms if at_ms > now_ms)
             self._review_within(min((*delays_ms, _MAX_PAUSE_MS)))
-        states = [(each, each.is_active(now_ms)) for each in reservations]
+        states = [(each, each.is_active(now_ms)) for each in self._not_ended()]
         digest = zlib.crc32(repr(states).encode()) if states else 0
         if digest != self.digest:
             self.digest = digest

@@ -21,7 +21,7 @@ from regional.domain.scheduler.placement import Placer
 MARGIN_MS = 5_000
 """The time for a stop command to reach a node, and for the node to report the end."""
 _MAX_DESCRIBED = 3
-NO_BOOKED_NODE = "it may use only the nodes that are reserved for it, which are down or too small"
+NO_BOOKED_NODE = "it may use only the nodes that are reserved for it, which are down or do not fit"
 
 
 def holds(job: Job, reservation: NodeReservation) -> bool:

@@ -194,16 +194,19 @@ class Offers:
         return closed_nodes(self.pool.reservations, job, self.effects.now.utc_ms, nodes)
 
     def _refuse(self, request: OfferRequest) -> Offer:
-        """Answer a request that fits no node."""
+        """Answer a request that fits no node that it may use."""
+        now_ms = self.effects.now.utc_ms
         for variant, requested in enumerate(request.resource_requests):
-            if self.pool.is_blocked_by_owner(requested):
+            job = self._job(request, requested)
+            is_holder = job.is_guest and booked_nodes(self.pool.reservations, job, now_ms)
+            fits_unbooked_node = is_holder and self.pool.capacity().fits(requested)
+            if not fits_unbooked_node and self.pool.is_blocked_by_owner(requested):
                 return self._answer(request, variant, refusal=OWNER_USE)
             if problem := self.why_no_listed_node(requested):
                 return self._answer(request, -1, refusal=problem)
             if problem := self.outlook(requested, request.queue.project, None).detail:
                 return self._answer(request, variant, refusal=problem)
-            job = self._job(request, requested)
-            if job.is_guest and booked_nodes(self.pool.reservations, job, self.effects.now.utc_ms):
+            if is_holder:
                 refused = self._answer(request, variant, refusal=NO_BOOKED_NODE)
                 return changed(refused, reservation=NO_BOOKED_NODE)
         return self._answer(request, -1, refusal="no node could ever run it")

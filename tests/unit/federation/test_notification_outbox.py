@@ -63,6 +63,14 @@ def test_a_failing_checkpoint_is_reported_once_without_its_detail(harness: CoreH
     assert "patients" not in line
 
 
+def test_a_run_in_the_way_of_a_reservation_is_reported(harness: CoreHarness) -> None:
+    condition = RunCondition(kind=ConditionKind.NODE_RESERVED)
+    harness.update(harness.run_task(), RunState.RUNNING, conditions=(condition,))
+
+    (line,) = deliver(harness)
+    assert "will be stopped for a reservation" in line
+
+
 def test_only_a_lasting_outage_is_reported(harness: CoreHarness) -> None:
     harness.run_task()
     harness.disconnect()

@@ -189,6 +189,22 @@ def test_it_holds_after_a_restart_without_the_federation(region: Region) -> None
     assert not region.rows_of(NodeReservation, "reservation")
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_it_survives_a_clock_that_is_ahead_for_a_while(region: Region, restarts: bool) -> None:
+    region.attach("n1")
+    _reserve(region)
+    region.clock_off_ms = 30 * DAY_MS
+    if restarts:
+        region.restart()
+    _wait(region, 2 * MINUTE_MS)
+    assert not region.core.reservations.described()
+    region.clock_off_ms = 0
+    _wait(region, 1)
+    assert region.core.reservations.described()
+    _wait(region, HOUR_MS)
+    assert not region.rows_of(NodeReservation, "reservation")
+
+
 def test_native_gang_whose_ranks_end_one_by_one_stays_queued(connected: Region) -> None:
     connected.attach("n2")
     gang = CreateNative(
@@ -277,6 +293,13 @@ def test_guest_runs_on_what_it_has_booked_and_nowhere_else(
     assert not sent(connected.assign(WHOLE_NODE)[1], StartRun)
     assert not sent(_wait(connected, HOUR_MS - 1_000), StopRun)
     assert [stop.notice_ms for stop in sent(_wait(connected, 1_000), StopRun)] == [60_000]
+
+
+def test_guest_is_told_if_its_booked_nodes_do_not_fit(connected: Region) -> None:
+    connected.attach("n2", capability=changed(CAPABILITY, cpu=500))
+    _lend(connected, lends=False)
+    _reserve(connected, nodes=("n2",), projects=("vision",))
+    assert "reserved for it" in _offer(connected).refusal
 
 
 def test_booking_does_not_lift_what_guests_may_do(connected: Region) -> None:
