@@ -93,6 +93,7 @@ X86_64 = Recipe(
         *("systemd-sysv", "udev", "dbus", "dbus-user-session", "libpam-systemd", "login"),
         *("etcd-server", "haproxy", "skopeo", "ca-certificates", "git", "make", "sudo"),
         *("e2fsprogs", "dropbear-bin", "libnss-wrapper", "sshfs", "openssh-sftp-server"),
+        "nfs-kernel-server",
     ),
     extras=("examples", "twin"),
 )

@@ -176,6 +176,7 @@ class GuestNodes:
         unit_settings: str = "",
         prelude: str = "",
         parent: str = "",
+        options: str = "",
         wait: bool = True,
     ) -> GuestNode:
         """Join a new node and start its agent.
@@ -186,6 +187,7 @@ class GuestNodes:
             unit_settings: Lines for the `[Service]` section of a drop-in file.
             prelude: Shell commands that run first in the same shell, such as `umask 077`.
             parent: Where to create the node's directory. The default is `~/nodes`.
+            options: Further options of `intertie join`.
             wait: Whether to wait until the node is reachable.
         """
         name = f"{launch.value}-{secrets.token_hex(2)}"
@@ -197,6 +199,7 @@ class GuestNodes:
         assignments = [shlex.quote(f"{key}={value}") for key, value in variables.items()]
         endpoint = f"127.0.0.1:{self._region.join}"
         join = f"intertie join - --endpoint {endpoint} --node {name} --dir {node.directory}"
+        join += f" {options}"
         if launch.is_unit:
             drop_in = f"[Service]\nEnvironment={' '.join(assignments)}\n{unit_settings}\n"
             self._guest.put(f"{node.unit_file}.d/tests.conf", drop_in, user=launch.user)

@@ -18,7 +18,7 @@ END
 systemctl enable systemd-networkd nftables
 
 # Tests need the programs of these packages, but not their services. Timers would use the CPU.
-systemctl disable etcd haproxy
+systemctl disable etcd haproxy nfs-server nfs-blkmap nfs-client.target rpcbind rpcbind.socket
 systemctl mask apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer fstrim.timer
 systemctl mask getty.target
 
