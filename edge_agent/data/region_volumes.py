@@ -56,7 +56,8 @@ class RegionVolumes(PathMonitor):
         self._refusal = _refusal(self._settings, sandbox)
         sandbox.group_of = self._group_of
         with suppress(msgspec.DecodeError):  # The first start has no file.
-            saved = msgspec.json.decode(read_text(str(self._file)), type=list[RegionVolume])
+            text = read_text(str(self._file))
+            saved: list[RegionVolume] = msgspec.json.decode(text, type=list[RegionVolume])
             await self._declare(tuple(saved))
 
     async def inherit(self, volumes: tuple[RegionVolume, ...]) -> None:
