@@ -1,4 +1,4 @@
-"""Measure the seconds that the README's fine-tune loses in one move between regions.
+"""Measure the seconds that `examples/finetune` loses in one move between regions.
 
 The program is that of `examples/finetune`. Its packages are installed on the host, as if the
 destination had prepared them. The move must not change the final weights.

@@ -411,7 +411,7 @@ def figures(scenario: Scenario, parts: Sequence[str]) -> Iterator[Figure]:
 
 
 def overview(jobs: Sequence[LabJob], load: float) -> dict[str, dict[str, float]]:
-    """Return the README's figures for each set-up.
+    """Return the plot's figures for each set-up.
 
     `delay_h` is the mean completion time beyond a job's own work. Unlike `wait_h`, it includes
     repeated work, saves and restores. `lost_percent` is their part of the held GPU time.

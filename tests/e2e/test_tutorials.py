@@ -72,11 +72,25 @@ def test_the_workspace_tutorial(shell: Shell, tmp_path: Path) -> None:
     assert sorted(names) == ["evaluate", "evaluate", "prepare", "sweep"]
 
 
+def free_region_ports() -> dict[str, str]:
+    """Return replacements for the ports of a region that a page starts."""
+    # The beacon and the gateway take the next two ports.
+    return dict(zip((":7171", ":7172"), (f":{port}" for port in free_ports(4)), strict=False))
+
+
+@pytest.mark.heavy
+def test_the_readme(shell: Shell) -> None:
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    steps = readme.partition("\n## Use it\n")[2].partition("\n## ")[0]
+    output = shell.follow_text(steps, free_region_ports())
+    assert {"SUCCEEDED", "hello"} <= set(output.splitlines())
+    [total] = re.findall(r"OK: INV-000001 matches the logs; its total is (\S+) EUR", output)
+    assert float(total) >= 0.01  # Eight GPUs for five seconds at 1.20 EUR an hour.
+
+
 @pytest.mark.heavy
 def test_the_operator_tutorial(shell: Shell) -> None:
-    # The beacon and the gateway take the next two ports.
-    ports = dict(zip((":7171", ":7172"), (f":{port}" for port in free_ports(4)), strict=False))
-    output = shell.follow("operate/operator-tutorial.md", ports)
+    output = shell.follow("operate/operator-tutorial.md", free_region_ports())
     [earnings] = re.findall(r"^lab +EUR +\S+ +\S+ +(\S+)", output, re.MULTILINE)
     assert float(earnings) >= 0.95  # Two GPUs for five seconds at 0.10 EUR, less the fee of 5%.
 

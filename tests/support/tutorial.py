@@ -68,7 +68,11 @@ class Shell:
 
     def follow(self, page: str, replace: Mapping[str, str] | None = None) -> str:
         """Follow a page of docs/, after replacing text in it, and return all output."""
-        text = (ROOT / "docs" / page).read_text(encoding="utf-8").replace(INSTALL, "true")
+        return self.follow_text((ROOT / "docs" / page).read_text(encoding="utf-8"), replace)
+
+    def follow_text(self, text: str, replace: Mapping[str, str] | None = None) -> str:
+        """Follow Markdown, after replacing text in it, and return all output."""
+        text = text.replace(INSTALL, "true")
         for old, new in (replace or {}).items():
             text = text.replace(old, new)
         output = ""
