@@ -34,6 +34,7 @@ GENERATED = (
     Document("docs/reference/protocol.md", "tools.docs.protocol"),
     Document("docs/reference/codes.md", "tools.docs.codes"),
     Document("docs/reference/task-file.md", "tools.docs.tasks"),
+    Document("docs/reference/stability.md", "tools.docs.stability"),
     Document("docs/reference/metrics.md", "tools.docs.metrics"),
     Document("docs/reference/states.md", "tools.docs.states"),
     Document("docs/reference/capability-tags.md", "tools.docs.tags"),

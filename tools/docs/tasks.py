@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from intertie.cli.stability import product_features, with_labels
 from intertie.formats.taskschema import task_schema
 
 EXAMPLE = """name: digits-training
@@ -43,6 +44,7 @@ A task is one YAML document; a file with several is a [pipeline](../tasks/pipeli
 - An unknown field is an error that suggests the closest valid name. Several errors are reported at
   once, each with its field path and line.
 - An unknown field is rejected, never ignored.
+- Some fields are marked as [preview, or as untested on hardware](stability.md).
 - A contradictory spec is rejected. A valid task that no region can run now waits. `intertie task
   explain` shows the reason for each region and what would let the task run.
 
@@ -113,20 +115,25 @@ def page() -> str:
     """Return the page as Markdown."""
     definitions = task_schema()["$defs"]
     assert set(definitions) == set(_SECTIONS), "every schema class needs a section"
+    labels = {field: each.labels for each in product_features() for field in each.fields}
     lines = [INTRODUCTION]
     for model, path in _SECTIONS.items():
         lines += [f"## {f'`{path}`' if path else 'The file'}", ""]
         lines += ["| field | value | default | meaning |", "|---|---|---|---|"]
-        lines += _rows(definitions[model])
+        lines += _rows(definitions[model], path, labels)
         lines.append("")
+    assert not labels, f"stability.toml names unknown fields: {list(labels)}"
     return "\n".join(lines)
 
 
-def _rows(definition: Mapping[str, Any]) -> Iterator[str]:
+def _rows(definition: Mapping[str, Any], path: str, labels: dict[str, list[str]]) -> Iterator[str]:
+    """Yield the rows of a section, and remove the labels of its fields from `labels`."""
     required = definition.get("required", ())
     for name, field in definition["properties"].items():
         default = "required" if name in required else _default(name, field)
-        yield f"| `{name}` | {_value(field)} | {default} | {field['description']} |"
+        own_labels = labels.pop(f"{path}.{name}" if path else name, [])
+        meaning = with_labels(field["description"], own_labels)
+        yield f"| `{name}` | {_value(field)} | {default} | {meaning} |"
 
 
 def _default(name: str, field: Mapping[str, Any]) -> str:

@@ -31,7 +31,7 @@ COMMANDS: Mapping[str, CommandEntry] = {
     "plan": CommandEntry(
         "intertie.cli.tasks.plan",
         "plan",
-        "Preview where a task could run, without submitting it.",
+        "Show where a task could run, without submitting it.",
         _USERS,
     ),
     "task": CommandEntry(

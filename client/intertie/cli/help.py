@@ -6,6 +6,7 @@ from typing import Any
 
 from typer.core import TyperCommand
 
+from intertie.cli.stability import command_labels, explain_labels, option_labels, with_labels
 from intertie.cli.suggestions import suggest_option
 
 _FLAGS_BY_METAVAR = {
@@ -27,6 +28,11 @@ METAVARS = {flag: name for name, flags in _FLAGS_BY_METAVAR.items() for flag in 
 _CHOICES = re.compile(r"[<\[]([\w-]+(?:\|[\w-]+)+)[>\]]")
 
 
+def path_of(ctx: Any) -> str:  # noqa: ANN401 - as in typer
+    """Return the words that select a context's command, such as `task rerun`."""
+    return str(ctx.command_path.removeprefix(ctx.find_root().command_path).strip())
+
+
 def help_rows(command: Any, ctx: Any, kind: str) -> list[tuple[str, str]]:  # noqa: ANN401 - as in typer
     """Return the label and description of each visible parameter of a kind: option or argument."""
     rows = []
@@ -35,6 +41,7 @@ def help_rows(command: Any, ctx: Any, kind: str) -> list[tuple[str, str]]:  # no
             label, text = record
             if choices := not param.metavar and _CHOICES.search(label):
                 text = f"One of: {choices[1].replace('|', ', ')}. {text}"
+            text = with_labels(text, option_labels(path_of(ctx), param.opts[0]))
             rows.append((_option_label(param) if kind == "option" else argument_name(param), text))
     return rows
 
@@ -84,9 +91,10 @@ class Command(TyperCommand):
         """Return the whole first sentence, which the list of commands wraps."""
         return " ".join(re.split(r"(?<=\.)\s", self.help or "")[0].split())
 
-    def format_help_text(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401, ARG002 - as in typer
+    def format_help_text(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401 - as in typer
         """Write the description. Examples are not wrapped, so that they can be copied."""
-        for paragraph in inspect.cleandoc(self.help or "").split("\n\n"):
+        summary, *details = inspect.cleandoc(self.help or "").split("\n\n")
+        for paragraph in (summary, *explain_labels(command_labels(path_of(ctx))), *details):
             formatter.write_paragraph()
             with formatter.indentation():
                 formatter.write_text("\b\n" * paragraph.startswith("Example:") + paragraph)

@@ -16,11 +16,13 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 from typer.main import get_command, get_group
 
-from intertie.cli.help import Command, write_parameters
+from intertie.cli.help import Command, path_of, write_parameters
+from intertie.cli.stability import command_labels, with_labels
 from intertie.cli.suggestions import suggest_command
 from intertie.errors import Reason, error
 
 _COMMAND = "intertie.command"
+_MAX_SUMMARY_CHARS = 200
 
 
 class _WithCommand(Command):
@@ -111,7 +113,7 @@ class LazyGroup(TyperGroup):
         """Find a command, or fail with the one that was probably meant."""
         names = self.list_commands(ctx)
         if args[0] not in names and not ctx.resilient_parsing:
-            group = ctx.command_path.removeprefix(ctx.find_root().command_path).strip()
+            group = path_of(ctx)
             if meant := suggest_command(group, args[0], names):
                 message = f"No such command {args[0]!r}. Did you mean `{meant}`?"
                 raise error(Reason.INVALID_FIELD, message)
@@ -129,12 +131,16 @@ class LazyGroup(TyperGroup):
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401 - as in typer
         """List the commands, grouped by panel."""
-        if self.commands:
-            super().format_commands(ctx, formatter)
-            return
         panels: dict[str, list[tuple[str, str]]] = {}
-        for name, entry in self.entries.items():
-            panels.setdefault(entry.panel, []).append((name, entry.help))
+        for name in self.list_commands(ctx):
+            if entry := self.entries.get(name):
+                panel = entry.panel
+                summary = entry.help
+            else:
+                panel = "Commands"
+                summary = self.commands[name].get_short_help_str(_MAX_SUMMARY_CHARS)
+            labels = command_labels(f"{path_of(ctx)} {name}".strip())
+            panels.setdefault(panel, []).append((name, with_labels(summary, labels)))
         for panel, rows in panels.items():
             with formatter.section(panel):
                 formatter.write_dl(rows)
