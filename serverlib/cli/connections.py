@@ -40,7 +40,7 @@ def connections(
     until: Annotated[str, typer.Option(metavar="TIME", help="A time in UTC, or an age.")] = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """List the runs of this node that opened a connection to an address. Needs veth.
+    """List the runs of this node that opened a connection to an address. Needs `sandbox.veth`.
 
     Example: intertie server agent connections 203.0.113.7 --config config.toml --since 2d
     """

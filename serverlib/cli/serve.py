@@ -62,7 +62,7 @@ def restore(
     config: Config,
     reason: Annotated[str, typer.Option("--reason", help="What was restored, for the audit log.")],
 ) -> None:
-    """Start a new generation of a store that was restored with other tools.
+    """After you restore the database with other tools, tell the federation that it was restored.
 
     Stop all replicas first. Tasks acknowledged after the backup are lost, and their runs are
     stopped when their regions reconnect. `intertie server backup restore` does not need this step.
@@ -110,7 +110,7 @@ def serve_agent(
 
 @agent.command()
 def pause(config: Config) -> None:
-    """Stop lending this machine until `resume`, also across restarts and without the region.
+    """Stop lending this machine until `resume`. This outlasts restarts, and works offline.
 
     Guests get SIGTERM within seconds, and SIGKILL after their notice. Native tasks keep running.
 

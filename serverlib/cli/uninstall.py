@@ -30,7 +30,7 @@ def uninstall(
     yes: Yes = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Stop a service and remove its unit. For an agent, also delete its state and identity.
+    """Stop a service and remove its systemd unit. For an agent, also delete its state and identity.
 
     A region or a federation keeps its directory, which has the evidence for its bills.
 

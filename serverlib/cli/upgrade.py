@@ -33,7 +33,7 @@ def upgrade(
     yes: Yes = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Upgrade this host from a bundle, and restart its systemd units. Tasks keep running.
+    """Upgrade this host from a release archive, and restart its services. Tasks keep running.
 
     If a unit does not start with the new version, all units return to the old one. On the head of
     a lab, the command makes a backup first, and then upgrades the workers that follow the head.

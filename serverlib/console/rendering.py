@@ -23,6 +23,7 @@ from intertie.formats.run_status import (
     format_workspace,
 )
 from intertie.formats.scaling import format_scaling
+from intertie.formats.score import format_score
 from intertie.formats.text import (
     format_accelerators,
     format_coarse_duration,
@@ -109,6 +110,7 @@ def _environment(templates: Path, language: str, clock: Clock) -> jinja2.Environ
         "older_copy_notice": older_copy_notice,
         "run_condition": partial(format_condition, _=catalogue.gettext),
         "run_step": partial(format_step, _=catalogue.gettext),
+        "score_terms": format_score,
         "size": format_size,
         "scaling": partial(format_scaling, _=catalogue.gettext),
         "trim_zeros": trim_zeros,

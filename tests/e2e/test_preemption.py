@@ -144,7 +144,7 @@ async def test_reservation_is_visible_and_only_safe_tasks_backfill(
     assert (await user.wait(short)).state is TaskState.SUCCEEDED
 
     explained = gpu_cluster.cli("task", "explain", large.id).stdout
-    assert "position 1 in the queue" in explained
+    assert "Next in line" in explained
     assert "estimated start (in " in explained
     listed = json.loads(gpu_cluster.cli("pool", "-o", "json").stdout)["queue"]
     assert [run["task"] for run in listed["runs"]] == [str(large.name), str(unbounded.name)]

@@ -60,6 +60,12 @@ def test_checksum_size_and_components(top: Path) -> None:
         assert (top / "versions/old" / each["licence_files"]).exists(), each
 
 
+def test_alerts_dashboard_and_runbooks_are_included(top: Path) -> None:
+    for name in ("prometheus/alerts.yml", "grafana/intertie.json"):
+        assert (top / "bin/../deploy" / name).is_file()
+    assert (top / "bin/../docs/operate/runbooks.md").is_file()
+
+
 def test_nothing_needs_more_of_the_host_than_glibc_2_28(top: Path) -> None:
     script = """find intertie -path '*/lib/intertie/lib' -prune -o -type f \\
         \\( -name '*.so*' -o -path '*/bin/*' \\) -exec readelf -V {} + 2>/dev/null || true"""

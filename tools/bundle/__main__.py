@@ -5,6 +5,8 @@ It needs Debian or Ubuntu of either architecture, with micromamba, but not root.
     intertie/bin                            a link to the bin directory of the current version
     intertie/versions/NAME/                 a Python installation
     intertie/versions/NAME/lib/intertie/    the external programs
+    intertie/versions/NAME/docs/            the documentation, with the runbooks
+    intertie/versions/NAME/deploy/          the alerts for Prometheus, and the Grafana dashboard
 """
 
 import argparse
@@ -62,8 +64,15 @@ def _fill(root: Path, architecture: str, scratch: Path) -> None:
     (root / "bin/intertie").write_text(script.replace("@ARCHITECTURE@", architecture))
     (root / "bin/intertie").chmod(0o755)
     shutil.copy(ROOT / "LICENSE", root)
+    _add_documents(root)
     listing = json.dumps([each._asdict() for each in components], indent=2)
     (root / "components.json").write_text(f"{listing}\n")
+
+
+def _add_documents(root: Path) -> None:
+    """Copy the files that messages and runbooks name, at their paths in the repository."""
+    for directory in ("docs", "deploy/prometheus", "deploy/grafana"):
+        shutil.copytree(ROOT / directory, root / directory)
 
 
 def _digest(root: Path) -> str:

@@ -32,7 +32,7 @@ _ADMIN: Mapping[str, CommandEntry] = {
         "intertie.cli.audit.commands", "app", "List, export and verify audit logs.", _BOTH
     ),
     "twin": CommandEntry(
-        "intertie.cli.twin.app", "app", "Rehearse changes in a digital twin.", _BOTH
+        "intertie.cli.twin.app", "app", "Try a change in a simulation first.", _BOTH
     ),
     "identity": CommandEntry(
         f"{_JOINING}.identity", "app", "List and revoke identities.", _FEDERATION
@@ -51,7 +51,9 @@ _ADMIN: Mapping[str, CommandEntry] = {
     ),
 }
 _SERVER: Mapping[str, CommandEntry] = {
-    "init": CommandEntry("serverlib.cli.lab.command", "init", "Set up a lab, and invite to it."),
+    "init": CommandEntry(
+        "serverlib.cli.lab.command", "init", "Set up a lab, and add machines and people."
+    ),
     "federation": CommandEntry(
         "serverlib.cli.serve", "federation", "Create a federation, or run a replica."
     ),
@@ -64,7 +66,7 @@ _SERVER: Mapping[str, CommandEntry] = {
         "serverlib.cli.support", "support_bundle", "Collect diagnostics for a bug report."
     ),
     "upgrade": CommandEntry(
-        "serverlib.cli.upgrade", "upgrade", "Upgrade this machine from a bundle."
+        "serverlib.cli.upgrade", "upgrade", "Upgrade this machine from a release archive."
     ),
     "uninstall": CommandEntry(
         "serverlib.cli.uninstall", "uninstall", "Remove a service from this machine."

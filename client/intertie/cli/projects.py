@@ -236,7 +236,7 @@ def _names(option: str, text: str | None, no_limit: str) -> tuple[str, ...] | No
 )
 @app.command(
     "create",
-    help="Create a project. Otherwise its first task creates it with default settings.\n\n"
+    help="Create a project. For the default settings, you need not: its first task creates it.\n\n"
     "Example: intertie project create vision --payer acme --weight 3",
 )
 def set_(

@@ -478,7 +478,7 @@ def share_key(
 def list_keys(
     ctx: typer.Context, name: Name, project: Project = "", output: Output = Format.TABLE
 ) -> None:
-    """List a service's API keys, and the tokens of a model service by key and caller's region.
+    """List a service's API keys. For a language model, also count tokens by key and region.
 
     Example: intertie service key list chat
     """

@@ -60,7 +60,7 @@ def _commands(subject: str, example: str, *, region: bool) -> typer.Typer:
         )
         gated.view(_SETTINGS).print_list([s for s in result if s.name in (*values, *reset)], output)
 
-    summary = "Override settings without a restart. With an empty value, the configuration applies."
+    summary = "Override settings without a restart. An empty value restores the configured one."
     app.command("set", help=f"{summary}\n\nExample: {example}")(update)
     return app
 

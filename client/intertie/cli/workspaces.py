@@ -193,7 +193,7 @@ def start(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Resume a stopped workspace with its home, or change the settings of a running one.
+    """Resume a stopped workspace with its files, or change the settings of a running one.
 
     A new idle timeout or retention applies at once, and other settings from the next start on.
 
@@ -293,7 +293,7 @@ def stop(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """End a workspace's processes and its bill, and save its home.
+    """Stop a workspace and save its home directory. Its run is then no longer billed.
 
     The exit code is 10 if something was not saved.
 
@@ -332,7 +332,7 @@ def delete(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Permanently delete a workspace and its home.
+    """Permanently delete a workspace and its home directory.
 
     Example: intertie workspace delete ann --yes
     """

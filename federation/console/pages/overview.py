@@ -55,12 +55,13 @@ async def show_overview(visit: Visit) -> Response:
             home = await client.get_home_overview()
         except IntertieError as exc:
             home_error = exc
+    problems = [each for each in (await client.status()).conditions if not each.passed]
     if home and len(rows) == 1 and rows[0].region.state is RegionState.ACTIVE:
-        problems = [each for each in (await client.status()).conditions if not each.passed]
         return visit.render("overview/home.html", home=home, activity=activity, problems=problems)
     return visit.render(
         "overview/page.html",
         rows=rows,
+        problems=problems,
         activity=activity,
         homes=homes,
         home=home,

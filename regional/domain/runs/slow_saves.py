@@ -54,16 +54,25 @@ class SlowSaveWarnings:
             )
         if node.hello.pilot is not None and node.hello.pilot.notice_ms < save_ms:
             left = _seconds(node.hello.pilot.notice_ms)
-            yield f"a preempted pilot leaves {left} (ask the operator for a longer grace)"
+            yield (
+                f"if the cluster takes its node back, the task gets only {left} to save "
+                "(ask the operator for a longer grace period)"
+            )
         lease_ms = self.sessions.of(run).save_ms(run)
         if 0 < lease_ms < save_ms:
             declared_ms = run.spec.checkpoint.write_time if run.spec.checkpoint else 0
             is_limited_by_lease = lease_ms < max(declared_ms, self.timing.notice_ms)
             remedy = "save regularly" if is_limited_by_lease else "raise checkpoint.write_time"
-            yield f"a network outage leaves {_seconds(lease_ms)} ({remedy})"
+            yield (
+                "if a network outage makes the task move, it gets only "
+                f"{_seconds(lease_ms)} to save ({remedy})"
+            )
         is_cut_short = (run.timeout_ms and not run.spec.max_requeues) or run.request.deadline_ms
         if save_ms > self.timing.notice_ms and is_cut_short:
-            yield "its time limit leaves only the default grace period (save before it)"
+            yield (
+                f"at its time limit, the task gets only {_seconds(self.timing.notice_ms)} to save "
+                "(save before the limit)"
+            )
 
 
 def _seconds(duration_ms: int) -> str:

@@ -72,16 +72,17 @@ class QueueReporter:
             if abs(state.now_ms - each.job.queued_ms) >= _PERIOD_MS
             and not self.restore.is_restoring(self.runs.by_key[each.job.key].federation)
         ]
-        shortages: dict[ResourceRequest, str] = {}
+        shortages: dict[tuple[ResourceRequest, tuple[str, ...] | None], str] = {}
         openings = Openings(state.node_reservations, state.capacity)
         for estimate in waiting:
             run = self.runs.by_key[estimate.job.key]
-            request = estimate.job.resources
-            if request not in shortages or estimate.reservation is not None:
-                shortages[request] = _describe_shortage(state, estimate)
+            reserved = estimate.reservation.nodes if estimate.reservation else None
+            key = (estimate.job.resources, reserved)
+            if key not in shortages:
+                shortages[key] = _describe_shortage(state, estimate)
             largest_share = largest.get(estimate.job.priority, 0.0)
-            causes = (openings.obstacles(estimate.job, state.now_ms), shortages[request])
-            wait = self._wait(estimate, state, largest_share, "; ".join(filter(None, causes)))
+            obstacles = openings.obstacles(estimate.job, state.now_ms)
+            wait = self._wait(estimate, state, largest_share, shortages[key], obstacles)
             if updates < _MAX_UPDATES and _differs(run.wait, wait, state.now_ms):
                 updates += 1
                 self.controller.update(run, transition(run, run.state, wait=wait))
@@ -146,36 +147,37 @@ class QueueReporter:
         return largest
 
     def _wait(
-        self, estimate: StartEstimate, state: ClusterState, largest_share: float, shortage: str
+        self,
+        estimate: StartEstimate,
+        state: ClusterState,
+        largest_share: float,
+        shortage: str,
+        obstacles: str,
     ) -> Wait:
+        """Say where a job is in the queue and what it waits for. The details come last."""
         job = estimate.job
         reservation = estimate.reservation
         position = estimate.position
-        about = "about " * (position > _EXACT_POSITIONS)
         region = self.runs.by_key[job.key].region_id(self.region)
-        parts = [f"{about}position {position} in the queue of {region}"]
+        sentences = [_describe_position(position, region), shortage]
         if job.resources.nodes > 1:
-            parts.append(f"it needs {job.resources.nodes} nodes at once")
+            sentences.append(f"It needs {job.resources.nodes} nodes at once")
         if reservation is not None:
-            parts += _describe_reservation(reservation)
-        if shortage:
-            parts.append(shortage)
+            sentences.append(_describe_reservation(reservation, is_node_named=bool(shortage)))
         share = _held_per_weight(state, job.priority, job.project, service_rate(job.resources))
         if share < largest_share and not (reservation and reservation.is_preempting):
-            parts.append("it may start earlier by preempting a project that is above its share")
-        if state.queue.is_sorted_by_length(job):
+            sentences.append("It may start earlier by preempting a project that is above its share")
+        if state.queue.is_sorted_by_length(job) and state.queue.expected_ms(job) >= MINUTE_MS:
             length = _format_minutes(state.queue.expected_ms(job))
-            parts.append(f"it counts as {length} long, so shorter runs may pass")
+            sentences.append(f"It is expected to run for {length}, and shorter tasks may go first")
         pilots = self.outlook(job.resources, job.project, job)
-        if pilots.detail:
-            parts.append(pilots.detail)
         is_holder = bool(booked_nodes(state.node_reservations, job, state.now_ms))
         quota = state.quota if job.is_guest and not is_holder else None
         is_lent = quota is None or quota.could_admit(job.project, job.resources)
         next_step = "estimated start"
         next_ms = 0
         if not is_lent:
-            parts.append("it waits until the owner lends more")
+            sentences.append("It waits until the owner lends more")
             next_step = ""
         elif estimate.is_known:
             next_ms = max(estimate.start_ms, state.now_ms)
@@ -185,9 +187,10 @@ class QueueReporter:
             next_step = "starts when the operator frees a node"
         else:
             next_step = "starts when a workspace or service stops"
+        summary = ". ".join(filter(None, sentences))
         return Wait(
             reason=WaitReason.GANG_WAIT if job.resources.nodes > 1 else WaitReason.QUEUED_IN_REGION,
-            detail="; ".join(parts),
+            detail="; ".join(filter(None, (summary, obstacles, pilots.detail))),
             since_ms=job.queued_ms,
             next=next_step,
             next_ms=next_ms,
@@ -195,16 +198,29 @@ class QueueReporter:
         )
 
 
-def _describe_reservation(reservation: Reservation) -> list[str]:
+def _describe_position(position: int, region: str) -> str:
+    if position == 1:
+        return "Next in line"
+    if position > _EXACT_POSITIONS:
+        return f"About position {position} in the queue of {region}"
+    return f"Position {position} in the queue of {region}"
+
+
+def _describe_reservation(reservation: Reservation, *, is_node_named: bool) -> str:
     """Say what the scheduler keeps for a blocked job, and when the job gets it."""
     if reservation.is_preempting:
-        return ["other runs are being stopped for it"]
+        return "Other runs are being stopped for it"
     nodes = reservation.nodes
-    names = f"{len(nodes)} nodes are" if len(nodes) > 1 else f"{''.join(nodes)} is"
-    end = "a run that must end first has no timeout"
-    if reservation.start_by_ms:
-        end = f"the runs before it end by {_format_utc(reservation.start_by_ms)}"
-    return [f"{names if nodes else 'lent capacity is'} reserved for it", end]
+    if len(nodes) > 1:
+        subject = f"{len(nodes)} nodes are"
+    elif nodes:
+        subject = "That node is" if is_node_named else f"Node {nodes[0]} is"
+    else:
+        subject = "Lent capacity is"
+    if not reservation.start_by_ms:
+        return f"{subject} reserved for it"
+    end = _format_utc(reservation.start_by_ms)
+    return f"{subject} reserved for it, and the runs before it end by {end}"
 
 
 def _describe_shortage(state: ClusterState, estimate: StartEstimate) -> str:
@@ -219,18 +235,20 @@ def _describe_shortage(state: ClusterState, estimate: StartEstimate) -> str:
         suitable = state.capacity.fitting_nodes(request, excluded=job.excluded)
         node_ids = tuple(node.id for node in islice(suitable, request.nodes))
     only_devices = changed(request, cpu=0, memory=0, disk=0)
+    devices = "1 accelerator" if request.devices == 1 else f"{request.devices} accelerators"
     for node in filter(None, map(state.nodes.nodes.get, node_ids)):
         has_devices = not request.devices or state.nodes.has_space(node, only_devices, job.project)
         has_enough = {
-            "accelerators": has_devices,
+            devices: has_devices,
             "CPU": node.cpu >= request.cpu,
             "memory": node.memory >= request.memory,
             "disk": node.disk >= request.disk,
         }
         if missing := [name for name, is_enough in has_enough.items() if not is_enough]:
-            return f"{node.id} lacks free {' and '.join(missing)}"
+            where = node.id if estimate.reservation else f"a node such as {node.id}"
+            return f"It waits for {' and '.join(missing)} on {where}"
         if not request.devices and not state.nodes.has_space(node, request, job.project):
-            return f"{node.id} keeps its free CPU and memory for its free accelerators"
+            return f"Node {node.id} keeps its free CPU and memory for tasks with accelerators"
     return ""
 
 
@@ -241,8 +259,6 @@ def _held_per_weight(state: ClusterState, priority: int, project: str, added: fl
 
 def _format_minutes(time_ms: int) -> str:
     """Round to minutes, because each change of the text is an update to the federation."""
-    if time_ms < MINUTE_MS:
-        return "less than 1m"
     return format_millis(round(time_ms / MINUTE_MS) * MINUTE_MS)
 
 

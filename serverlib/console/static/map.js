@@ -39,16 +39,29 @@ function fit(regions, width, height, margin) {
   };
 }
 
-/** Return the nearest place to `point` that is in the canvas and `gap` pixels from all `taken`. */
-function freePlace([x, y], taken, gap, size) {
+/** Return whether a point is on land, by counting the coastlines that a ray to the east crosses. */
+function isOnLand([longitude, latitude]) {
+  let isInside = false;
+  for (const ring of land.features[0].geometry.coordinates.flat()) {
+    for (let i = 1; i < ring.length; i++) {
+      const [[x1, y1], [x2, y2]] = [ring[i - 1], ring[i]];
+      const crosses = y1 > latitude !== y2 > latitude && longitude < x1 + ((latitude - y1) * (x2 - x1)) / (y2 - y1);
+      if (crosses) isInside = !isInside;
+    }
+  }
+  return isInside;
+}
+
+/** Return the nearest place to `point` that is in the canvas and `gap` pixels from all `taken`, on land if possible. */
+function freePlace([x, y], taken, gap, size, toDegrees) {
   const isFree = (place) =>
     taken.every((other) => Math.hypot(place[0] - other[0], place[1] - other[1]) >= gap - 1) &&
-    place.every((value, axis) => value > gap / 3 && value < size[axis] - gap / 3);
-  for (let distance = 0; distance <= 4 * gap; distance += gap / 2) {
-    for (let angle = 0.3; angle < 2 * Math.PI; angle += Math.PI / 6) {
-      const place = [x - distance * Math.sin(angle), y - distance * Math.cos(angle)];
-      if (isFree(place)) return place;
-    }
+    place.every((value, axis) => value > gap / 2 && value < size[axis] - gap / 2);
+  if (isFree([x, y])) return [x, y];
+  for (let distance = gap / 2; distance <= 4 * gap; distance += gap / 2) {
+    const angles = Array.from({ length: 12 }, (_, i) => 0.3 + (i * Math.PI) / 6);
+    const places = angles.map((angle) => [x - distance * Math.sin(angle), y - distance * Math.cos(angle)]).filter(isFree);
+    if (places.length) return places.find((place) => isOnLand(toDegrees(place))) ?? places[0];
   }
   return [x, y];
 }
@@ -71,10 +84,11 @@ export function map({ regions, links, moves }, theme, echarts, element) {
   if (!echarts.getMap("land")) echarts.registerMap("land", land);
   const size = [element.clientWidth, element.clientHeight];
   const isRoomy = size[0] > 700 && regions.length <= 6;
-  const [radius, gap] = isRoomy ? [22, 92] : [14, 38];
+  // Regions of one campus share a point, so their markers stand side by side and almost touch.
+  const [radius, gap] = isRoomy ? [22, 50] : [14, 32];
   const { toPixels, toDegrees } = fit(regions, ...size, isRoomy ? 90 : 44);
   const points = new Map();
-  for (const { name, position } of regions) points.set(name, freePlace(toPixels(position), [...points.values()], gap, size));
+  for (const { name, position } of regions) points.set(name, freePlace(toPixels(position), [...points.values()], gap, size, toDegrees));
   // A marker that had to move aside is tied to its real position.
   const ties = regions.map(({ name, position }) => ({ coords: [toDegrees(points.get(name)), position.toReversed()] }));
 
@@ -114,11 +128,11 @@ export function map({ regions, links, moves }, theme, echarts, element) {
     ],
   }));
   const linkEdges = [...pairs.values()].map(({ source, target }) => ({ source, target }));
-  const times = [...pairs.values()].map((link, i) => {
-    const [a, b] = [along(link, 0), along(link, 1)];
-    const isLong = Math.hypot(a[0] - b[0], a[1] - b[1]) > 4 * gap; // Long links often run side by side.
-    return { name: link.text, value: toDegrees(along(link, isLong ? 0.4 + 0.1 * (i % 3) : 0.5)) };
-  });
+  const length = (link) => Math.hypot(...along(link, 0).map((a, axis) => a - along(link, 1)[axis]));
+  // A time does not fit between neighbours. Long links often run side by side, so theirs are staggered.
+  const times = [...pairs.values()]
+    .filter((link) => length(link) > 1.8 * gap)
+    .map((link, i) => ({ name: link.text, value: toDegrees(along(link, length(link) > 7 * gap ? 0.4 + 0.1 * (i % 3) : 0.5)) }));
   const arrows = new Map(moves.filter(isOnMap).map((move) => [`${move.source} ${move.target}`, move]));
   const graph = { ...onMap, type: "graph", symbolSize: 2 * radius, nodeScaleRatio: 0 };
   const disc = { color: theme.surface, shadowBlur: 8, shadowColor: "#0003", shadowOffsetY: 2 };

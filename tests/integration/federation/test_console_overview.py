@@ -106,6 +106,22 @@ async def test_a_project_sees_only_its_own_tasks_and_services(
     assert await reason_of(refused) is Reason.PERMISSION_DENIED
 
 
+async def test_the_overview_leads_with_what_is_wrong(
+    harness: FederationHarness, web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await harness.region((await harness.start()).address).attach()
+    await sign_in(harness, web, "admin/root")
+    monkeypatch.setattr("federation.console.pages.overview.DEGRADED_BELOW", 2)
+
+    async def leads_with_problems() -> bool:
+        top = (await web.get("/overview")).text.partition("Healthy regions")[0]
+        assert "eu: Degraded" in top
+        assert "No recent backup" in top
+        return True
+
+    await eventually(leads_with_problems)
+
+
 async def test_bills_are_limited_to_their_payer_and_escaped(
     harness: FederationHarness, web: httpx.AsyncClient
 ) -> None:

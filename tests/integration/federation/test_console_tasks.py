@@ -25,6 +25,7 @@ from intertie.model.federation_session import ReadBytes
 from intertie.model.gateway import Gateway
 from intertie.model.money import Money
 from intertie.model.spec import Budget, TaskSpec
+from intertie.model.states import Outcome
 from intertie.model.task import Lineage, Task
 from intertie.sdk.client import Client
 from intertie.wire.tasks import task_from_pb
@@ -39,6 +40,7 @@ from tests.support.federation_harness import (
     make_request_id,
     wait_for_state,
 )
+from tests.support.waiting import eventually
 
 PIPELINE = """\
 name: prepare
@@ -237,6 +239,41 @@ async def test_usage_combines_the_ranks_of_a_run(
     for text in (">2.5 <", ">50%<", ">2.0GiB<", "&lt;script"):
         assert text in page
     assert "usage-memory" not in page, "one rank did not report it"
+
+
+async def test_a_running_task_has_its_user_its_score_and_one_set_of_plots(
+    tasks: TaskServiceStub, eu: FakeRegion, web: httpx.AsyncClient
+) -> None:
+    name = (await tasks.CreateTask(make_create())).name
+    await wait_for_state(tasks, name, "RUNNING")
+    await eu.report(name, started_ms=1)
+
+    async def started_page() -> str:
+        page = (await web.get(f"/{name}")).text
+        assert "Whole task" in page
+        return page
+
+    page = await eventually(started_page)
+    assert ">ann</dd>" in page
+    assert f"/{name}/usage" in page
+    assert "/record?plots=none" in page
+    page = (await web.get(f"/{name}?plots=whole")).text
+    assert f"/{name}/usage" not in page
+    assert "/record?plots=whole" in page
+    page = (await web.get(f"/{name}/placement")).text
+    assert "Data transfer" in page
+    assert ">~" in page, "the run time is assumed"
+
+
+async def test_a_failed_member_has_its_reason(
+    tasks: TaskServiceStub, eu: FakeRegion, web: httpx.AsyncClient
+) -> None:
+    array = (await tasks.CreateTask(make_create(array=1))).name
+    member = await eventually(lambda: next(iter(eu.runs), None))
+    await wait_for_state(tasks, member, "RUNNING")
+    await eu.end(member, Outcome.FAILED)
+    await wait_for_state(tasks, member, "FAILED")
+    assert ">USER" in (await web.get(f"/{array}/members")).text
 
 
 async def test_a_finished_task_shows_its_metered_usage(

@@ -42,7 +42,15 @@ def built_bundle(architecture: str) -> Path:
 
 def _source_digest() -> str:
     """Identify the files that a bundle is built from, so that all parts of a suite share one."""
-    sources = (*PACKAGES.values(), "*pyproject.toml", "tools/bundle", "tools/constraints.txt")
+    sources = (
+        *PACKAGES.values(),
+        "*pyproject.toml",
+        "tools/bundle",
+        "tools/constraints.txt",
+        "deploy/prometheus",
+        "deploy/grafana",
+        "docs/operate/runbooks.md",
+    )
     command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", *map(str, sources)]
     digest = hashlib.sha256()
     for name in sorted(subprocess.check_output(command, cwd=ROOT, text=True).splitlines()):

@@ -104,7 +104,9 @@ def reject(
     region: Region = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Reject the open disputes of a task. An operator's answer leaves them open.
+    """Reject the open disputes of a task.
+
+    If a region's operator runs this, it only records their answer, and the disputes stay open.
 
     Example: intertie bill reject TASK --reason 'the device ran at full speed'
     """

@@ -45,7 +45,7 @@ def feed(
         typer.Option("--skip-expired", help="Start a new cursor at the oldest entry that is kept."),
     ] = False,
 ) -> None:
-    """Write the priced and signed changes to what payers owe, as CloudEvents in JSON Lines.
+    """Write each change to what a payer owes, priced and signed, as CloudEvents in JSON Lines.
 
     The entries that an invoice covers add up to its amount due. A project gets its own entries,
     an operator its sales, and the role billing-reader all. You can kill the command at any time:

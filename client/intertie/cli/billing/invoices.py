@@ -71,7 +71,9 @@ def import_invoices(
     ],
     output: Output = Format.TABLE,
 ) -> None:
-    """Import signed invoices and credit notes that a restore lost. This is safe to repeat.
+    """After a restore, import the invoices and credit notes that are newer than the backup.
+
+    This is safe to repeat.
 
     Example: intertie bill import INV-000007.json CN-000008.json
     """

@@ -33,7 +33,7 @@ def rotate_keys(
     timeout: Annotated[str, typer.Option(help="How long to wait for the regions.")] = "20s",
     output: Output = Format.TABLE,
 ) -> None:
-    """Replace the keys that sign grants, statements and invoices, and that cosign logs.
+    """Replace the keys with which the federation signs prices, bills and metering logs.
 
     Tasks keep running, and earlier documents stay valid unless you pass --stolen. The new keys are
     used once every region has accepted them. Otherwise the command names the missing regions and

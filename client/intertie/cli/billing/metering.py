@@ -44,7 +44,7 @@ def pull_(
     policy: TrustFile = None,
     output: Output = Format.TABLE,
 ) -> None:
-    """Download new entries of every log that you may read, and verify their cosigned root.
+    """Download new entries of the metering logs that you may read, and verify their signatures.
 
     The grants that the records refer to are downloaded too. Verification uses DIR/trust.policy (or
     --trust) and DIR/grant.keys. The first pull downloads both files from the federation, so
@@ -187,7 +187,7 @@ def trust(
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Print the federation's trust file with the fingerprints of its keys.
+    """Print the public keys that verify metering logs (the trust file), with their fingerprints.
 
     Example: intertie bill metering trust > trust.policy
     """
@@ -231,7 +231,7 @@ def adjust(
 
 @app.command()
 def archive(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Move the records and grants of closed periods to the federation's archive now.
+    """Move the usage records and signed prices of closed months to the federation's archive now.
 
     The federation also does this every hour. Archived records can still be pulled and proved.
 

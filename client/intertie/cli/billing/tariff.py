@@ -62,7 +62,7 @@ def publish(
     yes: Yes = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Put a tariff in force. Earlier tasks keep their prices for 30 days, unless it is cheaper.
+    """Publish a price list. For tasks submitted earlier, higher prices apply only after 30 days.
 
     A price that rises or falls more than threefold needs confirmation.
 

@@ -43,7 +43,7 @@ def rejoin(
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Get a new CA certificate for a region, without a token.
+    """Replace a region's lost or expired CA certificate. This needs no join token.
 
     The region authenticates by signing with its metering key. If the CA key was lost too, its nodes
     must join again. This also finishes `intertie admin ca rotate`, and fetches the federation's

@@ -80,7 +80,7 @@ def residency(
     root: RootFile = None,
     output: Output = Format.TABLE,
 ) -> None:
-    """Prove offline where a task ran, from verified logs or receipts.
+    """Prove offline where a task ran, from signed metering logs or receipts.
 
     Exits with 1 if a log fails verification, a billed run has no placement record, or no placement
     is found.

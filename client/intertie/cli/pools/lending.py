@@ -163,7 +163,7 @@ def _with_region_column(ctx: typer.Context, view: View[T]) -> View[T]:
 
 
 def lending(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show the region's lending policy, its homes, and its reclaims, newest first.
+    """Show what the region lends, which projects go first in it, and what it has taken back.
 
     Example: intertie pool lending
     """
@@ -207,7 +207,7 @@ def lend(
     dry_run: DryRun = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Set the region's lending policy. Guests that exceed it receive notice to stop.
+    """Set what the region lends. Borrowers' runs that exceed the new limits get notice to stop.
 
     docs/operate/run-a-region.md describes the file. Bans stay until `pool ban --lift`. A file
     without `home_projects` keeps them.
@@ -350,7 +350,7 @@ def reclaim(
     no_wait: NoWait = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Reclaim capacity from guests. They receive notice, checkpoint and move elsewhere.
+    """Take lent capacity back. The tasks that use it get notice, save their state and move.
 
     Any task at home can use what is freed. To keep nodes for one person or project, use
     `intertie pool reservation create`.
@@ -425,7 +425,7 @@ def give_back(
     name: Annotated[str, typer.Argument(metavar="RECLAIM", help="ID or full name of the reclaim.")],
     output: Output = Format.TABLE,
 ) -> None:
-    """End a reclaim and lend its capacity again.
+    """Lend the capacity again that `pool reclaim` has taken back.
 
     Example: intertie pool give-back RECLAIM_ID
     """

@@ -94,7 +94,7 @@ def remove_partner(
     no_wait: NoWait = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Stop lending to a partner, hand its data over, and leave its federation.
+    """Stop lending to another federation, hand its data over to it, and leave it.
 
     Its runs get the notice of your lending policy. Your own tasks and data stay where they are.
     After Ctrl-C the region continues, and you can repeat the command.

@@ -51,9 +51,10 @@ RunTask = Annotated[str, typer.Argument(metavar="TASK", help="Task ID or full na
 
 @nodes.command("list")
 def list_nodes(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the nodes of the region, its pilots and its bans. The federation's bans apply too.
+    """List the region's nodes, the cluster jobs that start nodes (pilots), and banned nodes.
 
     It also shows why a provider fails, and whether the circuit breaker has paused rescheduling.
+    The federation's bans apply too.
 
     Example: intertie pool node list -o wide
     """
@@ -160,7 +161,7 @@ def list_runs(
     live: Annotated[bool, typer.Option("--live", help="Only runs that have not ended.")] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """List the runs in the pool, native and guest, newest first.
+    """List the pool's runs, newest first, whether a federation or its operator submitted them.
 
     Example: intertie pool run list --live
     """
@@ -175,7 +176,7 @@ def evict(
     reason: AuditReason,
     output: Output = Format.TABLE,
 ) -> None:
-    """Stop a run. A guest task returns to the federation for rescheduling.
+    """Stop a run. If a federation sent its task, that federation schedules the task again.
 
     Example: intertie pool run evict TASK_ID --reason "it overloads the network"
     """
@@ -195,7 +196,7 @@ def fence(
     attest: Attestation,
     output: Output = Format.TABLE,
 ) -> None:
-    """Force-fence a run on an unreachable node, so that it can be rescheduled.
+    """Declare a run on an unreachable node dead, so that it can be rescheduled.
 
     Your attestation is stored with the run. If the run is still alive, the task runs twice.
     Intertie ignores the results of the old run, but cannot prevent its side effects, such as writes

@@ -86,7 +86,7 @@ def create(
     yes: Yes = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Reserve whole nodes for a period. Without --project and --user, it is maintenance.
+    """Reserve whole nodes for a period: for --project, for --user, or else for maintenance.
 
     Other tasks start there only if they end or can save in time. Those that still run get their
     notice before the period, and are queued again. The command lists them, and asks first.

@@ -1,8 +1,10 @@
 """`intertie status`: show a user's tasks, and the health conditions of a federation or region."""
 
+import sys
 from collections.abc import Awaitable
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -44,7 +46,7 @@ def status(
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Show your tasks, who holds the devices of your home, and what is wrong.
+    """Show your tasks, who uses the devices of your project's own region, and what is wrong.
 
     A user sees only failures and warnings, or all with -o wide. Each has a runbook.
     On the head of a lab, it checks both the federation and the region.
@@ -172,7 +174,14 @@ def _show_health(result: ServiceStatus, output: Format, *, only_failing: bool) -
     )
     pages = dict.fromkeys(condition.runbook for condition in problems if condition.runbook)
     if pages:
-        print_lines(["", *(f"runbook: docs/operate/runbooks.md, {page}" for page in pages)])
+        print_lines(["", *(f"runbook: {_runbooks()}, {page}" for page in pages)])
+
+
+def _runbooks() -> str:
+    """Return the path of the runbooks in this release archive, or else in the repository."""
+    relative = "docs/operate/runbooks.md"
+    bundled = Path(sys.executable).resolve().parents[1] / relative
+    return str(bundled) if bundled.is_file() else relative
 
 
 def _row(condition: Condition, *, wide: bool) -> list[str]:

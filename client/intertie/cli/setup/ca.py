@@ -148,7 +148,7 @@ def show(
     trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
     output: Output = Format.TABLE,
 ) -> None:
-    """Show when a CA expires, and the pins of the keys that it trusts.
+    """Show when a CA expires, and the fingerprints (pins) of the keys that it trusts.
 
     Example: intertie admin ca show ./ca
     """
@@ -207,7 +207,9 @@ def retire(
     trust_domain: Domain = DEFAULT_TRUST_DOMAIN,
     output: Output = Format.TABLE,
 ) -> None:
-    """Stop trusting the earlier keys of a rotated root. Members that know only those are cut off.
+    """After a rotation of the root CA, stop trusting its old keys.
+
+    Members that do not have the new key yet can then no longer connect.
 
     Example: intertie admin ca retire root
     """

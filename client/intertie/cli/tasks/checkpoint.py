@@ -67,7 +67,9 @@ def checkpoint(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """List or download a task's checkpoint, or else its last disk, or take a snapshot now.
+    """List, download or save a task's checkpoint.
+
+    If the task has no checkpoint, the command uses the files that its last run left on its disk.
 
     Example: intertie task checkpoint finetune --download ./checkpoint
     """

@@ -40,15 +40,15 @@ app = lazy_group(
         "fence": CommandEntry(
             "intertie.cli.tasks.recovery",
             "fence",
-            "Give up a run whose region or node is unreachable.",
+            "Declare an unreachable run dead, so that its task can resume.",
         ),
         "checkpoint": CommandEntry(
             "intertie.cli.tasks.checkpoint",
             "checkpoint",
-            "List or download a checkpoint, or take a snapshot now.",
+            "List, download or save a task's checkpoint.",
         ),
         "share": CommandEntry(
-            "intertie.cli.tasks.task", "share", "Let colleagues enter your task or workspace."
+            "intertie.cli.tasks.task", "share", "Let colleagues log in to your task or workspace."
         ),
         "notify": CommandEntry(
             "intertie.cli.tasks.notifications",

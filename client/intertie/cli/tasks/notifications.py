@@ -38,7 +38,7 @@ def set_(
     ] = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Set the target for all your tasks in the project, and send a test message.
+    """Set where messages about your tasks in the project go, and send a test message.
 
     Example: intertie task notify set jsons://hooks.example.org/intertie
     """
@@ -53,7 +53,7 @@ def set_(
 
 @app.command()
 def show(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Show your target, whether it works, and the hosts that you may use.
+    """Show where your messages go, whether they arrive, and to which hosts they may be sent.
 
     Example: intertie task notify show
     """
@@ -63,7 +63,7 @@ def show(ctx: typer.Context, output: Output = Format.TABLE) -> None:
 
 @app.command()
 def delete(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """Delete your target and the messages that wait for it.
+    """Stop your notifications, and delete the messages that are not yet sent.
 
     Example: intertie task notify delete
     """

@@ -13,6 +13,7 @@ from intertie.cli.printing import (
     print_table,
     print_text,
 )
+from intertie.formats.score import SCORE_TERMS, format_score
 from intertie.formats.text import (
     format_coarse_duration,
     format_money,
@@ -21,7 +22,6 @@ from intertie.formats.text import (
     with_due_time,
 )
 from intertie.model.decision import Decision, Score
-from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Check, Plan, Task, Verdict, Weight
@@ -29,7 +29,6 @@ from intertie.model.units import HOUR_MS, format_estimate, format_millis
 from intertie.model.variants import variant_specs
 from intertie.sdk.protojson import json_of
 
-_TERMS = ("WAIT", "TRANSFER", "RUN", "LOST", "DESTROYED", "SCORE")
 _PROBABILITIES = frozenset({"success", "saturation", "reclaim_risk"})
 """The factors that are shown as percentages."""
 
@@ -158,39 +157,18 @@ def plan_table(plan: Plan) -> tuple[Sequence[str], list[Sequence[str]]]:
         total_ms = v.score.total_ms if v.score else math.inf
         return v.region != plan.chosen, not v.feasible, total_ms, _failed(v), v.region
 
-    terms = _TERMS if any(verdict.score for verdict in plan.verdicts) else ()
+    terms = SCORE_TERMS if any(verdict.score for verdict in plan.verdicts) else ()
     return ("", "REGION", "VERDICT", *terms, "QUOTE", "REASON"), [
         (
             "*" if verdict.region == plan.chosen else "",
             verdict.region,
             _outcome(plan, verdict),
-            *(_terms(verdict.score) if terms else ()),
+            *(format_score(verdict.score) if terms else ()),
             _quote(verdict),
             _reason(plan, verdict),
         )
         for verdict in sorted(plan.verdicts, key=sort_key)
     ]
-
-
-def _terms(score: Score | None) -> list[str]:
-    """Format the terms of a score and their sum. `~` marks an assumed duration."""
-    if score is None:
-        return ["-"] * len(_TERMS)
-    about = "~" if score.is_run_assumed else ""
-    is_known = score.wait_ms < UNKNOWN_WAIT_MS
-    sign = "-" if score.total_ms < 0 else about
-    return [
-        _format_term(score.wait_ms) if is_known else "unknown",
-        _format_term(score.transfer_ms),
-        about + format_estimate(score.run_ms),
-        _format_term(score.lost_ms),
-        _format_term(score.destroyed_ms),
-        sign + format_estimate(abs(score.total_ms)) if is_known else "-",
-    ]
-
-
-def _format_term(ms: int) -> str:
-    return format_estimate(ms) if ms >= 500 else "0"
 
 
 def _reason(plan: Plan, verdict: Verdict) -> str:
@@ -416,9 +394,9 @@ def _show_decision(plan: Plan, decision: Decision) -> None:
     )
     print_text([""])
     print_table(
-        ["REGION", "UNITS", *_TERMS, "ASSIGNED"],
+        ["REGION", "UNITS", *SCORE_TERMS, "ASSIGNED"],
         [
-            [part.region, str(part.units), *_terms(part.score), str(part.assigned_units)]
+            [part.region, str(part.units), *format_score(part.score), str(part.assigned_units)]
             for part in decision.offer_parts
         ],
     )

@@ -130,7 +130,7 @@ def fence(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Give up a run whose region or node is unreachable, and continue from its last checkpoint.
+    """Declare a run in an unreachable region or node dead, and resume from its last checkpoint.
 
     It also works for a workspace. If the old run is still alive, the task runs twice. Intertie
     ignores its results, but cannot prevent its side effects, such as writes to other systems.

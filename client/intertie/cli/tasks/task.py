@@ -186,7 +186,7 @@ def share(
     project: Project = "",
     output: Output = Format.TABLE,
 ) -> None:
-    """Let colleagues enter your task or workspace. They can then read its home and its secrets.
+    """Let colleagues log in to your task or workspace. They can then read its files and secrets.
 
     Example: intertie task share lab bob chen
     """

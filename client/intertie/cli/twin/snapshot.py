@@ -22,7 +22,7 @@ def snapshot_command(
     pool: Annotated[bool, typer.Option(help="Capture your region. Default for operators.")] = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Capture capacity, policies, the queue and recent arrivals, without payloads.
+    """Save capacity, policies and recent tasks for a simulation, without any task's code or data.
 
     Example: intertie admin twin snapshot --since 6h today.json
     """

@@ -76,6 +76,6 @@ def test_stops_that_cannot_wait_are_named(connected: Region, spec: TaskSpec) -> 
     limited = changed(spec, run=changed(spec.run, timeout=3_600_000))
     assert "time limit" in save(connected, limited, 20_000)[1]
     resumable = changed(spec, checkpoint=CheckpointSpec())
-    assert "leaves 10s (raise checkpoint.write_time)" in save(connected, resumable, 20_000)[1]
+    assert "only 10s to save (raise checkpoint.write_time)" in save(connected, resumable, 20_000)[1]
     declared = changed(spec, checkpoint=CheckpointSpec(write_time=20_000))
     assert not save(connected, declared, 20_000)[1]

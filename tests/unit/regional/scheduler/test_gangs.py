@@ -161,7 +161,7 @@ def test_blocked_gang_uses_no_nodes_and_reports_why(pool: Region) -> None:
     pool.advance_ms(SECOND)
     wait = present(last_update(pool.handle(Tick())).wait)
     assert wait.reason is WaitReason.GANG_WAIT
-    assert "it needs 2 nodes at once; 2 nodes are reserved for it" in wait.detail
+    assert "It needs 2 nodes at once. 2 nodes are reserved for it" in wait.detail
 
 
 def test_cancelling_the_last_blocked_gang_clears_the_timer(pool: Region) -> None:

@@ -147,7 +147,7 @@ def test_cpu_work_leaves_all_devices_usable(region: Region, spec: TaskSpec) -> N
     queued, _ = region.assign(spec)
     wait(region, 1_500)
     wait(region, 1_500)
-    assert "for its free accelerators" in present(region.run(queued).wait).detail
+    assert "for tasks with accelerators" in present(region.run(queued).wait).detail
     assert [node_of(region, job(3, 1, 12)) for _ in range(4)] == ["g1"] * 4
 
 

@@ -1,5 +1,6 @@
 """Queue order, reservations, backfill and preemption, through the region's core."""
 
+import re
 from collections import Counter, deque
 from collections.abc import Sequence
 from dataclasses import replace
@@ -412,8 +413,8 @@ def test_run_times_survive_a_restart_and_order_the_queue() -> None:
     running = start(pool, job(8))
     long, short = (pool.assign(job(8, name=name))[0] for name in ("train", "eval"))
     wait(pool, 5_000)
-    assert "it counts as 2h long" in present(pool.run(long).wait).detail
-    assert "it counts as 2m long, so shorter runs may pass" in present(pool.run(short).wait).detail
+    assert "It is expected to run for 2h" in present(pool.run(long).wait).detail
+    assert "to run for 2m, and shorter tasks may go first" in present(pool.run(short).wait).detail
     assert tasks(pool.report_ended("n1", running), StartRun) == [short]
 
 
@@ -433,7 +434,10 @@ def test_position_and_start_estimate_reach_run_updates_and_offers(pool: Region) 
     waits = {update.task: present(update.wait) for update in updates}
     assert len(updates) <= 4  # A steady estimate is not repeated.
     assert [waits[task].position for task in (first, second)] == [1, 2]
-    assert "n1 is reserved for it" in waits[first].detail
+    assert waits[first].detail.startswith(
+        "Next in line. It waits for 8 accelerators on n1. That node is reserved for it"
+    )
+    assert waits[second].detail.startswith("Position 2 in the queue of ")
     assert waits[first].next_ms - began_ms == pytest.approx(HOUR, abs=MINUTE)
     assert waits[second].next_ms - began_ms == pytest.approx(2 * HOUR, abs=MINUTE)
     urgent = offer(pool, job(8, priority=GUARANTEED))
@@ -686,7 +690,7 @@ def test_a_run_without_an_end_gives_no_start_estimate(pool: Region, blocker: Tas
     for task in queued:
         status = present(pool.run(task).wait)
         assert (status.next, status.next_ms) == ("starts when a workspace or service stops", 0)
-        assert "n1 lacks free accelerators" in status.detail
+        assert re.search(r"It waits for \d accelerators? on (a node such as )?n1", status.detail)
     assert offer(pool, job(8)).expected_wait_ms > 30 * DAY
 
 
@@ -698,7 +702,7 @@ def test_a_reservation_prefers_a_run_that_ends_to_a_younger_service(pool: Region
     task, _ = pool.assign(job(8))
     wait(pool, 2_000)
     status = present(pool.run(task).wait)
-    assert "n1 is reserved" in status.detail
+    assert "on n1. That node is reserved" in status.detail
     assert status.next == "estimated start"
 
 
@@ -711,7 +715,7 @@ def test_a_queued_run_names_what_it_lacks(pool: Region) -> None:
     start(pool, changed(job(0), resources=Resources(memory=NODE.memory, disk=NODE.disk)))
     task, _ = pool.assign(job(1))
     wait(pool, 2_000)
-    assert "n1 lacks free memory and disk" in present(pool.run(task).wait).detail
+    assert "It waits for memory and disk on n1" in present(pool.run(task).wait).detail
 
 
 def test_free_units_count_the_disk(pool: Region) -> None:
