@@ -39,7 +39,9 @@ from regional.adapters.grid import GridFeed
 from regional.adapters.health import health_audit_entry
 from regional.adapters.hello import partner_hello, region_hello
 from regional.adapters.keys import Keys
+from regional.adapters.membership import FederationMembership, Memberships, MembershipSettings
 from regional.adapters.metrics import RegionMetrics
+from regional.adapters.partners.lifecycle import PartnerHooks, PartnerLifecycle
 from regional.adapters.planned_stop import extend_home_leases
 from regional.adapters.providers.runner import ProviderRunner
 from regional.adapters.rows import DECODERS, UNCACHED_KINDS
@@ -63,9 +65,7 @@ from regional.domain.effects import (
 )
 from regional.domain.events import GridChanged, NodeEnrolled, SchedulerChanged
 from regional.domain.rows import REQUESTS, SHARD
-from regional.membership import FederationMembership, Memberships, MembershipSettings
 from regional.metering.membership_log import LogDeps
-from regional.partners.lifecycle import PartnerHooks, PartnerLifecycle
 from regional.server.agent.barriers import GangBarriers
 from regional.server.agent.session_service import AgentSessionServicer
 from regional.server.agent.sessions import AgentSessions

@@ -34,6 +34,7 @@ from regional.adapters.data_review import DataReview
 from regional.adapters.egress import RegionEgress
 from regional.adapters.federation_sweeper import FederationSweeper
 from regional.adapters.loss_reports import LossReports
+from regional.adapters.membership import Memberships
 from regional.adapters.overview import PoolObserver
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.retention import RunRetention
@@ -46,7 +47,6 @@ from regional.domain.rows import LEADER, RESTORED, RUN, SHARD, federation_key
 from regional.domain.runs.store import staged_ranks
 from regional.domain.session import Leader
 from regional.logs.store import RunLogs
-from regional.membership import Memberships
 from regional.server.agent.sessions import AgentSessions
 from regional.server.gateway.payloads import PayloadServicer
 from regional.server.gateway.results import ResultServicer

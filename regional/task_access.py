@@ -10,13 +10,13 @@ from intertie.errors import Reason
 from intertie.model.lending import Lending
 from regional.adapters.deletions import Deleter
 from regional.adapters.egress import RegionEgress
+from regional.adapters.membership import FederationMembership, Memberships
 from regional.adapters.secrets import SecretSource
 from regional.config import Config
 from regional.data_plane import DataPlane
 from regional.domain.rows import DONE, LENDING, RUN, SHARD, SINGLETON_KEY
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
-from regional.membership import FederationMembership, Memberships
 from regional.server.agent.sessions import AgentSessions
 from regional.server.debug import DebugServicer
 from regional.server.links.forwarder import LinkForwarder

@@ -6,9 +6,9 @@ from intertie.model.federation_session import RegionHello
 from intertie.model.gateway import Gateway
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from regional.adapters.keys import Keys
+from regional.adapters.membership import FederationMembership
 from regional.adapters.rows import high_water
 from regional.config import Config
-from regional.membership import FederationMembership
 from serverlib.runtime.commit_loop import CommitLoop
 
 

@@ -21,8 +21,8 @@ from intertie.model.names import QUALIFIED_PROJECT
 from intertie.model.secrets import MAX_VALUE_BYTES, OPAQUE_ID
 from intertie.transport.gateways import Gateways, Target
 from intertie.transport.rpc_errors import error_from_rpc
+from regional.adapters.membership import Memberships
 from regional.domain.runs.run import RegionRank
-from regional.membership import Memberships
 
 MAX_CIPHERTEXTS_PER_PROJECT = 10_000
 TIMEOUT_S = 10.0

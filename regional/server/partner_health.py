@@ -11,7 +11,7 @@ from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.model.condition import Condition
 from regional.domain.core import RegionCore
-from regional.membership import FederationMembership, Memberships
+from regional.server.memberships import MembershipFinder, MembershipView
 from serverlib.rpc.conditions import sources
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error
@@ -26,7 +26,7 @@ class PartnerHealth:
     """Reads the core and the memberships. It never calls a partner."""
 
     commit_loop: CommitLoop
-    memberships: Memberships
+    memberships: MembershipFinder
 
     async def conditions(self, now: Now) -> Iterable[Condition]:
         """Return the session, the log and the certificate of each partner."""
@@ -63,7 +63,7 @@ def _as_warning(check: Condition) -> Condition:
     return changed(check.as_warning(), subject=f"partners/{check.subject}", runbook=_RUNBOOK)
 
 
-def _session(name: str, core: RegionCore, membership: FederationMembership | None) -> Condition:
+def _session(name: str, core: RegionCore, membership: MembershipView | None) -> Condition:
     session = core.sessions.get(name)
     lease_ms = session.lease_left_ms()
     have = "connected" if session.id else "unreachable"
@@ -85,7 +85,7 @@ def _session(name: str, core: RegionCore, membership: FederationMembership | Non
     )
 
 
-def _log(membership: FederationMembership) -> Condition:
+def _log(membership: MembershipView) -> Condition:
     publisher = membership.log.publisher
     assert publisher is not None, "every partner has a witness"
     waiting = max(0, publisher.sequenced_size - publisher.cosigned_size)

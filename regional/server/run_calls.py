@@ -21,7 +21,7 @@ from intertie.model.partners import tenant_of
 from intertie.transport.gateways import Target
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from regional.config import Config
-from regional.membership import FederationMembership, Memberships
+from regional.server.memberships import MembershipFinder, MembershipView
 from regional.server.secrets import Ranks
 from serverlib.rpc.call_budget import CallBudget
 from serverlib.rpc.layers.authorization import denied_to_run
@@ -39,7 +39,7 @@ class RunCallForwarder:
     config: Config
     ranks: Ranks
     tunnels: Tunnels
-    memberships: Memberships
+    memberships: MembershipFinder
     budget: CallBudget = field(default_factory=CallBudget)
 
     async def serve(self, node: str, start: CallStart, requests: Requests) -> Responses:
@@ -64,13 +64,13 @@ class RunCallForwarder:
         raise error(Reason.PERMISSION_DENIED, message, remedy="Call from the task's current run.")
 
     def _to_federation(
-        self, membership: FederationMembership, start: CallStart, requests: Requests
+        self, membership: MembershipView, start: CallStart, requests: Requests
     ) -> Responses:
         first = DebugStart(call=CallStart(source=start.source, method=start.method))
         return forward_link(membership.stubs.debug().OpenLink(), first, requests, error_from_rpc)
 
     async def _to_gateway(
-        self, membership: FederationMembership, start: CallStart, requests: Requests
+        self, membership: MembershipView, start: CallStart, requests: Requests
     ) -> Responses:
         if start.method not in RUN_GATEWAY_METHODS:
             raise denied_to_run(f"call {start.method[:200].rpartition('.')[2]}")
@@ -94,7 +94,7 @@ class RunCallForwarder:
             call.cancel()
         yield DebugResponse(exit_code=0)
 
-    async def _access(self, membership: FederationMembership, start: CallStart) -> GatewayAccess:
+    async def _access(self, membership: MembershipView, start: CallStart) -> GatewayAccess:
         """Ask the federation, because a run must not choose the address that its region dials."""
 
         async def request() -> Requests:

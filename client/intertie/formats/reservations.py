@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from intertie.formats.text import format_time
+from intertie.model.days import format_utc
 from intertie.model.reservations import NodeReservation
 from intertie.model.texts import abbreviated
 
@@ -11,6 +11,6 @@ def format_reservation(reservation: NodeReservation, nodes: Sequence[str], now_m
     """Return a text for users, such as `w1 is in maintenance until TIME (new fans)`."""
     subject = f"{abbreviated(nodes, 3)} {'are' if len(nodes) > 1 else 'is'}"
     what = "in maintenance" if reservation.is_maintenance else "reserved"
-    since = f" from {format_time(reservation.since_ms)}" if now_ms < reservation.since_ms else ""
-    until = format_time(reservation.until_ms) or "further notice"
+    since = f" from {format_utc(reservation.since_ms)}" if now_ms < reservation.since_ms else ""
+    until = format_utc(reservation.until_ms) or "further notice"
     return f"{subject} {what}{since} until {until} ({reservation.reason})"

@@ -27,3 +27,9 @@ def _date(day: int) -> str:
     month = shifted + 3 if shifted < 10 else shifted - 9
     year = year_of_era + era * 400 + (1 if month <= 2 else 0)
     return f"{year:04}-{month:02}-{day:02}"
+
+
+def format_utc(utc_ms: int) -> str:
+    """Format a Unix time in milliseconds as in RFC 3339, such as `2027-01-08T09:00:00Z`."""
+    minutes, seconds = divmod(utc_ms // 1000, 60)
+    return f"{day_of(utc_ms)}T{minutes // 60 % 24:02d}:{minutes % 60:02d}:{seconds:02d}Z"

@@ -6,7 +6,6 @@ that user to one. A node offers these volumes only if its own configuration agre
 
 import posixpath
 import re
-from pathlib import PurePosixPath
 
 from intertie.base.values import Value
 from intertie.model.texts import text_error
@@ -42,11 +41,10 @@ def volume_path_error(text: str) -> str:
     is_plain = text.startswith("/") and not text.startswith("//") and not text_error(text)
     if not is_plain or text != posixpath.normpath(text):
         return f"{text[:80]!r} is not an absolute path without `..` or a final /, such as /home"
-    path = PurePosixPath(text)
-    covered = [each for each in (*_RESERVED, *_TEMPORARY) if path in _with_parents(each)]
-    covered += filter(path.is_relative_to, _RESERVED)
+    covered = [each for each in (*_RESERVED, *_TEMPORARY) if _is_within(each, text)]
+    covered += [each for each in _RESERVED if _is_within(text, each)]
     return f"a volume at {text} would overlap with the system's {covered[0]}" if covered else ""
 
 
-def _with_parents(text: str) -> list[PurePosixPath]:
-    return [PurePosixPath(text), *PurePosixPath(text).parents]
+def _is_within(path: str, directory: str) -> bool:
+    return f"{path}/".startswith(f"{directory.rstrip('/')}/")

@@ -17,7 +17,7 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.reservations import format_reservation
-from intertie.formats.text import format_time
+from intertie.model.days import format_utc
 from intertie.model.reservations import InterruptedRun, NodeReservation
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.texts import abbreviated
@@ -169,10 +169,10 @@ class NodeReservations:
         now_ms = self.effects.now.utc_ms
         new = changed(new, since_ms=new.since_ms or now_ms, users=self._qualified(new.users))
         if new.since_ms < now_ms - _MAX_PAUSE_MS:
-            problem = f"{format_time(new.since_ms)} is in the past; it is {format_time(now_ms)}"
+            problem = f"{format_utc(new.since_ms)} is in the past; it is {format_utc(now_ms)}"
             raise invalid("since_time", problem, remedy="To begin now, leave the start out.")
         if new.has_ended(max(now_ms, new.since_ms)):
-            problem = f"{format_time(new.until_ms)} is not after the start"
+            problem = f"{format_utc(new.until_ms)} is not after the start"
             raise invalid("until_time", problem, remedy="Give a later end.")
         for node_id in new.nodes:
             allocation = self.pool.allocations.get(node_id)

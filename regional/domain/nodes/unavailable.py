@@ -6,7 +6,7 @@ The federation would otherwise tell users that the region has no such hardware.
 from collections.abc import Iterable
 
 from intertie.formats.reservations import format_reservation
-from intertie.formats.text import format_time
+from intertie.model.days import format_utc
 from intertie.model.pool import NodeClass, UnavailableNodes
 from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.texts import abbreviated, shortened
@@ -47,7 +47,7 @@ def unavailable_nodes(
 def _cause(row: Quarantined) -> str:
     what = "partly quarantined" if row.device else "quarantined"
     if row.until_ms:  # An automatic reason can describe the run of another project.
-        return f"{what} after a fault, until {format_time(row.until_ms)} at the earliest"
+        return f"{what} after a fault, until {format_utc(row.until_ms)} at the earliest"
     return f"{what} until further notice ({row.reason})"
 
 

@@ -36,9 +36,8 @@ from regional.domain.events import AdjustUsage, CreateNative, EvictRun, RemoveNo
 from regional.domain.nodes.pool import node_not_found_error
 from regional.domain.rows import DONE, LISTED, RUN, SHARD
 from regional.domain.runs.run import RegionRank, key_of
-from regional.membership import FederationMembership, Memberships
 from regional.metering.store import LogStore
-from regional.partners.lifecycle import PartnerLifecycle
+from regional.server.memberships import MembershipFinder, MembershipView, PartnerControl
 from regional.server.pool.failures import FailureMethods, node_id
 from regional.server.pool.lending import LendingMethods
 from regional.server.pool.messages import missing_node_to_pb, node_to_pb, run_to_pb
@@ -83,14 +82,14 @@ class PoolServicer(LendingMethods, FailureMethods, ReservationMethods, pb_grpc.P
         commit_loop: CommitLoop,
         store: Store,
         uploads: ClientUploads,
-        memberships: Memberships,
+        memberships: MembershipFinder,
         tokens: Tokens,
         ids: IdSource,
         region: str,
         kill_ms: int,
         initial_lending: Lending,
         gate: ChangeGate,
-        partners: PartnerLifecycle,
+        partners: PartnerControl,
     ) -> None:
         self._partners = partners
         super().__init__(commit_loop, store, tokens, ids, kill_ms, initial_lending, gate)
@@ -329,7 +328,7 @@ class PoolServicer(LendingMethods, FailureMethods, ReservationMethods, pb_grpc.P
         assert isinstance(rid, str), f"expected a record ID, got {type(rid).__name__}"
         return pb.CreateAdjustmentResponse(rid=rid)
 
-    def _membership(self, partner: str) -> FederationMembership:
+    def _membership(self, partner: str) -> MembershipView:
         membership = self._memberships.get(partner)
         if membership is None:
             raise error(

@@ -31,7 +31,7 @@ SUBMIT = ("submit", "--cpu", "0.1", "--memory", "64MiB")
 
 @pytest.fixture(autouse=True)
 def working_directory(harness: JoinHarness, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("regional.membership.EXCHANGE_INTERVAL_S", 0.2)
+    monkeypatch.setattr("regional.adapters.membership.EXCHANGE_INTERVAL_S", 0.2)
     monkeypatch.chdir(harness.path)
     write_authority(harness.path / "fed" / "root", harness.pki.root)
     Path("empty").mkdir()

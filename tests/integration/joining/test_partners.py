@@ -9,8 +9,8 @@ import pytest
 
 from devcluster.ports import free_ports
 from intertie.identity.ca_files import CA_CERT
+from regional.adapters.partners import joining
 from regional.app import Application
-from regional.partners import joining
 from tests.support.joining_harness import JoinHarness, expire
 from tests.support.waiting import eventually_sync
 

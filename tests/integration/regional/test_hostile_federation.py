@@ -38,11 +38,11 @@ from regional.adapters import federation_client
 from regional.adapters.edge.fields import RULES
 from regional.adapters.edge.rules import NAME_RULES, Rule
 from regional.adapters.edge.translator import field_name
+from regional.adapters.partners.directory import PartnerDirectory, PartnerRecord
 from regional.adapters.run_reader import RunReader
 from regional.app import Application
 from regional.domain.core import RegionCore
 from regional.domain.scheduler.offers import Offers
-from regional.partners.directory import PartnerDirectory, PartnerRecord
 from serverlib.rpc.call import Context
 from serverlib.wire.federation_session import FROM_FEDERATION, region_message_to_pb
 from tests.support.edge import fill

@@ -28,8 +28,8 @@ from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.region_setup import issue_identities
 from intertie.sdk.membership.values import Join, LogKeyProof
 from intertie.transport.renewal import self_renewal
-from regional.membership import FederationMembership
-from regional.partners.directory import PartnerDirectory, PartnerRecord
+from regional.adapters.membership import FederationMembership
+from regional.adapters.partners.directory import PartnerDirectory, PartnerRecord
 from serverlib.store.sweeper import Sweeper
 
 JOIN_TIMEOUT_S = 45.0

@@ -19,8 +19,8 @@ from intertie.base.values import Value
 from intertie.errors import Reason, error
 from intertie.identity.files import file_error, make_private_directory, read_private, write_private
 from intertie.model.partners import PARTNER_NAME, Partner
+from regional.adapters.membership import MembershipSettings
 from regional.config import FederationSection
-from regional.membership import MembershipSettings
 from serverlib.store.durable import sync_directory
 
 PARTNERS = "partners"

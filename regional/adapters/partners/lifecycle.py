@@ -28,16 +28,21 @@ from intertie.identity.join_string import JoinString
 from intertie.identity.requests import JoinState
 from intertie.model.partners import PARTNER_NAME, Partner, PartnerState, PartnerStatus
 from intertie.sdk.membership.values import Drain
+from regional.adapters.membership import FederationMembership, Memberships
+from regional.adapters.partners.departure import open_departure
+from regional.adapters.partners.directory import PartnerDirectory, directory_names
+from regional.adapters.partners.joining import (
+    PartnerCertificates,
+    has_root,
+    parse_region_token,
+    redeem,
+)
 from regional.domain.core import RegionCore
 from regional.domain.events import AddPartner, LeavePartner, OperatorRequest, RemovePartner
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
-from regional.membership import FederationMembership, Memberships
 from regional.metering.membership_log import LogDeps
 from regional.metering.store import LogStore
-from regional.partners.departure import open_departure
-from regional.partners.directory import PartnerDirectory, directory_names
-from regional.partners.joining import PartnerCertificates, has_root, parse_region_token, redeem
 from serverlib.blobs.store import uninterrupted
 from serverlib.runtime.runtime import commit_unconfirmed_error
 

@@ -20,7 +20,7 @@ from intertie.sdk.membership.region_setup import issue_identities
 from intertie.sdk.membership.values import DRAIN, Drain, DrainState
 from intertie.sdk.resources import REGION
 from intertie.transport.channels import Channels
-from regional.partners.directory import PartnerDirectory
+from regional.adapters.partners.directory import PartnerDirectory
 
 CALL_TIMEOUT_S = scaled(5.0)
 _REASON = "its operator has stopped lending to this federation"
