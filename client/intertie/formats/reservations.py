@@ -12,5 +12,5 @@ def format_reservation(reservation: NodeReservation, nodes: Sequence[str], now_m
     subject = f"{abbreviated(nodes, 3)} {'are' if len(nodes) > 1 else 'is'}"
     what = "in maintenance" if reservation.is_maintenance else "reserved"
     since = f" from {format_utc(reservation.since_ms)}" if now_ms < reservation.since_ms else ""
-    until = format_utc(reservation.until_ms) or "further notice"
+    until = format_utc(reservation.until_ms) if reservation.until_ms else "further notice"
     return f"{subject} {what}{since} until {until} ({reservation.reason})"
