@@ -124,7 +124,7 @@ class Translator:
         except IntertieError as exc:
             _log.error("refused a message", partner=self.federation, kind=member, error=exc.message)
             return False
-        return envelope.WhichOneof("message") == member
+        return bool(envelope.WhichOneof("message") == member)
 
 
 def field_name(field: FieldDescriptor) -> str:

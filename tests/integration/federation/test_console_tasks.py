@@ -269,7 +269,7 @@ async def test_a_failed_member_has_its_reason(
     tasks: TaskServiceStub, eu: FakeRegion, web: httpx.AsyncClient
 ) -> None:
     array = (await tasks.CreateTask(make_create(array=1))).name
-    member = await eventually(lambda: next(iter(eu.runs), None))
+    member = await eventually(lambda: next(iter(eu.runs), ""))
     await wait_for_state(tasks, member, "RUNNING")
     await eu.end(member, Outcome.FAILED)
     await wait_for_state(tasks, member, "FAILED")

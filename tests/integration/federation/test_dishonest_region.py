@@ -548,6 +548,7 @@ class Downstream:
         task = await self.scene.submit("us", **fields)
         spec = (await self.region.run_of(task)).spec
         run = SimpleNamespace(task=task, project="demo", node="n1", spec=spec, resources=SMALL)
+        run.region_id = lambda own_id: own_id
         self.run = cast(RegionRank, run)
         return task
 

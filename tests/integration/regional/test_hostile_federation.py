@@ -182,6 +182,7 @@ async def shared(harness: RegionHarness, tmp_path: Path) -> AsyncIterator[Shared
         agent.start()
         for each in (harness, east):
             await eventually(partial(_has_nodes, each), what="a summary with the node")
+        del harness.federation.hellos[:-1]  # The first start may have connected too.
         yield SharedRegion(
             application, agent, Side(harness, "eu", ""), Side(east, "us", ".east", debug)
         )
