@@ -275,7 +275,7 @@ class InputStep:
         if not path:
             return [changed(each, is_external=True) for each in self._attach(run, item, root)]
         try:
-            real, _ = await self._paths.probe(str(root / path))
+            real = (await self._paths.probe(str(root / path))).real
             relative = Path(real).relative_to(root)
         except PermissionError:  # A file server can refuse root, and yet admit the run's user.
             relative = Path(path)

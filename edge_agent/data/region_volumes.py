@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from edge_agent.data.volumes import PathMonitor
+from edge_agent.data.volumes import PathMonitor, ProbedPath
 from edge_agent.domain.settings import VOLUME_UIDS, AgentSettings, Volume
 from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.host_accounts import HostAccount, find_account, private_group
@@ -90,7 +90,7 @@ class RegionVolumes(PathMonitor):
         software[ACCOUNTS_SOFTWARE] = "1"
         return super().advertise(changed(node, software=software, problems=problems))
 
-    async def probe(self, path: str) -> tuple[str, str]:
+    async def probe(self, path: str) -> ProbedPath:
         """Also raise OSError unless both the path and its real path are in a listed directory."""
         if problem := self._refusal or volume_path_error(path):
             raise OSError(problem)
@@ -98,12 +98,20 @@ class RegionVolumes(PathMonitor):
         remedy = f"add it with intertie join {NODE_OPTION} DIR"
         if not _is_inside(path, listed):
             raise OSError(f"it is not in the node's account_directories; {remedy}")
-        real, kind = await super().probe(path)
+        found = await super().probe(path)
+        real, _, closed = found
         if problem := volume_path_error(real):
             raise OSError(f"it is a link, and {problem}")
         if not _is_inside(real, listed):
             raise OSError(f"it leads to {real}, outside the node's account_directories; {remedy}")
-        return real, kind
+        # A mount skips the permissions of its parents, and a user may replace a volume with a link.
+        below = [each for each in listed if Path(closed) in Path(each).parents]
+        if not _is_inside(real, below):
+            raise OSError(
+                f"a task would reach {real} although {closed} does not admit all users; "
+                f"if you intend that, run intertie join {NODE_OPTION} {real}"
+            )
+        return found
 
     async def account_of(self, command: StartRun) -> HostAccount | None:
         """Return the account that a run is to have. Raises CallerError if it cannot have that."""

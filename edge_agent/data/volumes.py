@@ -12,6 +12,7 @@ from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from edge_agent.domain.settings import Volume
 from edge_agent.sandbox.host import mount_of, read_text
@@ -36,12 +37,24 @@ try:
         os.stat(path + "/.")  # It cannot be used if it cannot be entered.
     if kind == "directory" and os.access(path, os.R_OK) and not any(os.scandir(path)):
         kind = "empty"
-    print(json.dumps([0, path, kind]))
+    parent = os.path.dirname(path)
+    while parent != "/" and os.stat(parent).st_mode & 0o001:
+        parent = os.path.dirname(parent)
+    print(json.dumps([0, path, kind, parent]))
 except OSError as exc:
-    print(json.dumps([exc.errno, "", ""]))
+    print(json.dumps([exc.errno]))
 """
 
 _log = logger(__name__)
+
+
+class ProbedPath(NamedTuple):
+    """`kind` is "file", "directory" or "empty"."""
+
+    real: str
+    kind: str
+    closed_parent: str
+    """The nearest parent of `real` that does not admit all users, or else `/`."""
 
 
 class PathMonitor:
@@ -116,8 +129,8 @@ class PathMonitor:
             self._checks[path] = asyncio.create_task(self._check(path))
         await asyncio.shield(self._checks[path])
 
-    async def probe(self, path: str) -> tuple[str, str]:
-        """Return the real path, and "file", "directory" or "empty". Raises OSError."""
+    async def probe(self, path: str) -> ProbedPath:
+        """Inspect a path in a child process. Raises OSError."""
         # Probes that cannot be killed must not pile up, but a new mount deserves a new probe.
         key = (path, mount_of(self._last_real.get(path, path))[0])
         self._killed = {k: each for k, each in self._killed.items() if each.returncode is None}
@@ -130,10 +143,10 @@ class PathMonitor:
                 with suppress(TimeoutError, ValueError):
                     async with asyncio.timeout(TIMEOUT_S):
                         output, _ = await process.communicate()
-                    number, real, kind = json.loads(output)
+                    number, *fields = json.loads(output)
                     if number:
                         raise OSError(number, os.strerror(number))
-                    return real, kind
+                    return ProbedPath(*fields)
             finally:
                 with suppress(ProcessLookupError):
                     process.kill()
@@ -162,7 +175,7 @@ class PathMonitor:
 
     async def _check(self, path: str) -> None:
         try:
-            real, kind = await self.probe(path)
+            real, kind, _ = await self.probe(path)
             self._last_real[path] = real
             if self._is_volume(path):
                 self._check_mounted(real, kind)

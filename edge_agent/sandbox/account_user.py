@@ -5,7 +5,7 @@ import re
 from edge_agent.run_files.host_accounts import HostAccount
 from edge_agent.sandbox import image
 from edge_agent.supervisor.container.id_ranges import HOST_IDS
-from edge_agent.supervisor.container.spec import AS_ACCOUNT, ContainerSpec
+from edge_agent.supervisor.container.spec import ContainerSpec
 
 
 def use_account(container: ContainerSpec, account: HostAccount, home: str) -> None:
@@ -22,7 +22,6 @@ def use_account(container: ContainerSpec, account: HostAccount, home: str) -> No
         for start, end in extents
         if start < end
     ]
-    container.config.setdefault("annotations", {})[AS_ACCOUNT] = "true"
     # These entries come first, because an image may use the same IDs for other names.
     name = _field(account.name)
     entries = {

@@ -158,6 +158,19 @@ async def test_other_tasks_cannot_read_the_home(
     assert (name.partition("-")[0], home) == ("intertie", "closed"), "it has no volume"
 
 
+@pytest.mark.parametrize("project", ["second", "guest"])
+async def test_the_error_of_a_start_reveals_nothing_in_a_closed_home(
+    cluster: RealCluster, site: Path, project: str
+) -> None:
+    script = site / "home" / "ann" / "script"
+    script.write_text("#!/secret\n")
+    script.chmod(0o755)
+    async with member_of(cluster, project) as user:
+        for path in (script, script.with_name("missing")):
+            task = await user.wait(await user.submit("", command=(str(path),), data=(HOME,)))
+            assert task.message == f"cannot run '{path}': the task's user may not enter its path"
+
+
 @pytest.mark.parametrize(
     ("project", "problem"),
     [("gone", "'nemo' does not exist on the node"), ("system", "is a system account")],

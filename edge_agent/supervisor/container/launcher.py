@@ -20,7 +20,7 @@ import signal
 import socket
 import stat
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from edge_agent.supervisor.container import (
@@ -35,7 +35,6 @@ from edge_agent.supervisor.container import (
     veth,
 )
 from edge_agent.supervisor.container.spec import (
-    AS_ACCOUNT,
     NAME,
     ContainerSpec,
     MountServer,
@@ -139,7 +138,7 @@ def launch(
     helpers = (init, _connect(spec, init, lifeline)) if spec.network else (init,)
     if annotation := spec.config.get("annotations", {}).get(links.ANNOTATION):
         links.hand_over(annotation, init)
-    _check_command(spec, command, init)
+    _check_command(spec, command, init, uid)
     _wait_for_exec(init)
     before_command(init)
     for pid in (*helpers, 0):
@@ -343,39 +342,64 @@ def _spawn(argv: Sequence[str], streams: Mapping[int, int], blocked: Sequence[in
     )
 
 
-@contextlib.contextmanager
-def _access_of_account(spec: ContainerSpec) -> Iterator[None]:
-    """A file server may refuse root, and root must not reveal what is in another user's home."""
-    user = spec.config["process"]["user"]
-    groups = os.getgroups()
-    os.setgroups(user["additionalGids"])
-    linux.set_file_user(user["uid"], user["gid"])
-    try:
-        yield
-    finally:
-        linux.set_file_user(0, os.getegid())
-        os.setgroups(groups)
-
-
-def _check_command(spec: ContainerSpec, command: ContainerCommand, init: int) -> None:
+def _check_command(
+    spec: ContainerSpec, command: ContainerCommand, init: int, uid: int | None
+) -> None:
     """Look for the program inside the container, because crun cannot report most exec errors."""
     texts = (*command.argv, *(f"{name}={value}" for name, value in command.env.items()))
     sizes = [len(os.fsencode(text)) + 1 for text in texts]
     if max(sizes) > 32 * os.sysconf("SC_PAGE_SIZE") or sum(sizes) > os.sysconf("SC_ARG_MAX"):
         message = "the arguments and environment exceed the limits of execve(2)"
         raise StageError("exec", errno.E2BIG, message)
-    where = "in the image" if spec.image else "on the node"
-    has_account = AS_ACCOUNT in spec.config.get("annotations", {})
-    host = os.open("/", os.O_PATH)
+    result = linux.memory_file()
+    if (pid := os.fork()) == 0:
+        try:
+            _enter_as_user(spec, init, uid)
+            problem = _program_problem(command, "in the image" if spec.image else "on the node")
+            os.write(result, json.dumps(problem).encode())
+            os._exit(0)
+        except OSError as error:
+            os.write(result, str(error).encode(errors="replace"))
+        finally:
+            os._exit(1)
+    status = os.waitpid(pid, 0)[1]
+    text = os.pread(result, os.fstat(result).st_size, 0).decode(errors="replace")
+    os.close(result)
+    if status:
+        raise OSError(errno.EIO, f"cannot look into the container: {text}")
+    if problem := json.loads(text):
+        raise StageError("exec", *problem)
+
+
+def _enter_as_user(spec: ContainerSpec, init: int, uid: int | None) -> None:
+    """Take the container's root directory and its user, for good.
+
+    The errors of the host's root would tell a task what is in another user's home. A file server
+    may also refuse root.
+    """
+    namespace = os.open(f"/proc/{init}/ns/user", os.O_RDONLY)
     os.chroot(f"/proc/{init}/root")
+    if uid is not None:
+        user = spec.config["process"]["user"]
+        os.setgroups(())
+        linux.set_namespace(namespace)
+        if groups := user.get("additionalGids"):
+            os.setgroups(groups)
+        os.setresgid(user["gid"], user["gid"], user["gid"])
+        os.setresuid(user["uid"], user["uid"], user["uid"])
+    linux.die_with_parent(signal.SIGKILL)
+
+
+def _program_problem(command: ContainerCommand, where: str) -> tuple[int | None, str | None] | None:
+    """Return the errno and the message with which a command would fail to start."""
     try:
-        with _access_of_account(spec) if has_account else contextlib.nullcontext():
-            if not os.path.isdir(command.cwd):
-                raise OSError(errno.ENOENT, f"run.cwd: {command.cwd!r} is not a directory {where}")
-            os.chdir(command.cwd)
-            programs.check(command.argv[0], command.env, where, by_mode=has_account)
+        os.chdir(command.cwd)
+    except PermissionError:
+        return errno.EACCES, f"run.cwd: the task's user may not enter {command.cwd!r}"
+    except (OSError, ValueError):
+        return errno.ENOENT, f"run.cwd: {command.cwd!r} is not a directory {where}"
+    try:
+        programs.check(command.argv[0], command.env, where)
     except OSError as error:
-        raise StageError("exec", error.errno, error.strerror) from None
-    finally:
-        os.fchdir(host)
-        os.chroot(".")
+        return error.errno, error.strerror
+    return None

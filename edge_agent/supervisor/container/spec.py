@@ -12,8 +12,6 @@ NAME = "sandbox"
 WRITABLE_LAYER = "upper"
 STOP_SIGNAL = "org.opencontainers.image.stopSignal"
 """The annotation with the number of the image's stop signal."""
-AS_ACCOUNT = "intertie.account"
-"""An annotation that is set if the user is an account of the host, with the same IDs inside."""
 EXTERNAL = "intertie.external"
 """`Mount.is_external` in an OCI mount. Runtimes ignore properties that they do not know."""
 

@@ -14,21 +14,18 @@ def candidates(name: str, environment: Mapping[str, str]) -> Iterator[str]:
         yield os.path.join(directory, name)
 
 
-def check(name: str, environment: Mapping[str, str], where: str, *, by_mode: bool = False) -> None:
-    """Raise the OSError that executing a program would give, as far as its file shows that.
-
-    `by_mode` avoids access(2), which ignores the user that setfsuid(2) has set.
-    """
-
-    def is_executable(path: str) -> bool:
-        return bool(os.stat(path).st_mode & 0o111) if by_mode else os.access(path, os.X_OK)
-
+def check(name: str, environment: Mapping[str, str], where: str) -> None:
+    """Raise the OSError that executing a program would give, as far as its file shows that."""
     found = [path for path in candidates(name, environment) if os.path.exists(path)]
+    if not found and "/" in name and _is_out_of_reach(name):
+        raise OSError(errno.EACCES, f"cannot run {name!r}: the task's user may not enter its path")
     if not found:
         raise not_found(name, environment, where)
-    path = next((p for p in found if os.path.isfile(p) and is_executable(p)), None)
+    path = next((p for p in found if os.path.isfile(p) and os.access(p, os.X_OK)), None)
     if path is None:
         raise cannot_run(found[0], errno.EACCES, where)
+    if not os.access(path, os.R_OK):  # A binary need not be readable.
+        return
     line = _first_line(path)
     if line.startswith("#!"):
         if not os.path.exists(line[2:].replace("\t", " ").strip(" ").partition(" ")[0]):
@@ -61,6 +58,14 @@ def cannot_run(path: str, number: int, where: str) -> OSError:
     elif number == errno.EACCES:
         reason = "permission denied; it must be executable (chmod +x) for the task's user"
     return OSError(number, f"cannot run {path!r}: {reason}")
+
+
+def _is_out_of_reach(path: str) -> bool:
+    try:
+        os.stat(path)
+    except (OSError, ValueError) as error:
+        return isinstance(error, PermissionError)
+    return False
 
 
 def _first_line(path: str) -> str:

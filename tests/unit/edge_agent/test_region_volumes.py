@@ -42,3 +42,33 @@ async def test_a_node_refuses_an_account(
     with pytest.raises(CallerError, match=problem):
         await volumes.account_of(start_command(task, ["true"], data=data, account="root"))
     assert bool(volumes.resolved) == (not node and not sandbox)
+
+
+@pytest.mark.parametrize(
+    ("volume", "mode", "listed", "is_offered"),
+    [
+        ("bob", 0o700, (), True),
+        ("bob/data", 0o711, (), True),
+        ("bob/data", 0o700, (), False),
+        ("link", 0o700, (), False),
+        ("bob/data", 0o700, ("bob",), False),
+        ("bob/data", 0o700, ("bob/data",), True),
+    ],
+)
+async def test_a_volume_does_not_bypass_a_closed_directory(
+    tmp_path: Path, volume: str, mode: int, listed: tuple[str, ...], is_offered: bool
+) -> None:
+    home = tmp_path / "home"
+    (home / "bob" / "data" / "file").mkdir(parents=True)
+    (home / "link").symlink_to("bob/data")
+    home.chmod(0o755)
+    (home / "bob").chmod(mode)
+    directories = [str(home / each) for each in ("", *listed)]
+    settings = Mock(uid_base=60_000, uid_count=10, account_directories=directories)
+    volumes = RegionVolumes(settings, Directories(tmp_path, None), lambda: None)
+    await volumes.open(Mock(unavailable="", network="filtered"))
+    await volumes.inherit((RegionVolume(name="v", path=str(home / volume), projects=("*",)),))
+    await volumes.stop()
+
+    assert bool(volumes.resolved) == is_offered
+    assert all(f"--allow-accounts {home}/bob/data" in each for each in volumes.problems.values())
