@@ -172,7 +172,7 @@ class SchedulingClass:
     level: int = 0
     needs_gateway: bool = False
     own_region_need: str = ""
-    """What keeps its tasks from the regions that only lend. See `partner_regions`."""
+    """Why its tasks cannot run in a region of another federation. See `partner_regions`."""
     stored_bytes: int = 0
     """The space for its snapshots in a region: the two that it keeps, and the next one."""
     price_epoch: int | None = None

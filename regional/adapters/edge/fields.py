@@ -420,7 +420,7 @@ _GROUPS: Mapping[Rule, tuple[Fields, ...]] = {
 
 
 def listed_fields() -> Iterator[tuple[str, Rule]]:
-    """Yield each entry of the table, as `Message.field` and its class."""
+    """Yield each listed protocol field, as `Message.field`, with its rule for translation."""
     for rule, groups in _GROUPS.items():
         for group in groups:
             for message, names in group.items():

@@ -49,15 +49,15 @@ class Translator:
     def __init__(self, federation: str) -> None:
         self.federation = federation
         self._is_partner = federation != OWN_FEDERATION
-        self._inward: Convert = rules.check_own
-        self._outward: Convert = rules.check_own
+        self._incoming: Convert = rules.check_own
+        self._outgoing: Convert = rules.check_own
         if self._is_partner:
-            self._inward = partial(rules.from_partner, federation)
-            self._outward = partial(rules.to_partner, federation)
+            self._incoming = partial(rules.from_partner, federation)
+            self._outgoing = partial(rules.to_partner, federation)
 
     def incoming(self, message: M) -> M:
         """Give a received message the region's names, in place, and return it."""
-        self._apply(message, self._inward)
+        self._apply(message, self._incoming)
         return message
 
     def outgoing(self, message: M) -> M:
@@ -66,7 +66,7 @@ class Translator:
             return message
         translated = type(message)()
         translated.CopyFrom(message)
-        self._apply(translated, self._outward)
+        self._apply(translated, self._outgoing)
         return translated
 
     def report(self, stream: str, data: bytes) -> bytes:

@@ -83,7 +83,7 @@ class NodeReservations:
         self.deadline: int | None = None
         """When the next review is due (boot_ns)."""
         self.digest = 0
-        """Changes when a reservation is created, begins, ends or is deleted. 0 if there is none."""
+        """A checksum of the reservations and of which have begun, or 0 if there are none."""
         self._keep_until_ns: dict[str, int] = {}
         self._nodes: set[str] = set()
         self._marked: set[str] = set()

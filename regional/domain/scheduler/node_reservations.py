@@ -83,7 +83,7 @@ def closing(reservations: Iterable[NodeReservation], job: Job, at_ms: int) -> li
 def closed_nodes(
     reservations: Sequence[NodeReservation], job: Job, at_ms: int, nodes: Iterable[str]
 ) -> set[str]:
-    """Return the nodes on which a job may not start at a time. `nodes` are all of the pool."""
+    """Return those of the pool's `nodes` on which reservations forbid a job to start at `at_ms`."""
     closed = _nodes_of(closing(reservations, job, at_ms))
     if job.is_booked or job.needs_booking:
         closed |= set(nodes) - booked_nodes(reservations, job, at_ms)

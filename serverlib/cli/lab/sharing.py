@@ -140,7 +140,7 @@ class LabSharing:
         }
 
     async def invite(self, name: str) -> str:
-        """Trust another lab, and print and return the line with which it lends to this one."""
+        """Trust another lab. Print and return the command that it runs to lend to this lab."""
         other = await self._find_for_start("--invite-lab", name)
         if other.is_member:
             print_lines([f"{other.name} already lends to this lab, and needs no line"])
