@@ -20,7 +20,7 @@ WORKDIR /usr/src/intertie
 COPY pyproject.toml ./
 COPY client/pyproject.toml client/
 COPY tools/constraints.txt ./
-RUN mkdir client/intertie serverlib federation regional edge_agent twin devcluster \
+RUN mkdir client/intertie serverlib federation regional edge_agent servercli twin devcluster \
     && touch README.md client/README.md \
     && pip install --no-cache-dir --constraint constraints.txt ./client '.[postgres,stacks]'
 COPY README.md LICENSE ./
@@ -29,6 +29,7 @@ COPY serverlib serverlib
 COPY federation federation
 COPY regional regional
 COPY edge_agent edge_agent
+COPY servercli servercli
 COPY twin twin
 COPY devcluster devcluster
 RUN pip install --no-cache-dir --no-deps --force-reinstall ./client .

@@ -55,7 +55,7 @@ from intertie.model.states import Outcome
 from intertie.model.units import HOUR_MS, MINUTE_MS, WEEK_MS
 from intertie.model.validate.defaults import with_defaults
 from intertie.rules.scheduling.snapshot import Arrival, NodeGroup, RegionSnapshot, TwinSnapshot
-from serverlib.cli.lab import policies
+from servercli.lab import policies
 from twin.workload.conditions import AS_DECLARED, TrueConditions
 from twin.workload.federation import FederationSimulation
 from twin.workload.results import TaskResult

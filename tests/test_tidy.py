@@ -11,7 +11,16 @@ from pathlib import Path
 from tests.support.sources import parsed, statements
 
 ROOT = Path(__file__).resolve().parent.parent
-PRODUCTION = ("client", "serverlib", "federation", "regional", "edge_agent", "twin", "devcluster")
+PRODUCTION = (
+    "client",
+    "serverlib",
+    "federation",
+    "regional",
+    "edge_agent",
+    "servercli",
+    "twin",
+    "devcluster",
+)
 CODE = (*PRODUCTION, "tests", "tools", "bench", "examples", "certs")
 GENERATED = "client/intertie/api/"
 THIS_FILE = "tests/test_tidy.py"
@@ -94,7 +103,8 @@ def test_public_class_names_are_unique() -> None:
 def test_every_top_level_directory_says_what_belongs_in_it() -> None:
     directories = {name.partition("/")[0] for name in tracked() if "/" in name and name[0] != "."}
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    assert set(re.findall(r"^\| `(\w+)/` \|", readme, re.MULTILINE)) == directories, "README's map"
+    first_column = " ".join(re.findall(r"^\| (`\w+/`[^|]*) \|", readme, re.MULTILINE))
+    assert set(re.findall(r"`(\w+)/`", first_column)) == directories, "README's map"
     violations = [
         name
         for name in sorted(directories)

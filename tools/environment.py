@@ -57,10 +57,8 @@ STAMPED_FILES = (
 )
 PACKAGES = {
     "intertie": ROOT / "client" / "intertie",
-    **{
-        name: ROOT / name
-        for name in ("serverlib", "federation", "regional", "edge_agent", "twin", "devcluster")
-    },
+    **{name: ROOT / name for name in ("serverlib", "federation", "regional", "edge_agent")},
+    **{name: ROOT / name for name in ("servercli", "twin", "devcluster")},
 }
 """The directory of each import name in the two distributions."""
 

@@ -35,7 +35,7 @@ _ANY_TASK_UID = 60_999
 
 
 def main() -> None:
-    """Print the report that `serverlib.cli.doctor` reads."""
+    """Print the report that `servercli.doctor` reads."""
     parser = argparse.ArgumentParser(prog="python -m edge_agent.selftest")
     parser.add_argument("--dir", type=Path, help="a directory on the disk of the agent's state")
     parser.add_argument("--config", type=Path, help="the agent's configuration")

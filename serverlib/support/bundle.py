@@ -29,7 +29,7 @@ from serverlib.support.allowed import OMITTED, SourceVocabulary, filter_settings
 MAX_LOG_BYTES = 32 << 20
 """How much of the end of each log is read."""
 MAX_JOURNAL_LINES = 50_000
-_PACKAGES = ("intertie", "serverlib", "federation", "regional", "edge_agent")
+_PACKAGES = ("intertie", "serverlib", "federation", "regional", "edge_agent", "servercli")
 _PROGRAMS = ("catatonit", "crun", "haproxy", "ip", "nft", "rclone", "skopeo", "slirp4netns")
 
 

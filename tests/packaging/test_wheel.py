@@ -11,7 +11,15 @@ from tests.support.cluster import make_cluster
 from tests.support.packaging import WITHOUT_LINUX, Installed
 from tools.environment import ROOT
 
-SERVER_PACKAGES = ("serverlib", "federation", "regional", "edge_agent", "twin", "devcluster")
+SERVER_PACKAGES = (
+    "serverlib",
+    "federation",
+    "regional",
+    "edge_agent",
+    "servercli",
+    "twin",
+    "devcluster",
+)
 
 pytestmark = [
     pytest.mark.heavy,

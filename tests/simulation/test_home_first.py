@@ -18,7 +18,7 @@ from intertie.model.spec import (
 )
 from intertie.rules.scheduling.snapshot import RegionSnapshot
 from regional.domain.scheduler.offers import Offers
-from serverlib.cli.lab import policies
+from servercli.lab import policies
 from tests.simulation.test_federation_twin import (
     MINUTE,
     Task,

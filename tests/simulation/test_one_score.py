@@ -13,7 +13,7 @@ from intertie.model.project import Project
 from intertie.model.spec import DataItem, Estimate, Objective, Placement
 from intertie.model.states import Outcome
 from intertie.rules.scheduling.snapshot import NodeGroup, RegionSnapshot
-from serverlib.cli.lab import policies
+from servercli.lab import policies
 from tests.simulation.test_federation_twin import GPUS, HOUR, NODE, Task, snapshot, spec, task
 from twin.workload.conditions import TrueConditions
 from twin.workload.federation import FederationSimulation

@@ -6,7 +6,7 @@ from intertie.wire.mapping import _CONVERTERS, Converters
 from intertie.wire.matching import FieldKind
 from tools.environment import ROOT
 
-_PACKAGES = ("client/intertie", "serverlib", "federation", "regional", "edge_agent")
+_PACKAGES = ("client/intertie", "serverlib", "federation", "regional", "edge_agent", "servercli")
 
 
 def all_converters() -> list[Converters]:

@@ -58,7 +58,16 @@ if {{"federation", "regional", "edge_agent"}} & set(sys.orig_argv):
     sys.addaudithook(record)
 """
 """Makes each old service record the files of Intertie that it executes, from either tree."""
-PACKAGES = ("client", "serverlib", "federation", "regional", "edge_agent", "twin", "devcluster")
+PACKAGES = (
+    "client",
+    "serverlib",
+    "federation",
+    "regional",
+    "edge_agent",
+    "servercli",
+    "twin",
+    "devcluster",
+)
 
 
 class MixedFederation:
@@ -83,7 +92,10 @@ class MixedFederation:
 
     def install(self, commit: str) -> None:
         """Install the old version without starting it, which is enough for its client."""
-        command = ["git", "archive", commit, *PACKAGES, "tests/support"]
+        # `git archive` refuses a path that the commit lacks, and 0.6 has no `servercli`.
+        listing = ["git", "ls-tree", "--name-only", commit, *PACKAGES]
+        packages = subprocess.run(listing, cwd=ROOT, capture_output=True, text=True, check=False)
+        command = ["git", "archive", commit, *packages.stdout.split(), "tests/support"]
         archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
         if archive.returncode:
             query = ["git", "rev-parse", "--is-shallow-repository"]

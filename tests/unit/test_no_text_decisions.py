@@ -6,7 +6,15 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("client/intertie", "devcluster", "edge_agent", "federation", "regional", "serverlib")
+PACKAGES = (
+    "client/intertie",
+    "devcluster",
+    "edge_agent",
+    "federation",
+    "regional",
+    "servercli",
+    "serverlib",
+)
 FOREIGN_TEXT = {
     "client/intertie/sdk/connection.py": "gRPC",
     "client/intertie/transport/rpc_errors.py": "gRPC",

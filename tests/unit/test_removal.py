@@ -8,7 +8,16 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("client", "deploy", "devcluster", "edge_agent", "federation", "regional", "serverlib")
+PACKAGES = (
+    "client",
+    "deploy",
+    "devcluster",
+    "edge_agent",
+    "federation",
+    "regional",
+    "servercli",
+    "serverlib",
+)
 RECURSIVE_DELETION = re.compile(
     r"""rmtree|TemporaryDirectory|\brm["',]*( ["']?-[\w-]+["',]*)* ["']?-(-rec|\w*[rR])"""
     r"|(?<!-empty) -delete\b"
@@ -17,7 +26,7 @@ STANDALONE = {
     "edge_agent/devices/compute_check.py": 1,
     "edge_agent/run_files/launch.py": 1,
     "edge_agent/sandbox/toolbox/upload.sh": 1,
-    "serverlib/cli/lab/install.sh": 2,
+    "servercli/lab/install.sh": 2,
 }
 """Scripts that cannot import Intertie, and delete only a temporary directory of their own."""
 REMOVE = "import sys, edge_agent.run_files.trees as trees; trees.remove_tree(sys.argv[1])"

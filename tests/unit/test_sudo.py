@@ -16,9 +16,9 @@ from intertie.cli.app import app
 from intertie.errors import IntertieError
 from intertie.identity.files import make_private_directory
 from intertie.identity.sudo import ServerUser, owner_of_path
-from serverlib.cli.lab import backups, reconcile
-from serverlib.cli.lab.steps import LabSettings
-from serverlib.cli.uninstall import uninstall
+from servercli.lab import backups, reconcile
+from servercli.lab.steps import LabSettings
+from servercli.uninstall import uninstall
 from serverlib.store.backup.record import read_record
 from serverlib.store.backup.restore import restore
 from serverlib.store.lock import LOCK_NAME, StateDirLock

@@ -52,24 +52,22 @@ _ADMIN: Mapping[str, CommandEntry] = {
 }
 _SERVER: Mapping[str, CommandEntry] = {
     "init": CommandEntry(
-        "serverlib.cli.lab.command", "init", "Set up a lab, and add machines and people."
+        "servercli.lab.command", "init", "Set up a lab, and add machines and people."
     ),
     "federation": CommandEntry(
-        "serverlib.cli.serve", "federation", "Create a federation, or run a replica."
+        "servercli.serve", "federation", "Create a federation, or run a replica."
     ),
-    "region": CommandEntry("serverlib.cli.serve", "region", "Run a regional scheduler."),
-    "agent": CommandEntry(
-        "serverlib.cli.serve", "agent", "Run a node agent, or inspect this machine."
-    ),
-    "backup": CommandEntry("serverlib.cli.backup", "app", "Back up and restore a server."),
+    "region": CommandEntry("servercli.serve", "region", "Run a regional scheduler."),
+    "agent": CommandEntry("servercli.serve", "agent", "Run a node agent, or inspect this machine."),
+    "backup": CommandEntry("servercli.backup", "app", "Back up and restore a server."),
     "support-bundle": CommandEntry(
-        "serverlib.cli.support", "support_bundle", "Collect diagnostics for a bug report."
+        "servercli.support", "support_bundle", "Collect diagnostics for a bug report."
     ),
     "upgrade": CommandEntry(
-        "serverlib.cli.upgrade", "upgrade", "Upgrade this machine from a release archive."
+        "servercli.upgrade", "upgrade", "Upgrade this machine from a release archive."
     ),
     "uninstall": CommandEntry(
-        "serverlib.cli.uninstall", "uninstall", "Remove a service from this machine."
+        "servercli.uninstall", "uninstall", "Remove a service from this machine."
     ),
     "rejoin": CommandEntry(
         f"{_JOINING}.rejoin", "rejoin", "Replace a region's lost or expired certificates."

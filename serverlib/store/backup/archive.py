@@ -25,7 +25,7 @@ RESTORED = "restored"
 WITH_REGION = b"with region"
 """The content of a federation's `RESTORED` file, if its region was restored too."""
 LAB = "lab"
-"""The service of a backup that has all servers of a lab (serverlib/cli/lab/backups.py)."""
+"""The service of a backup that has all servers of a lab (servercli/lab/backups.py)."""
 MAX_MANIFEST_BYTES = 256 << 20
 CHUNK_BYTES = 1 << 20
 

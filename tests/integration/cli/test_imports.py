@@ -18,7 +18,8 @@ compiled = [c for c in _CONVERTERS.values() for name in ("read", "write") if nam
 print(json.dumps([list(sys.modules), len(compiled)]))
 """
 UNUSED = {
-    *("rich", "structlog", "prometheus_client", "numpy", "httpx", "jinja2", "serverlib"),
+    *("rich", "structlog", "prometheus_client", "numpy", "httpx", "jinja2"),
+    *("serverlib", "servercli"),
     *("pydantic", "intertie.billing.metering.verify", "intertie.sdk.protojson_mappers"),
     *("intertie.cli.tasks.task", "intertie.cli.tasks.checkpoint"),
 }

@@ -21,7 +21,8 @@ sys.argv = ["intertie", *{argument!r}.split()]
 from intertie.cli.app import run
 assert run() == 0
 loaded = {{name.split(".")[0] for name in sys.modules}}
-print(*sorted(loaded & {{"grpc", "google", "cryptography", "sqlalchemy", "rich", "serverlib"}}))
+heavy = {{"grpc", "google", "cryptography", "sqlalchemy", "rich", "serverlib", "servercli"}}
+print(*sorted(loaded & heavy))
 """
 
 

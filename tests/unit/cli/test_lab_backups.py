@@ -16,9 +16,9 @@ import pytest
 
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, VARIABLE
 from intertie.sdk.membership.config_file import write_config
+from servercli.lab import backups, missing_files, restore, steps
 from serverlib.blobs.references import References, StorageClass
 from serverlib.blobs.store import BlobHealth
-from serverlib.cli.lab import backups, missing_files, restore, steps
 from serverlib.store.backup.locations import BackupDirectory
 from serverlib.store.backup.restore import open_backup
 from serverlib.store.open import open_store

@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.units import HOUR_MS, MINUTE_MS
 from intertie.model.upgrades import OUTCOME_FILE, PIN_FILE, RETRY_FILE, UpgradeOutcome
-from serverlib.cli import installation
-from serverlib.cli.lab import follower
-from serverlib.cli.lab.release import (
+from servercli import installation
+from servercli.lab import follower
+from servercli.lab.release import (
     RELEASE_FILE,
     LabRelease,
     ReleasedArchive,

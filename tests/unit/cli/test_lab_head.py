@@ -23,9 +23,9 @@ from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, VARIABLE, load_contexts
 from intertie.sdk.membership.addresses import AddressChange
 from intertie.sdk.membership.config_file import edit_config, read_config
 from intertie.sdk.membership.values import TOKEN, JoinToken
-from serverlib.cli.lab import identities, steps
-from serverlib.cli.lab.release import LabRelease, ReleasedArchive, sign_release, verify_release
-from serverlib.cli.server_files import load_server
+from servercli.lab import identities, steps
+from servercli.lab.release import LabRelease, ReleasedArchive, sign_release, verify_release
+from servercli.server_files import load_server
 from serverlib.rpc.conditions.sources import expiry
 from serverlib.store.backup.source import find_source
 

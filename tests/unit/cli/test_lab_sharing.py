@@ -8,8 +8,8 @@ from intertie.model.names import REGION
 from intertie.model.partners import PartnerState, PartnerStatus
 from intertie.model.states import Reachability, RegionState
 from intertie.sdk.resources import Region
-from serverlib.cli.lab.sharing import OtherLab, current_lab, suggested_name
-from serverlib.cli.lab.steps import LabSettings
+from servercli.lab.sharing import OtherLab, current_lab, suggested_name
+from servercli.lab.steps import LabSettings
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,7 @@ from intertie.model.spec import TaskSpec
 
 ROOT = Path(__file__).resolve().parents[3]
 SERVICES = ("federation", "regional", "edge_agent")
-PACKAGES = (*SERVICES, "serverlib", "twin", "devcluster", "bench", "tools", "certs")
+PACKAGES = (*SERVICES, "serverlib", "servercli", "twin", "devcluster", "bench", "tools", "certs")
 PATTERNS = (
     *("*.md", "Makefile", "docs/**/*.md", "certs/*.md", "client/*.md"),
     "proto/intertie/**/*.proto",

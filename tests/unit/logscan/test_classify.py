@@ -13,7 +13,7 @@ from intertie.errors import IntertieError
 from intertie.rules.logscan.reader import BLOCK_BYTES, excerpt
 from intertie.rules.logscan.rules import load_rules
 from intertie.rules.logscan.scan import scan
-from serverlib.cli.serve import agent
+from servercli.serve import agent
 from tests.support.failure_logs import SAMPLE, accepted_classes, read_labelled
 
 OOM = "torch.OutOfMemoryError: CUDA out of memory. Tried to allocate 2.00 GiB\n"

@@ -10,7 +10,7 @@ PAGE = (ROOT / "docs" / "operate" / "runbooks.md").read_text(encoding="utf-8")
 HEADINGS = set(re.findall(r"^#+ (.+)$", PAGE, re.MULTILINE))
 SOURCES = "\n".join(
     path.read_text(encoding="utf-8")
-    for directory in ("client", "serverlib", "federation", "regional", "edge_agent")
+    for directory in ("client", "serverlib", "federation", "regional", "edge_agent", "servercli")
     for path in (ROOT / directory).rglob("*.py")
 )
 

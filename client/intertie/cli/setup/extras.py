@@ -4,8 +4,8 @@ from importlib.util import find_spec
 
 from intertie.errors import IntertieError, Reason, error
 
-SERVER_PACKAGES = frozenset({"devcluster", "serverlib", "twin"})
-"""The packages of intertie-server that contain commands."""
+SERVER_PACKAGES = frozenset({"devcluster", "servercli", "serverlib", "twin"})
+"""The packages of intertie-server that commands import first."""
 
 
 def require_server() -> None:

@@ -12,9 +12,9 @@ from intertie.sdk.membership.addresses import AddressChange
 from intertie.sdk.membership.config_file import edit_config, read_config
 from intertie.sdk.membership.features import host_of
 from intertie.sdk.membership.federation_setup import REPLICA
-from serverlib.cli.lab.host import check_ports
-from serverlib.cli.lab.identities import issue_identity
-from serverlib.cli.lab.steps import SYSTEM_DIRECTORY, LabSettings
+from servercli.lab.host import check_ports
+from servercli.lab.identities import issue_identity
+from servercli.lab.steps import SYSTEM_DIRECTORY, LabSettings
 
 _APPLIED_FILE = "applied-host"
 

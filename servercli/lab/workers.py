@@ -13,8 +13,8 @@ from intertie.sdk.membership.features import (
     port_of,
 )
 from intertie.sdk.pool import PoolClient
-from serverlib.cli.lab.host import check_ports
-from serverlib.cli.lab.steps import LabSettings
+from servercli.lab.host import check_ports
+from servercli.lab.steps import LabSettings
 
 
 def remove_worker(lab: LabSettings, node: str) -> None:

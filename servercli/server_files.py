@@ -3,7 +3,6 @@
 import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -38,10 +37,13 @@ def load_server(file: Path) -> "ServiceSettings":
         values = tomllib.loads(read_as_owner(file).decode())
     if "node" in values:
         raise invalid("--config", f"{file} configures an agent, which has no store and no backup")
-    # The services are above this package, so their settings are found by name, like commands.
-    module = import_module("regional.config" if "region" in values else "federation.config")
-    config: ServiceSettings = load(module.Config, file=file, read=read_as_owner)
-    return config
+    if "region" in values:
+        from regional.config import Config as RegionConfig
+
+        return load(RegionConfig, file=file, read=read_as_owner)
+    from federation.config import Config as FederationConfig
+
+    return load(FederationConfig, file=file, read=read_as_owner)
 
 
 @contextmanager

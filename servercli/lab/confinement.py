@@ -20,8 +20,8 @@ from intertie.errors import Reason, error
 from intertie.identity.files import PROVIDED_DIRECTORY, PROVIDED_FILE, make_private_directory
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import read_config
-from serverlib.cli.lab.steps import LabSettings
-from serverlib.cli.server_files import load_server
+from servercli.lab.steps import LabSettings
+from servercli.server_files import load_server
 from serverlib.store.backup.source import named_paths
 
 _CONSOLE_GROUP = "intertie-console"

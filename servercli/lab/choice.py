@@ -16,11 +16,11 @@ from intertie.model.validate.iso3166 import code_error
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, load_contexts
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import write_config
-from serverlib.cli.lab import restore, steps
-from serverlib.cli.lab.host import check_ports
-from serverlib.cli.lab.server_backups import lab_of_servers
-from serverlib.cli.lab.steps import LabSettings
-from serverlib.cli.server_files import explain_failures
+from servercli.lab import restore, steps
+from servercli.lab.host import check_ports
+from servercli.lab.server_backups import lab_of_servers
+from servercli.lab.steps import LabSettings
+from servercli.server_files import explain_failures
 
 
 def find_lab(directory: Path, given: dict[str, Any], backup: str, key: Path | None) -> LabSettings:

@@ -10,7 +10,7 @@ import typer
 from intertie.cli.options import Format, Output, Yes, reject_options
 from intertie.cli.printing import print_notice, print_result
 from intertie.errors import invalid
-from serverlib.cli import installation
+from servercli import installation
 
 _Archives = Annotated[
     list[Path] | None,
@@ -44,7 +44,7 @@ def upgrade(
     if bool(archives) == bool(config):
         raise invalid("ARCHIVE", "or --config is required, but not both.")
     if config is not None:
-        from serverlib.cli.lab.follower import follow
+        from servercli.lab.follower import follow
 
         reject_options(ctx, "--sha256", why="with --config")
         result = follow(config)
@@ -58,7 +58,7 @@ def upgrade(
 
 
 def _upgrade_from(archives: list[Path], digests: list[str], output: Format, *, yes: bool) -> None:
-    from serverlib.cli.lab import head_upgrade, steps
+    from servercli.lab import head_upgrade, steps
 
     labs = steps.installed_labs()
     if len(labs) == 1:

@@ -16,7 +16,7 @@ from intertie.identity.sudo import ServerUser, read_as_owner
 from intertie.model.shutdown import DRAIN_SIGNAL
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import read_config
-from serverlib.cli.server_files import ConfigFile, explain_failures, load_server
+from servercli.server_files import ConfigFile, explain_failures, load_server
 from serverlib.store.lock import check_unlocked
 
 Discard = Annotated[

@@ -22,11 +22,11 @@ from intertie.cli.options import Format, confirm
 from intertie.cli.printing import print_lines, print_notice, print_result, progress_to_stderr
 from intertie.errors import invalid
 from intertie.transport.versions import release_number
-from serverlib.cli import installation
-from serverlib.cli.lab import backups, rollout
-from serverlib.cli.lab.reconcile import publish_installers, reconcile
-from serverlib.cli.lab.release import LabRelease, ReleasedArchive
-from serverlib.cli.lab.steps import LabSettings
+from servercli import installation
+from servercli.lab import backups, rollout
+from servercli.lab.reconcile import publish_installers, reconcile
+from servercli.lab.release import LabRelease, ReleasedArchive
+from servercli.lab.steps import LabSettings
 from serverlib.store.backup.workspace import workspace
 from serverlib.store.lock import StateDirLock
 

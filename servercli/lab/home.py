@@ -5,7 +5,7 @@ from intertie.cli.printing import print_lines
 from intertie.identity.files import write_private
 from intertie.sdk.pool import PoolClient
 from intertie.sdk.projects import ProjectClient
-from serverlib.cli.lab.steps import LabSettings
+from servercli.lab.steps import LabSettings
 
 
 async def set_home_once(lab: LabSettings) -> None:

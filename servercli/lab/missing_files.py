@@ -17,12 +17,12 @@ from intertie.cli.printing import print_notice
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.files import PRIVATE, make_private_directory
 from intertie.identity.sudo import RelativeName, ServerUser
+from servercli.lab.backups import FILE_INDEX, lock_backups, owner_of_lab
+from servercli.lab.steps import LabSettings
+from servercli.lab.stored_files import FileIndex, FileMirror, needed_blobs
+from servercli.server_files import load_server
 from serverlib.blobs.root import UPLOADS
 from serverlib.blobs.uploads import usable_space
-from serverlib.cli.lab.backups import FILE_INDEX, lock_backups, owner_of_lab
-from serverlib.cli.lab.steps import LabSettings
-from serverlib.cli.lab.stored_files import FileIndex, FileMirror, needed_blobs
-from serverlib.cli.server_files import load_server
 from serverlib.config import ServiceSettings
 from serverlib.store.backup.archive import File, read_backup
 from serverlib.store.backup.locations import split_location

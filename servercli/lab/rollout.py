@@ -19,14 +19,14 @@ from intertie.model.states import Reachability
 from intertie.model.upgrades import REPORT_DETAIL, UpgradePin, UpgradeReport
 from intertie.sdk.membership.config_file import read_config
 from intertie.sdk.pool import PoolClient
-from serverlib.cli.lab.release import (
+from servercli.lab.release import (
     RELEASE_DIRECTORY,
     RELEASE_FILE,
     LabRelease,
     ReleasedArchive,
     sign_release,
 )
-from serverlib.cli.lab.steps import LabSettings
+from servercli.lab.steps import LabSettings
 
 _BATCH_SIZE = 5
 _POLL_S = 2

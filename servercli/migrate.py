@@ -11,7 +11,7 @@ from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_notice, print_result
 from intertie.errors import invalid
 from intertie.identity.sudo import DATABASE_IDLE_LIMIT_S, ServerUser, call_as_owner, writer_path
-from serverlib.cli.server_files import ConfigFile, explain_failures, load_server
+from servercli.server_files import ConfigFile, explain_failures, load_server
 
 _PROGRESS_NS = 5_000_000_000
 

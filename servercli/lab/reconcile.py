@@ -18,10 +18,10 @@ from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import edit_config, read_config
 from intertie.sdk.membership.ports import describe_access
 from intertie.transport.proxy import bypassed_in_environment
-from serverlib.cli.lab import address, backups, identities, installers, steps, tenants
-from serverlib.cli.lab.confinement import confine, provide_installers
-from serverlib.cli.lab.host import ensure_certificate
-from serverlib.cli.lab.steps import LabSettings
+from servercli.lab import address, backups, identities, installers, steps, tenants
+from servercli.lab.confinement import confine, provide_installers
+from servercli.lab.host import ensure_certificate
+from servercli.lab.steps import LabSettings
 from serverlib.config import INSTALLERS_DIRECTORY
 
 

@@ -17,7 +17,7 @@ from intertie.cli.options import Format, Output, Systemd, reject_options
 from intertie.cli.printing import Column, View, print_notice, print_result, should_show_progress
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.text import format_size, format_time
-from serverlib.cli.server_files import LabDirectory, explain_failures, load_server
+from servercli.server_files import LabDirectory, explain_failures, load_server
 from serverlib.store.backup.archive import CONFIG, STATE, STORE, BackupManifest, read_backup
 from serverlib.store.backup.losses import restore_warning
 
@@ -88,7 +88,7 @@ def save(
             raise invalid("TARGET", "is required with --config.")
         _save_server(config, target, chosen, output, allow_unencrypted=allow_unencrypted)
         return
-    from serverlib.cli.lab import backups, steps
+    from servercli.lab import backups, steps
 
     reject_options(ctx, "--allow-unencrypted", why="without --config")
     lab = steps.load_lab(steps.find_directory(directory), "For a single server, pass --config.")
@@ -205,7 +205,7 @@ def restore(
 def _restore_missing_files(
     backup: str, directory: Path | None, key: Path | None, output: Format
 ) -> None:
-    from serverlib.cli.lab import missing_files, steps
+    from servercli.lab import missing_files, steps
 
     lab = steps.load_lab(steps.find_directory(directory))
     with explain_failures():

@@ -33,8 +33,8 @@ from intertie.sdk.metering.grants import parse_keys
 from intertie.sdk.pool import PoolClient
 from intertie.sdk.projects import ProjectClient
 from intertie.sdk.resources import Region
-from serverlib.cli.lab import policies, tenants
-from serverlib.cli.lab.steps import DEFAULT_NAME, LabSettings
+from servercli.lab import policies, tenants
+from servercli.lab.steps import DEFAULT_NAME, LabSettings
 
 _INVITED_FILE = "sharing.toml"
 """Lists the regions that are other labs. A federation can also have regions of its own."""

@@ -1,7 +1,7 @@
 """`intertie server federation|region|agent serve`.
 
-The CLI never imports a service. It calls exec to become, for example, `python -m federation`, so
-the service handles signals and sets the exit code itself.
+A service is its own program. `serve` calls exec to become, for example, `python -m federation`,
+so the service handles signals and sets the exit code itself.
 """
 
 import os
@@ -13,11 +13,11 @@ from typing import Annotated
 import typer
 
 from intertie.errors import invalid
-from serverlib.cli.classify import classify
-from serverlib.cli.connections import connections
-from serverlib.cli.doctor import doctor
-from serverlib.cli.init import init
-from serverlib.cli.migrate import migrate
+from servercli.classify import classify
+from servercli.connections import connections
+from servercli.doctor import doctor
+from servercli.init import init
+from servercli.migrate import migrate
 
 federation = typer.Typer(no_args_is_help=True, help="Create a federation, or run a replica.")
 region = typer.Typer(no_args_is_help=True, help="Run a regional scheduler.")

@@ -7,7 +7,7 @@ from intertie.errors import invalid
 from intertie.model.site_network import DATA_PORT
 from intertie.sdk.membership.config_file import CONFIG_FILE, read_config
 from intertie.sdk.membership.features import host_of
-from serverlib.cli.lab.steps import LabSettings
+from servercli.lab.steps import LabSettings
 
 
 def lab_of_servers(directory: Path) -> LabSettings | None:

@@ -7,7 +7,7 @@ from intertie.formats.text import format_time
 from intertie.identity.join_string import Purpose, parse_join_string
 from intertie.sdk.membership.admin import AdminClient
 from intertie.sdk.membership.values import JoinToken
-from serverlib.cli.lab.steps import LabSettings
+from servercli.lab.steps import LabSettings
 
 
 def invite_colleague(lab: LabSettings, name: str, client: str) -> str:

@@ -41,8 +41,8 @@ from intertie.sdk.membership.region_setup import (
 from intertie.sdk.membership.site_network import network_settings
 from intertie.sdk.membership.values import Join
 from intertie.sdk.projects import ProjectClient
-from serverlib.cli.lab.host import subnet_rules
-from serverlib.cli.lab.policies import initial_lending, initial_trust
+from servercli.lab.host import subnet_rules
+from servercli.lab.policies import initial_lending, initial_trust
 from serverlib.store.lock import LOCK_NAME
 
 SYSTEM_DIRECTORY = Path("/var/lib/intertie")

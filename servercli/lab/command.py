@@ -18,13 +18,13 @@ from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import read_config
 from intertie.sdk.membership.operator import OperatorClient
 from intertie.sdk.membership.ports import describe_accounts
-from serverlib.cli.lab import backups, home, installers, restore, sharing, steps, tenants, workers
-from serverlib.cli.lab.choice import check_given, find_lab
-from serverlib.cli.lab.invitations import invite_colleague
-from serverlib.cli.lab.reconcile import bypass_proxy, publish_installers, reconcile
-from serverlib.cli.lab.rollout import upgrade_pin
-from serverlib.cli.lab.steps import LabSettings
-from serverlib.cli.server_files import LabDirectory
+from servercli.lab import backups, home, installers, restore, sharing, steps, tenants, workers
+from servercli.lab.choice import check_given, find_lab
+from servercli.lab.invitations import invite_colleague
+from servercli.lab.reconcile import bypass_proxy, publish_installers, reconcile
+from servercli.lab.rollout import upgrade_pin
+from servercli.lab.steps import LabSettings
+from servercli.server_files import LabDirectory
 from serverlib.store.lock import StateDirLock
 
 _MAX_WORKERS = 100

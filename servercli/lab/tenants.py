@@ -14,7 +14,7 @@ from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import read_config
 from intertie.sdk.membership.region_setup import current_hosts
 from intertie.sdk.projects import ProjectClient
-from serverlib.cli.lab.steps import LabSettings
+from servercli.lab.steps import LabSettings
 
 _FEDERATION_TIMEOUT_S = 20
 _START_AGAIN = 'See "Start again" in docs/start/lab.md.'

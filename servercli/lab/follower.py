@@ -32,8 +32,8 @@ from intertie.model.upgrades import (
     UpgradePin,
 )
 from intertie.sdk.membership.config_file import read_config
-from serverlib.cli import installation
-from serverlib.cli.lab.release import (
+from servercli import installation
+from servercli.lab.release import (
     RELEASE_DIRECTORY,
     RELEASE_FILE,
     ReleasedArchive,

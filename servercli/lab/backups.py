@@ -20,9 +20,9 @@ from intertie.identity.sudo import ServerUser
 from intertie.model.units import HOUR_MS
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import edit_config, read_config, write_config
-from serverlib.cli.lab.steps import LabSettings, read_table
-from serverlib.cli.lab.stored_files import FileMirror
-from serverlib.cli.server_files import load_server
+from servercli.lab.steps import LabSettings, read_table
+from servercli.lab.stored_files import FileMirror
+from servercli.server_files import load_server
 from serverlib.config import ServiceSettings
 from serverlib.store.backup.archive import LAB, BackupManifest, BackupOwner
 from serverlib.store.backup.encryption import create_key, encrypt, recipient_of

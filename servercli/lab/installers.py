@@ -23,8 +23,8 @@ from intertie.base.removal import delete_tree
 from intertie.cli.printing import print_notice
 from intertie.errors import Reason, error, invalid
 from intertie.identity.files import write_private
-from serverlib.cli.installation import verify_checksum
-from serverlib.cli.lab.release import RELEASE_DIRECTORY
+from servercli.installation import verify_checksum
+from servercli.lab.release import RELEASE_DIRECTORY
 
 _BOOTSTRAP = (
     "s=$(curl -fsSk -m 30 {url}); "

@@ -19,9 +19,9 @@ from intertie.identity.sudo import call_as_owner
 from intertie.sdk.membership.config_file import edit_config, read_config
 from intertie.sdk.membership.features import host_of, port_of
 from intertie.transport.versions import release_number, software
-from serverlib.cli.lab.backups import FILE_INDEX
-from serverlib.cli.lab.steps import LabSettings, is_unused, load_lab
-from serverlib.cli.lab.stored_files import FileMirror
+from servercli.lab.backups import FILE_INDEX
+from servercli.lab.steps import LabSettings, is_unused, load_lab
+from servercli.lab.stored_files import FileMirror
 from serverlib.store.backup.archive import (
     LAB,
     RESTORED,

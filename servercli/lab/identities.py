@@ -17,7 +17,7 @@ from intertie.sdk.contexts import Context, RegionAccess, load_contexts
 from intertie.sdk.membership.config_file import read_config
 from intertie.sdk.membership.federation_setup import ADMIN
 from intertie.sdk.membership.region_setup import OPERATOR, operator_context
-from serverlib.cli.lab.steps import LabSettings
+from servercli.lab.steps import LabSettings
 
 
 def ensure_administrator(lab: LabSettings) -> None:

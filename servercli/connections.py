@@ -12,7 +12,7 @@ from intertie.cli.options import Format, Output, parse_time
 from intertie.cli.printing import Column, View, print_notice
 from intertie.errors import Reason, error, invalid
 from intertie.formats.text import format_time
-from serverlib.cli.server_files import ConfigFile
+from servercli.server_files import ConfigFile
 from serverlib.telemetry.connection_log import (
     DIRECTORY,
     ConnectionGap,

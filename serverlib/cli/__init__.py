@@ -1,1 +1,0 @@
-"""The commands of `intertie` that run or maintain a service on this machine."""
