@@ -277,6 +277,10 @@ _HEAVY_PARTS: Parts = {
         ("tests/differential/same_result/",),
     ),
     "heavy-demo": ("the demo and the tour", ("tests/e2e/tour/", *_files("e2e", "demo"))),
+    "heavy-clients": (
+        "the README's steps, and clients without our code",
+        _files("e2e", "charge_feed first_steps open_protocol stock_generators"),
+    ),
     "heavy-tutorials": (
         "tutorials, guides and remote functions",
         _files("e2e", "function_examples function_failures migration_guides tutorials"),
@@ -326,7 +330,7 @@ _HEAVY_PARTS: Parts = {
     "heavy-data": (
         "inputs, outputs and software",
         (
-            *_files("e2e", "data data_path files open_protocol pipeline_s3 pipelines s3"),
+            *_files("e2e", "data data_path files pipeline_s3 pipelines s3"),
             *_files("e2e", "s3_blob_root software warm_inputs"),
         ),
     ),
@@ -418,7 +422,8 @@ _END_TO_END = tuple(check for check in _TESTS if check.group not in _FAST_GROUPS
 _ALL = (*map(_slow, _HEAVY), _SITE)
 _HOSTS = tuple(replace(_slow(each), alone=True) for each in _divide(_HOST_PARTS, "hosts"))
 _GATE_PARTS = (
-    *("heavy-demo", "heavy-gangs", "heavy-replicas", "heavy-chaos", "mutants", "site"),
+    *("heavy-demo", "heavy-clients", "heavy-gangs", "heavy-replicas", "heavy-chaos"),
+    *("partner-seeds", "mutants", "site"),
     *("lab", "lab-upgrade", "slurm", "guest"),
 )
 """The slow parts of the release gate. All others run in rotation."""

@@ -1,6 +1,6 @@
 """The README agrees with its translation, the plot and the pages that repeat parts of it.
 
-tests/e2e/test_tutorials.py runs its commands.
+tests/e2e/test_first_steps.py runs its commands.
 """
 
 import csv
