@@ -83,10 +83,10 @@ class HostAgent(Application):
     @property
     def next_settings(self) -> AgentSettings:
         """The settings with which the agent restarts itself."""
-        failed = self._readiness.failures
+        failed = self.node.readiness.failures
         return changed(
             self.settings,
-            had_sandbox=not self.support.sandbox,
+            had_sandbox=not self.node.support.sandbox,
             needs_full_test=self._needs_full_test,
             failed_devices=failed,
             host_faults=self._faults,
@@ -95,9 +95,9 @@ class HostAgent(Application):
     def _faults_by_run(self, state: NodeState) -> dict[str, str]:
         """A run keeps the sandbox that it started with, so it can fail long after the restart."""
         faults = {}
-        for name in (str(run.key) for run in self._runs() if run.phase is not Phase.STAGING):
-            if found := self._run_named(name):
-                fault = fault_under(found[1], self.support, state.support)
+        for name in (str(run.key) for run in self.runs.all() if run.phase is not Phase.STAGING):
+            if found := self.runs.named(name):
+                fault = fault_under(found[1], self.node.support, state.support)
                 if fault := fault or self.settings.host_faults.get(name, ""):
                     faults[name] = fault[:_MAX_FAULT_CHARS]
         return faults
@@ -140,8 +140,12 @@ class HostAgent(Application):
             with suppress(ProcessLookupError):
                 os.kill(supervisor_pid, signal.SIGTERM)
 
+    def _offered_state(self) -> NodeState:
+        node = self.node
+        return NodeState(node.monitor.devices, node.support, frozenset(node.readiness.failures))
+
     async def _node_changed(self) -> None:
-        offered = NodeState(self.monitor.devices, self.support, frozenset(self._readiness.failures))
+        offered = self._offered_state()
         self._new_state = await self._watcher.wait_for_change(offered, self._is_check_due)
         change = describe_change(offered, self._new_state)
         _log.warning("restarting, because the node has changed", change=change)
@@ -152,22 +156,23 @@ class HostAgent(Application):
         self._new_state = None
 
     def _is_check_due(self) -> bool:
-        pending = self._readiness.pending
-        can_compute = bool(pending) and not pending.isdisjoint(self._idle_devices())
+        pending = self.node.readiness.pending
+        can_compute = bool(pending) and not pending.isdisjoint(
+            self.node.idle_devices(self._reporter)
+        )
         is_full_test_due = asyncio.get_running_loop().time() >= self._full_test_at_s
-        return can_compute or is_full_test_due or self.monitor.has_outdated_health()
+        return can_compute or is_full_test_due or self.node.monitor.has_outdated_health()
 
     async def _check_node(self) -> NodeState:
-        assert self._capability is not None, "not started"
-        readiness = self._readiness
+        readiness = self.node.readiness
         disk = await asyncio.to_thread(read_disk, self.directories, _MIN_FREE_BYTES)
         if disk.is_exhausted:  # The test would fail, and so could a restart.
-            return NodeState(self.monitor.devices, self.support, frozenset(readiness.failures))
-        await readiness.check(self._capability.devices, self._idle_devices())
-        devices = await self.monitor.find_devices(self.directories.state)
+            return self._offered_state()
+        await readiness.check(self.node.capability.devices, self.node.idle_devices(self._reporter))
+        devices = await self.node.monitor.find_devices(self.directories.state)
         trials = TrialSettings.of(self.next_settings)
         now_s = asyncio.get_running_loop().time()
-        if now_s >= self._full_test_at_s or self.support.needs_full_test:
+        if now_s >= self._full_test_at_s or self.node.support.needs_full_test:
             self._full_test_at_s = now_s + MAX_INTERVAL_S
             trials = changed(trials, is_full=True)
         support = await check_node(trials, devices, self.directories.selftest)
@@ -181,8 +186,8 @@ class HostAgent(Application):
             if may_be_node_fault(update.evidence):
                 self._watcher.request_check()
             failure_class = (update.diagnosis or update).failure_class
-            if failure_class is FailureClass.ENVIRONMENT and self._capability is not None:
-                self._readiness.request(self._capability.devices)
+            if failure_class is FailureClass.ENVIRONMENT:
+                self.node.readiness.request(self.node.capability.devices)
         super()._release(effects, logged)
 
     async def _component_stopped(self) -> None:
@@ -200,8 +205,7 @@ class HostAgent(Application):
         if self._drain_requested.is_set():
             # Before version 244, systemd sends the same signal for a stop and a restart.
             return not await asyncio.to_thread(is_unit_restarting)
-        assert self.supervisor is not None, "not started"
-        assert self.supervisor.hello is not None, "not started"
+        assert self.supervisor.hello is not None, "`start` has waited for the hello"
         pid = self.supervisor.hello.pid
         await asyncio.sleep(_POLL_S)  # The processes are signalled one by one.
         with suppress(IntertieError, TimeoutError):
@@ -211,30 +215,26 @@ class HostAgent(Application):
                 return bool(status["draining"])
         # A supervisor without runs exits at once, and removes its socket. One that hangs does not.
         await asyncio.sleep(_POLL_S)
-        assert self._process is not None, "not started"
         return not (os.access(self._process.socket_path, os.F_OK) and _exists(pid))
 
     async def _drain(self) -> None:
-        assert self.session is not None, "not started"
         notice_ms = int(self._timeout_s * 1000 * _TASK_SHARE)
-        _log.info("draining the node", runs=len(self._runs()), timeout_s=self._timeout_s)
+        _log.info("draining the node", runs=len(self.runs.all()), timeout_s=self._timeout_s)
         self.session.is_final = self._on_session_error
         self.session.announce(PilotStatus(leaving="it is shutting down", notice_ms=notice_ms))
         with suppress(TimeoutError):
             async with asyncio.timeout(self._timeout_s - _EXIT_S):
                 await self._follow_drain()
-        if unreported := [str(run.key) for run in self._runs()]:
+        if unreported := [str(run.key) for run in self.runs.all()]:
             _log.warning("these runs will be reported after the next start", runs=unreported)
         else:
             _log.info("drained the node")
 
     async def _follow_drain(self) -> None:
-        assert self.session is not None, "not started"
-        assert self._commit_loop is not None, "not started"
         connected_ns = self._clock.now().boot_ns
         while True:
             await asyncio.sleep(_POLL_S)
-            now_ns, runs = self._clock.now().boot_ns, self._runs()
+            now_ns, runs = self._clock.now().boot_ns, self.runs.all()
             disconnected_ms = None
             if self.session.is_up.is_set():
                 connected_ns = now_ns
@@ -259,7 +259,6 @@ class HostAgent(Application):
 
     async def _supervisor_pid(self) -> int:
         """Return the PID of the supervisor, which may be restarting, or 0 if none answers."""
-        assert self.supervisor is not None, "not started"
         with suppress(TimeoutError):
             async with asyncio.timeout(_SUPERVISOR_TIMEOUT_S):
                 await self.supervisor.is_up.wait()

@@ -6,11 +6,15 @@ their usage as usual, and then closes the session. The pilot exits then, or when
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import AsyncExitStack
 
+from edge_agent.adapters.region.connection import RegionConnection
+from edge_agent.adapters.region.session import SessionToRegion
 from edge_agent.app import Application
 from edge_agent.devices.inventory import NodeDevices
 from edge_agent.domain.events import ExternalEffect
 from edge_agent.domain.settings import AgentSettings
+from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.pilot.config import PilotConfig
 from edge_agent.pilot.identity import MemoryIdentity, MemoryRenewal
 from intertie.base.background import wait_first
@@ -45,6 +49,8 @@ class PilotAgent(Application):
         self._busy_ms = self._connected_ms = self._now_ms
         self._leaving = ""
         self._is_signalled = False
+        self._has_session = False
+        self._after_stop = AsyncExitStack()
         self._kill_ms = 0
         self._done = asyncio.Event()
         self._failure: IntertieError | None = None
@@ -63,8 +69,7 @@ class PilotAgent(Application):
             await wait_first(self._serve(), self._done.wait())
         finally:
             await self.stop()
-            if self._process is not None:
-                await self._process.shut_down()
+            await self._after_stop.aclose()
         if self._failure is not None:
             raise self._failure
         _log.info("left", reason=self._leaving)
@@ -72,24 +77,22 @@ class PilotAgent(Application):
     def on_signal(self) -> None:
         """Leave, because the owner's scheduler has sent SIGTERM."""
         self._is_signalled = True
-        if self._leaving and self.session is not None:
+        if self._leaving and self._has_session:
             self.session.announce(self._status())
         self._leave("the cluster's scheduler stopped it", self._pilot.grace)
 
     async def _serve(self) -> None:
         await self.start()
-        assert self.session is not None, "not started"
         self.session.is_final = self._on_session_error
         await wait_first(self.ended(), self._watch())
 
     async def _watch(self) -> None:
-        assert self.session is not None, "not started"
         while True:
             now_ms, cause = self._now_ms, self.session.last_error
             if self.session.is_up.is_set():
                 self._connected_ms = now_ms
-            is_preparing = self._preparer is not None and bool(self._preparer.active)
-            if self._count_runs() or is_preparing or not self.session.is_up.is_set():
+            is_preparing = bool(self._work.preparer.active)
+            if self.runs.count() or is_preparing or not self.session.is_up.is_set():
                 self._busy_ms = now_ms
             if now_ms - self._connected_ms > self._pilot.disconnect_timeout:
                 message = f"The pilot lost its region: {cause.message if cause else 'no answer.'}"
@@ -106,10 +109,10 @@ class PilotAgent(Application):
         _log.info("leaving", reason=reason, grace_ms=grace_ms)
         self._leaving, self._kill_ms = reason, self._now_ms + int(grace_ms * _TASK_SHARE)
         asyncio.get_running_loop().call_later(grace_ms * _REPORT_SHARE / 1000, self._done.set)
-        if self.session is None:
-            self._done.set()
-        else:
+        if self._has_session:
             self.session.announce(self._status())
+        else:  # The signal came early in the start, so the region does not know this pilot.
+            self._done.set()
 
     def _status(self) -> PilotStatus:
         notice_ms = int(self._final_grace_ms * _TASK_SHARE)
@@ -133,11 +136,22 @@ class PilotAgent(Application):
     def _load_identity(self) -> MemoryIdentity:
         return self._memory_identity
 
+    def _make_supervisor(self) -> SupervisorProcess:
+        """A running agent would start another supervisor, so it ends only after the agent."""
+        process = super()._make_supervisor()
+        self._after_stop.push_async_callback(process.shut_down)
+        return process
+
+    def _make_session(self, connection: RegionConnection) -> SessionToRegion:
+        session = super()._make_session(connection)
+        self._has_session = True
+        return session
+
     def _hello(self) -> AgentHello:
         return changed(super()._hello(), pilot=self._status())
 
     def _release(self, effects: Sequence[ExternalEffect], logged: Sequence[LogEntry]) -> None:
-        if self._count_runs():  # A short run can start and end between two polls.
+        if self.runs.count():  # A short run can start and end between two polls.
             self._busy_ms = self._now_ms
         super()._release(effects, logged)
 
@@ -145,10 +159,10 @@ class PilotAgent(Application):
         """Hide all devices from a job without GRES, for which Slurm sets no device variable."""
         allocated = self._pilot.devices
         if not allocated:
-            self.monitor.devices = NodeDevices.hidden()
+            self.node.monitor.devices = NodeDevices.hidden()
             return
         await super()._discover_devices()
-        visible = sum(map(len, self.monitor.devices.by_plugin.values()))
+        visible = sum(map(len, self.node.monitor.devices.by_plugin.values()))
         if visible != allocated:
             raise error(
                 Reason.CONFIG_INVALID,

@@ -289,7 +289,6 @@ async def test_node_clock_skew_of_nine_minutes_is_tolerated(
     cluster: RealCluster, agent: Callable[[int], Awaitable[Agent]], minutes: int
 ) -> None:
     attached = await agent(minutes)
-    assert attached.session is not None
     await asyncio.wait_for(attached.session.is_up.wait(), WAIT_TIMEOUT_S)
     assert (await nodes(cluster))["agent-3"].reachability is Reachability.REACHABLE
 
@@ -302,7 +301,6 @@ async def test_node_clock_skew_of_eleven_minutes_is_refused(
     await eventually(
         partial(_refused_since, cluster, "CLOCK_SKEW", before), every_s=0.1, what="a refusal"
     )
-    assert refused.session is not None
     assert not refused.session.is_up.is_set()
 
 

@@ -137,12 +137,10 @@ class Agent:
 
     @property
     def session(self) -> SessionToRegion:
-        assert self.live.session is not None
         return self.live.session
 
     @property
     def supervisor_session(self) -> SupervisorSession:
-        assert self.live.supervisor is not None
         return self.live.supervisor
 
     async def session_error(self) -> IntertieError:

@@ -57,7 +57,7 @@ def check_node_once() -> Callable[..., Awaitable[Support]]:
 async def agent(site: Site, check_node_once: Callable[..., Awaitable[Support]]) -> Agent:
     """An agent that is connected to the region."""
     agent = site.agent()
-    with mock.patch("edge_agent.app.check_node", check_node_once):
+    with mock.patch("edge_agent.assembly.node.check_node", check_node_once):
         await agent.up()
     await site.region.attached("n1")
     return agent

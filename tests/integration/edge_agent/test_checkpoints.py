@@ -267,8 +267,7 @@ async def test_a_reclaim_waits_for_the_end_of_a_save_but_not_past_its_deadline(
         'file.write(b"PK\\5\\6"); file.close(); time.sleep(600)'
     )
     command = await start_with_a_save(site, agent, slow, 3_600_000)
-    assert agent.live._dispatcher is not None
-    checkpoints = agent.live._dispatcher._checkpoints
+    checkpoints = agent.live._work.dispatcher._checkpoints
     policy = checkpoints._runs[RunKey(command.task, command.token)].policy
     await eventually(lambda: policy.unfinished)
     notice_ms = 600_000 if ends_in_time else 2_000

@@ -12,7 +12,7 @@ async def test_run_starts_on_the_numa_node_of_its_device(
     site: Site, monkeypatch: pytest.MonkeyPatch, sandbox: str
 ) -> None:
     cpu = max(os.sched_getaffinity(0))
-    monkeypatch.setattr("edge_agent.app.numa_cpus", lambda: {0: frozenset({cpu})})
+    monkeypatch.setattr("edge_agent.assembly.run_work.numa_cpus", lambda: {0: frozenset({cpu})})
     await site.agent(fake_gpus="T4:1", sandbox__mode=sandbox).up()
     await site.region.attached("n1")
     script = "grep Cpus_allowed_list /proc/self/status"

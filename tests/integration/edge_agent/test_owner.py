@@ -24,17 +24,16 @@ async def test_runs_and_helpers_have_a_low_weight_but_the_supervisor_does_not(si
     agent = site.agent(task__low_weight=True)
     application = await agent.up()
     await site.region.attached("n1")
-    assert application.sandbox is not None
     command = site.command("sleep", "600")
     site.region.send("n1", command)
 
-    helper = await application.sandbox.run_helper(["cat", "/proc/self/cgroup"], network=False)
+    helper = await application.node.sandbox.run_helper(["cat", "/proc/self/cgroup"], network=False)
 
     assert YIELDING_GROUP in helper.stdout.decode()
     assert YIELDING_GROUP in procfs.cgroups_of(await site.host_pid(command))
     assert YIELDING_GROUP not in procfs.cgroups_of(agent.supervisor())
     assert int(Path(cpu.path, YIELDING_GROUP, "cpu.shares").read_text()) < 50
-    assert not yield_problems(application.support.cgroup, agent.state)["yield_cpu"]
+    assert not yield_problems(application.node.support.cgroup, agent.state)["yield_cpu"]
     assert "join --systemd" in yield_problems("none", agent.state)["yield_cpu"]
 
 

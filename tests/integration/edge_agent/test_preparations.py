@@ -234,7 +234,7 @@ def priorities_in(directory: Path) -> set[tuple[bool, bool]]:
 async def test_build_is_idle_and_counted_until_its_run_waits_for_it(
     site: Site, agent: Agent
 ) -> None:
-    if agent.live.support.sandbox or agent.live.support.cgroup == "none":
+    if agent.live.node.support.sandbox or agent.live.node.support.cgroup == "none":
         pytest.skip("needs a sandbox and cgroups")
     project = tiny_project("")
     project["backend.py"] += BUILD

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import socket
 import subprocess
 import sys
 import urllib.request
@@ -16,7 +17,7 @@ from intertie.model.states import RunState
 from serverlib.store import journal
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.processes import alive
-from tests.support.waiting import let_pass
+from tests.support.waiting import eventually, let_pass
 
 
 async def test_state_directory_is_locked_by_one_agent(site: Site, agent: Agent) -> None:
@@ -64,6 +65,19 @@ async def test_metrics_port_in_use_is_named(site: Site, agent: Agent) -> None:
     with pytest.raises(IntertieError, match=str(agent.live.metrics_port)) as refusal:
         await other.up()
     assert refusal.value.reason is Reason.PORT_IN_USE
+
+
+async def test_failed_start_releases_what_had_started(site: Site) -> None:
+    agent = site.agent()
+    tasks = asyncio.all_tasks()
+    with socket.create_server(("127.0.0.1", 0)) as taken:  # The metrics server starts last.
+        agent.settings["metrics_port"] = taken.getsockname()[1]
+        with pytest.raises(IntertieError, match="for metrics"):
+            await agent.up()
+
+    await eventually(lambda: asyncio.all_tasks() <= tasks, what="the agent's tasks have ended")
+    await agent.up()  # It needs the lock of the journal.
+    await site.region.attached("n1")
 
 
 async def test_metrics_and_health_are_served(site: Site, agent: Agent) -> None:

@@ -251,13 +251,13 @@ async def test_agent_with_lost_journal_reports_run_without_restarting_it(
     await pool.down()
     if ends == "meanwhile":
         go.touch()
-        await eventually(lambda: node.live._runs()[0].end, what="the task is over")
+        await eventually(lambda: node.live.runs.all()[0].end, what="the task is over")
     await node.down()
     shutil.rmtree(node.state / "journal")
     await pool.up()
     await node.up()
     if ends == "later":
-        await eventually(lambda: node.live._runs(), what="the run is known again")
+        await eventually(lambda: node.live.runs.all(), what="the run is known again")
         go.touch()
     end = await pool.ended(task)
     assert (end["outcome"], end["complete"]) == ("SUCCEEDED", True)

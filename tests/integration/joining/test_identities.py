@@ -140,9 +140,7 @@ def test_node_renews_its_certificate_with_the_region(harness: JoinHarness, tmp_p
     agent = harness.serve_agent(tmp_path / "n1")
     eventually_sync(lambda: harness.nodes("eu.toml") == ["n1"], what="the node")
     before = serial(tmp_path / "n1" / "identity")
-    renewal = agent._renewal
-    assert renewal is not None
-    harness.background.run(renewal.renew())
+    harness.background.run(agent._renewal.renew())
     assert serial(tmp_path / "n1" / "identity") != before
     [used] = harness.json("admin", "token", "list", config="eu.toml")["tokens"]
     assert used["uses"] == 1
