@@ -21,8 +21,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 VENV = ROOT / ".venv"
 TOOLS = ROOT / ".tools"
-ML_VENV = TOOLS / "ml"
-FLOWER_VENV = TOOLS / "flower"
+ML_VENV = (TOOLS / "ml").resolve()
+FLOWER_VENV = (TOOLS / "flower").resolve()
 AWS_VENV = TOOLS / "aws"
 CONDA_PREFIX = TOOLS / "conda"
 FOCUS_PREFIX = TOOLS / "focus"
