@@ -16,8 +16,11 @@ from intertie.errors import invalid
 from servercli.classify import classify
 from servercli.connections import connections
 from servercli.doctor import doctor
+from servercli.generation import restore
 from servercli.init import init
 from servercli.migrate import migrate
+from servercli.pause import pause, resume
+from servercli.server_files import ServiceConfigFile
 
 federation = typer.Typer(no_args_is_help=True, help="Create a federation, or run a replica.")
 region = typer.Typer(no_args_is_help=True, help="Run a regional scheduler.")
@@ -28,9 +31,6 @@ agent.command()(doctor)
 federation.command()(init)
 federation.command()(migrate)
 
-Config = Annotated[
-    Path, typer.Option("--config", metavar="FILE", help="Configuration file (TOML).")
-]
 Check = Annotated[bool, typer.Option("--check", help="Check the configuration and exit.")]
 Settings = Annotated[
     list[str] | None,
@@ -49,7 +49,9 @@ def region_group() -> None:
 
 
 @federation.command("serve")
-def serve_federation(config: Config, check: Check = False, settings: Settings = None) -> None:
+def serve_federation(
+    config: ServiceConfigFile, check: Check = False, settings: Settings = None
+) -> None:
     """Run a federation replica in the foreground, logging JSON to stderr.
 
     Example: intertie server federation serve --config config.toml
@@ -57,23 +59,10 @@ def serve_federation(config: Config, check: Check = False, settings: Settings = 
     _exec_service("federation", config, settings or [], check=check)
 
 
-@federation.command()
-def restore(
-    config: Config,
-    reason: Annotated[str, typer.Option("--reason", help="What was restored, for the audit log.")],
-) -> None:
-    """After you restore the database with other tools, tell the federation that it was restored.
-
-    Stop all replicas first. Tasks acknowledged after the backup are lost, and their runs are
-    stopped when their regions reconnect. `intertie server backup restore` does not need this step.
-
-    Example: intertie server federation restore --config config.toml --reason "disk failure"
-    """
-    _exec_module("federation.adapters.restore", "--config", str(config), "--reason", reason)
-
-
 @region.command("serve")
-def serve_region(config: Config, check: Check = False, settings: Settings = None) -> None:
+def serve_region(
+    config: ServiceConfigFile, check: Check = False, settings: Settings = None
+) -> None:
     """Run a regional scheduler in the foreground, logging JSON to stderr.
 
     Example: intertie server region serve --config config.toml --check
@@ -108,40 +97,22 @@ def serve_agent(
     )
 
 
-@agent.command()
-def pause(config: Config) -> None:
-    """Stop lending this machine until `resume`. This outlasts restarts, and works offline.
-
-    Guests get SIGTERM within seconds, and SIGKILL after their notice. Native tasks keep running.
-
-    Example: intertie server agent pause --config node/config.toml
-    """
-    _exec_module("edge_agent.pause", "pause", "--config", str(config))
-
-
-@agent.command()
-def resume(config: Config) -> None:
-    """Lend this machine again after `pause`.
-
-    Example: intertie server agent resume --config node/config.toml
-    """
-    _exec_module("edge_agent.pause", "resume", "--config", str(config))
+# The help lists commands in the order in which they are added.
+federation.command()(restore)
+agent.command()(pause)
+agent.command()(resume)
 
 
 def _exec_service(
     module: str, config: Path | None, settings: Sequence[str], *, check: bool
 ) -> None:
-    command = [module, *(("--config", str(config)) if config else ())]
-
+    command = [sys.executable, "-m", module]
+    if config:
+        command += ["--config", str(config)]
     for setting in settings:
         command += ["--set", setting]
     if check:
         command.append("--check")
-    _exec_module(*command)
-
-
-def _exec_module(*arguments: str) -> None:
-    command = [sys.executable, "-m", *arguments]
     sys.stdout.flush()
     sys.stderr.flush()
     os.execv(sys.executable, command)  # noqa: S606 - our own interpreter and module

@@ -17,6 +17,9 @@ if TYPE_CHECKING:
 ConfigFile = Annotated[
     Path, typer.Option("--config", metavar="FILE", help="The server's configuration file (TOML).")
 ]
+ServiceConfigFile = Annotated[
+    Path, typer.Option("--config", metavar="FILE", help="Configuration file (TOML).")
+]
 LabDirectory = Annotated[
     Path | None,
     typer.Option("--dir", metavar="DIR", help="Default: /var/lib/intertie, or ~/intertie-lab."),

@@ -3,9 +3,8 @@
 import asyncio
 import os
 from collections.abc import Callable, Coroutine
-from importlib import import_module
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, TypeVar
 
 import typer
 
@@ -18,6 +17,12 @@ from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import read_config
 from servercli.server_files import ConfigFile, explain_failures, load_server
 from serverlib.store.lock import check_unlocked
+
+_QUESTION = "Stop the service of {}, and remove its unit?"
+_KEPT = "kept {}; delete it when no bill can be disputed any more"
+
+_Settings = TypeVar("_Settings")
+_CountUnsent = Callable[[_Settings], Coroutine[None, None, int]]
 
 Discard = Annotated[
     bool, typer.Option("--discard-usage", help="Continue although some usage is not reported.")
@@ -36,46 +41,87 @@ def uninstall(
 
     Example: intertie server uninstall --config n1/config.toml
     """
-    from serverlib.config import load
-
     config = config.absolute()
     values = read_config(config)
-    is_agent = "node" in values
-    # The services are above this package, so their modules are found by name, like commands.
-    if is_agent:
-        settings = load(import_module("edge_agent.config").Config, file=config, read=read_as_owner)
-        _check_owner(config, settings.state_dir, settings.identity_dir)
-        confirm(f"Stop node {settings.node}, and delete {settings.state_dir} and its key?", yes=yes)
+    if "node" in values:
+        _uninstall_agent(config, output, discard=discard_usage, yes=yes)
+    elif "region" in values:
+        _uninstall_region(config, output, discard=discard_usage, yes=yes)
     else:
-        settings = load_server(config)
-        confirm(f"Stop the service of {config}, and remove its unit?", yes=yes)
+        _uninstall_federation(config, output, yes=yes)
+
+
+def _uninstall_agent(config: Path, output: Format, *, discard: bool, yes: bool) -> None:
+    from edge_agent.config import Config
+    from edge_agent.uninstall import count_unsent, remove_node
+    from serverlib.config import load
+
+    settings = load(Config, file=config, read=read_as_owner)
+    _check_owner(config, settings.state_dir, settings.identity_dir)
+    confirm(f"Stop node {settings.node}, and delete {settings.state_dir} and its key?", yes=yes)
+    units = _stop_units(config)
+    with ServerUser(config, settings.state_dir) as user:
+        _check_usage(user, count_unsent, settings, is_agent=True, discard=discard)
+    _remove_units(units, systemd.timer_name("upgrade", settings.node))
+    kept = remove_node(settings, config)
+    lines = [
+        f"removed node {settings.node} from this machine",
+        *(f"kept {path}, which has other files or is a mount point" for path in kept),
+        f"next: intertie pool node remove {settings.node} --reason uninstalled",
+    ]
+    _report(config, units, kept, lines, output)
+
+
+def _uninstall_region(config: Path, output: Format, *, discard: bool, yes: bool) -> None:
+    from regional.config import Config
+    from regional.uninstall import count_unsent
+    from serverlib.config import load
+
+    settings = load(Config, file=config, read=read_as_owner)
+    confirm(_QUESTION.format(config), yes=yes)
+    units = _stop_units(config)
+    with ServerUser(config, settings.state_dir) as user:
+        _check_usage(user, count_unsent, settings, is_agent=False, discard=discard)
+    backup_timer = systemd.timer_name("backup", settings.region)
+    renewal_timer = systemd.timer_name("renew", settings.region)
+    _remove_units(units, backup_timer, renewal_timer)
+    _report(config, units, [settings.state_dir], [_KEPT.format(settings.state_dir)], output)
+
+
+def _uninstall_federation(config: Path, output: Format, *, yes: bool) -> None:
+    settings = load_server(config)
+    confirm(_QUESTION.format(config), yes=yes)
+    units = _stop_units(config)
+    with ServerUser(config, settings.state_dir) as user:
+        user.call(check_unlocked, settings.state_dir)
+    _remove_units(units)
+    _report(config, units, [settings.state_dir], [_KEPT.format(settings.state_dir)], output)
+
+
+def _stop_units(config: Path) -> list[Path]:
+    """Stop the systemd units that use a configuration, and return their files."""
     units = systemd.units_of(config)
     for unit in units:
         print_notice(f"Stopping {unit.name}.")
         systemd.stop_unit(unit)
-    with ServerUser(config, settings.state_dir) as user:
-        if "region" in values:
-            _check_usage(user, settings, is_agent=is_agent, discard=discard_usage)
-        else:
-            user.call(check_unlocked, settings.state_dir)
+    return units
+
+
+def _remove_units(units: list[Path], *timers: str) -> None:
+    """Remove the units of a service and, if it had any, its timers."""
     for unit in units:
         systemd.remove_unit(unit)
-    if units and is_agent:
-        systemd.remove_timer(systemd.timer_name("upgrade", values["node"]))
-    elif units and "region" in values:
-        systemd.remove_timer(systemd.timer_name("backup", values["region"]))
-        systemd.remove_timer(systemd.timer_name("renew", values["region"]))
+    if units:
+        for timer in timers:
+            systemd.remove_timer(timer)
+
+
+def _report(
+    config: Path, units: list[Path], kept: list[Path], details: list[str], output: Format
+) -> None:
     lines = [f"removed {unit}" for unit in units] or ["found no systemd unit of this user for it"]
-    kept: list[Path] = [settings.state_dir]
-    if is_agent:
-        kept = import_module("edge_agent.uninstall").remove_node(settings, config)
-        lines.append(f"removed node {settings.node} from this machine")
-        lines += [f"kept {path}, which has other files or is a mount point" for path in kept]
-        lines.append(f"next: intertie pool node remove {settings.node} --reason uninstalled")
-    else:
-        lines.append(f"kept {settings.state_dir}; delete it when no bill can be disputed any more")
     fields = {"config": str(config), "units": [*map(str, units)], "kept": [*map(str, kept)]}
-    print_result(fields, output, lines)
+    print_result(fields, output, [*lines, *details])
 
 
 def _check_owner(*paths: Path) -> None:
@@ -87,17 +133,23 @@ def _check_owner(*paths: Path) -> None:
             raise error(Reason.PERMISSION_DENIED, message, remedy=remedy)
 
 
-def _count(count_unsent: Callable[[object], Coroutine[None, None, int]], settings: object) -> int:
+def _count(count_unsent: _CountUnsent[_Settings], settings: _Settings) -> int:
     return asyncio.run(count_unsent(settings))
 
 
-def _check_usage(user: ServerUser, settings: object, *, is_agent: bool, discard: bool) -> None:
+def _check_usage(
+    user: ServerUser,
+    count_unsent: _CountUnsent[_Settings],
+    settings: _Settings,
+    *,
+    is_agent: bool,
+    discard: bool,
+) -> None:
     """Refuse if the service runs, or, unless `discard`, if it may have unreported usage."""
-    service = import_module("edge_agent.uninstall" if is_agent else "regional.uninstall")
     upstream = "region" if is_agent else "federation"
     try:
         with explain_failures():
-            count = user.call(_count, service.count_unsent, settings)
+            count = user.call(_count, count_unsent, settings)
         if not count:
             return
         problem = f"The {upstream} has not acknowledged {count} of the runs and usage records here."

@@ -81,6 +81,18 @@ def test_a_region_does_not_load_dependencies_of_other_services() -> None:
     assert not loaded & {"numpy", "asyncpg", "sqlalchemy.dialects.postgresql", "rich.console"}
 
 
+def test_the_server_commands_load_no_service_until_one_runs() -> None:
+    modules = [name for name in product_modules() if name.startswith("servercli.")]
+    program = f"import sys, {', '.join(modules)}; print(*sys.modules)"
+    assert not set(run_python("-c", program).split()) & set(SERVICES)
+
+
+def test_the_server_commands_do_not_import_modules_by_name() -> None:
+    """Neither mypy nor import-linter can follow a module name in a string."""
+    for path in sorted((ROOT / "servercli").rglob("*.py")):
+        assert not imported_modules(path) & {"importlib", "importlib.import_module"}, path
+
+
 def test_the_supervisor_imports_the_standard_library_only() -> None:
     allowed = sys.stdlib_module_names
     for path in sorted((ROOT / "edge_agent" / "supervisor").rglob("*.py")):

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from federation.adapters.restore.__main__ import main as restore
 from federation.adapters.restore.new_generation import start_generation
 from federation.app import Application
 from intertie.api.federation.v1 import region_service_pb2 as region_pb
@@ -21,6 +20,7 @@ from intertie.model.federation_session import LeaseGrant
 from intertie.model.spec import Tolerance
 from intertie.model.states import FailureClass, Outcome
 from intertie.rules.audit.entry import AuditEntry, merge_outcomes
+from servercli.generation import restore
 from serverlib.rpc.log import AuditLog
 from serverlib.store.memory import MemoryStore
 from serverlib.store.open import open_store
@@ -134,7 +134,7 @@ async def test_each_restore_starts_a_new_generation() -> None:
 def test_restore_is_audited_with_actor_and_reason(tmp_path: Path) -> None:
     config = tmp_path / "federation.toml"
     config.write_text(f'state_dir = "{tmp_path}"\nlisten = "127.0.0.1:0"\n')
-    assert restore(["--config", str(config), "--reason", "the disk died"]) == 0
+    restore(config, "the disk died")
 
     async def read() -> list[AuditEntry]:
         store = open_store(f"sqlite:///{tmp_path / 'store.sqlite'}")
