@@ -6,7 +6,6 @@ from typing import Annotated
 import typer
 
 from intertie.cli.printing import print_lines
-from intertie.errors import IntertieError
 from intertie.identity.sudo import DATABASE_IDLE_LIMIT_S, ServerUser, read_as_owner
 from servercli.server_files import ServiceConfigFile
 
@@ -27,12 +26,8 @@ def restore(
     from serverlib.config import load
     from serverlib.store.backup.losses import restore_warning
 
-    try:
-        settings = load(Config, file=config, read=read_as_owner)
-        with ServerUser(config, settings.state_dir, idle_limit_s=DATABASE_IDLE_LIMIT_S) as user:
-            number = user.call(run_restore, settings, reason)
-    except IntertieError as exc:
-        sys.stderr.write(f"{exc}\n")
-        raise typer.Exit(exc.entry.exit) from None
+    settings = load(Config, file=config, read=read_as_owner)
+    with ServerUser(config, settings.state_dir, idle_limit_s=DATABASE_IDLE_LIMIT_S) as user:
+        number = user.call(run_restore, settings, reason)
     sys.stderr.writelines(f"{line}\n" for line in restore_warning("federation"))
     print_lines([f"The store is at generation {number} now. Start the federation."])

@@ -7,7 +7,6 @@ import sys
 from pathlib import Path
 
 from intertie.cli.printing import print_lines
-from intertie.errors import IntertieError
 from intertie.identity.sudo import ServerUser, read_as_owner
 from servercli.server_files import ServiceConfigFile
 
@@ -47,6 +46,4 @@ def _set_paused(config: Path, *, is_paused: bool) -> str:
             user.call(set_marker, path, is_present=is_paused)
     except OSError as exc:
         sys.exit(f"state_dir: {exc}. Start the agent once, and run this as its user or as root.")
-    except IntertieError as exc:
-        sys.exit(str(exc))
     return settings.node
