@@ -140,8 +140,14 @@ def check_statement(statement: Mapping[str, Any], records: Sequence[Record]) -> 
         if record["kind"] == "usage":
             quantities[record["meter"]] += record["quantity"]
     billed: Counter[str] = Counter()
+    refunded: Counter[str] = Counter()
     for line in statement["lines"]:
-        billed[line["meter"]] += int(line["quantity"])
+        # A run that is lost with its node is refunded, and refunds have no records in the logs.
+        if line["kind"] == "credit":
+            refunded[line["meter"]] -= int(line["quantity"])
+        else:
+            billed[line["meter"]] += int(line["quantity"])
+    assert all(0 <= refunded[meter] <= billed[meter] for meter in refunded), statement
     assert set(billed) == BILLED
     assert billed == {meter: quantities[meter] for meter in billed}, (quantities, statement)
 
