@@ -21,7 +21,7 @@ from intertie.model.services import ServiceKey
 from intertie.model.spec import Replicas, RunSpec, TaskSpec
 from intertie.model.states import OnDisconnect, RegionState
 from intertie.model.stored_items import ItemKind
-from intertie.model.task import Task, WorkspaceChanges
+from intertie.model.task import Producer, Task, WorkspaceChanges
 from intertie.model.task_updates import UpdateSettings
 from intertie.model.token import Epoch
 from intertie.rules.residency import Policy
@@ -142,6 +142,7 @@ class PlanTask(Value, frozen=True, kw_only=True):
     payload_features: tuple[str, ...] = ()
     principal: str = ""
     user: str = ""
+    producers: tuple[Producer, ...] = ()
 
 
 class GrantRead(Value, frozen=True, kw_only=True):

@@ -83,7 +83,8 @@ class FederationSnapshots:
                 workload.counts["Left out, because they are held"] += 1
             elif isinstance(spec, TaskSpec):  # Otherwise it has just been deleted.
                 if task.members is None and (task.is_final or workload.reserve()):
-                    workload.add(_record(task, workload.now_ms), with_input_locations(spec, task))
+                    located = with_input_locations(spec, task.producers)
+                    workload.add(_record(task, workload.now_ms), located)
                     lanes[task.group] += [task.id] * (not task.is_final)
                 elif task.members and (not task.is_final or task.ended_ms >= workload.begin_ms):
                     arrays.append((task, spec))

@@ -6,14 +6,14 @@ upstream task is routing metadata; the path is payload.
 
 import posixpath
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.inputs import items_of
 from intertie.model.spec import DataItem, FileRef, Kind, TaskSpec
 from intertie.model.states import TaskState
-from intertie.model.task import Task
+from intertie.model.task import Producer, Task
 from intertie.model.texts import abbreviated
 
 TASK = "task:"
@@ -93,16 +93,16 @@ def without_consumer(upstream: str) -> str:
     return upstream.partition("@")[0]
 
 
-def with_input_locations(spec: TaskSpec, task: Task) -> TaskSpec:
+def with_input_locations(spec: TaskSpec, producers: Iterable[Producer]) -> TaskSpec:
     """Replace each `task:` input with one input per region that holds a part of it.
 
     Routing then applies its transfer rules and its preference for local data to each part.
     """
-    producers = {producer.task: producer for producer in task.producers}
+    by_task = {producer.task: producer for producer in producers}
 
     def located(items: tuple[DataItem, ...]) -> Iterator[DataItem]:
         for item in items:
-            producer = producers.get(split_task_uri(item.uri)[0])
+            producer = by_task.get(split_task_uri(item.uri)[0])
             if producer is None or not producer.regions:
                 yield item
                 continue

@@ -32,6 +32,7 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.dependencies import with_input_locations
 from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.report_limits import MAX_DETAIL_BYTES
@@ -95,7 +96,7 @@ class Planner:
         event = changed(event, spec=self._router.with_default_sizes(event.spec, event.project, now))
         # This is the class of a task that is submitted now, so the plan sees its rejections.
         scheduling_class = self._router.classes.of(
-            event.spec,
+            with_input_locations(event.spec, event.producers),
             (),
             event.project,
             price_epoch=self._router.prices.epoch,

@@ -309,7 +309,7 @@ class SchedulingClasses:
         ran_ms = max(work_done_ms(task.spec, run) for run in task.runs) if task.runs else 0
         spec = task.spec
         if task.producers:
-            spec = with_input_locations(spec, task)
+            spec = with_input_locations(spec, task.producers)
         if task.run is not None and (
             destination := task.run.moved_to or self._lookups.prepared_region(task)
         ):

@@ -167,7 +167,8 @@ def _waiting_for(task: Task, ids: Sequence[str]) -> Task:
     return changed(task, waits_for=(*task.waits_for, *ids), producers=producers)
 
 
-def _with_producer(task: Task, upstream: Task) -> Task:
+def producer_of(upstream: Task) -> Producer:
+    """Describe the outputs of a task that has ended: where they are, and their size."""
     if (status := upstream.members) is not None:
         producer = Producer(task=upstream.id, regions=status.regions, size=status.output_bytes)
         if upstream.state is not TaskState.SUCCEEDED:
@@ -175,11 +176,14 @@ def _with_producer(task: Task, upstream: Task) -> Task:
     else:
         regions = (upstream.region,) if upstream.region else ()
         producer = Producer(task=upstream.id, regions=regions, size=output_bytes(upstream))
-    producer = changed(
+    return changed(
         producer, writers=output_writers(upstream), results_revision=upstream.results_revision
     )
+
+
+def _with_producer(task: Task, upstream: Task) -> Task:
     waits_for = tuple(id_ for id_ in task.waits_for if id_ != upstream.id)
-    return changed(task, waits_for=waits_for, producers=(*task.producers, producer))
+    return changed(task, waits_for=waits_for, producers=(*task.producers, producer_of(upstream)))
 
 
 def _progress(task: Task) -> str:

@@ -13,6 +13,7 @@ from federation.domain.regions.unreachable import describe_policy
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from federation.domain.routing.what_if import WhatIf
 from federation.domain.tasks.admission import unknown_region_warnings
+from federation.domain.tasks.dependencies import producer_of
 from federation.server.ownership import (
     Ownership,
 )
@@ -37,12 +38,13 @@ from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, invalid
 from intertie.identity.identity import Identity
+from intertie.model.dependencies import upstreams_of
 from intertie.model.features import are_features_valid
 from intertie.model.gateway import PAYLOAD_COPIES
 from intertie.model.names import TaskName
 from intertie.model.spec import PayloadRef, Placement, RunSpec, TaskSpec
 from intertie.model.states import TaskState
-from intertie.model.task import Plan
+from intertie.model.task import Plan, Producer
 from intertie.model.validate import validation_steps
 from intertie.model.validate.defaults import with_defaults
 from intertie.model.validate.limits import MAX_INLINE_BLOBS, MAX_INLINE_BYTES
@@ -283,6 +285,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             refusal = f"{exc.message} {exc.remedy}"
         ref = PayloadRef(regions=tuple(gateways[:PAYLOAD_COPIES])) if gateways else None
         spec = changed(spec, payload=ref)
+        producers = await self._producers(project, spec)
         plan = await self._commit_loop.call(
             lambda correlation_id: PlanTask(
                 correlation_id=correlation_id,
@@ -293,6 +296,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
                 payload_features=tuple(request.payload_features),
                 principal=self._principal_of(caller()),
                 user=caller().name,
+                producers=producers,
             )
         )
         assert isinstance(plan, Plan), "expected a Plan"
@@ -309,6 +313,18 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         )
         plan = self._with_recipients(plan, project, spec)
         return plan_to_pb(self._with_read_warnings(plan, spec))
+
+    async def _producers(self, project: str, spec: TaskSpec) -> tuple[Producer, ...]:
+        """Return the outputs that a plan can locate: those of the upstream tasks that succeeded."""
+        producers = []
+        for id_ in upstreams_of(spec):
+            # A step of a pipeline can be planned before its upstream tasks exist.
+            with suppress(CallerError):
+                upstream = await self._tasks.get(TaskName.parse(f"projects/{project}/tasks/{id_}"))
+                await self._ownership.check(AccessKind.READ, upstream)
+                if upstream.state is TaskState.SUCCEEDED:
+                    producers.append(producer_of(upstream))
+        return tuple(producers)
 
     def _describe_disconnect(self, spec: TaskSpec, name: str) -> str:
         core = self._tasks.core
