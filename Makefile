@@ -21,7 +21,7 @@ RUN_SUITE = $(VENV)/python -m tools.check --suite $@ $(if $(filter-out 0,$(RESUM
 help:  ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
-demo: environment  ## train, serve and bill a model on a federation on this machine; KEEP=1 leaves it running
+demo: environment  ## join a region, route tasks and verify the invoice, on this machine; KEEP=1 leaves it running
 	@$(VENV)/python -m examples.demo $(if $(KEEP),--keep)
 
 bundle: environment  ## build one archive with Python and all programs into dist/ (needs micromamba); ARCH=x86_64 or aarch64

@@ -294,7 +294,10 @@ class Cluster:
         if not entry.joins or not entry.is_pending:
             return True
         self.layout.joined(region).mkdir(mode=0o700, parents=True, exist_ok=True)
-        if not run_blocking(joining.request_join(self.layout, self.description, entry)):
+        # `intertie join` may have written the region's directory already.
+        if not joining.is_certified(self.layout, entry):
+            run_blocking(joining.request_join(self.layout, self.description, entry))
+        if not joining.is_certified(self.layout, entry):
             return False
         joined = {region: replace(entry, is_pending=False)}
         self.layout.update(lambda current: replace(current, regions={**current.regions, **joined}))

@@ -236,7 +236,7 @@ def agent(layout: Layout, description: Description, name: str) -> dict[str, Tabl
             "renew": region.joins,
             "metrics_port": description.agents[name].telemetry,
             "task_path": str(Path(interpreter()).parent),
-            "uid_base": 0 if description.same_user else first_uid(number),
+            "uid_base": first_uid(number),
             "uid_count": UIDS_PER_AGENT,
             "fake_gpus": description.fake_gpus_of(name),
         },

@@ -31,8 +31,8 @@ def is_certified(layout: Layout, region: DevRegion) -> bool:
     return (layout.joined(region.id) / "config.toml").exists()
 
 
-async def request_join(layout: Layout, description: Description, region: DevRegion) -> bool:
-    """Request to join. Return True once the region is approved and its files are written.
+async def request_join(layout: Layout, description: Description, region: DevRegion) -> None:
+    """Request to join, and write the region's files if it is approved.
 
     Raises:
         IntertieError: JOIN_REJECTED; JOIN_TOKEN_INVALID if the token has expired, in which case the
@@ -47,7 +47,6 @@ async def request_join(layout: Layout, description: Description, region: DevRegi
         if exc.reason is Reason.JOIN_TOKEN_INVALID:
             (directory / TOKEN).unlink()
         raise
-    return is_certified(layout, region)
 
 
 async def approve(layout: Layout, region: DevRegion, reason: str) -> Join:

@@ -107,7 +107,6 @@ class Description:
         etcd_others: Ports of the other etcd members, by process name.
         fake_gpus: Simulated devices, such as `H100:8`, or a list that the agents take in turn.
         real_devices: The number of this machine's accelerators. The first agent offers them.
-        same_user: Tasks run as the current user, even if that is root.
         allow_egress: The user's additions to `sandbox.allow_egress` of every agent.
         host_paths: The user's additions to `sandbox.host_paths` of every agent.
         timeout_scale: The factor of all leases and timeouts in the configuration files.
@@ -127,7 +126,6 @@ class Description:
     etcd_others: Mapping[str, tuple[int, int, int]] = field(default_factory=dict)
     fake_gpus: str = ""
     real_devices: int = 0
-    same_user: bool = False
     allow_egress: tuple[str, ...] = ()
     host_paths: tuple[str, ...] = ()
     timeout_scale: int = 1

@@ -1,1 +1,1 @@
-"""The demo that `make demo` runs: one model, from training to a verified invoice."""
+"""The demo that `make demo` runs: from a region that joins to a verified invoice."""

@@ -1,108 +1,86 @@
-"""Issue one invoice for all regions, and recompute it offline from their signed metering logs."""
+"""A program without Intertie's code adds up the charge feed, and the invoice is verified."""
 
-import asyncio
 import json
-import shutil
-import sys
+import re
 from decimal import Decimal
-from pathlib import Path
 
-from devcluster.layout import Layout
-from examples.demo.report import Report
-from intertie import Client
-from intertie.base.clock import SystemClock
-from intertie.base.timeouts import SCALE_VARIABLE, scaled
-from intertie.billing.metering.intervals import month_of
-from intertie.billing.pricing.invoice import Invoice
-from intertie.errors import Reason, error
+from examples.demo.session import Session
+from intertie.model.task import Task
+
+READER = "../feed-consumer/total.py"
+OUR_PACKAGES = frozenset(
+    {"intertie", "serverlib", "federation", "regional", "edge_agent", "twin", "devcluster"}
+)
 
 
-async def bill(client: Client, layout: Layout, report: Report) -> None:
-    """Close the month so far, and verify the invoice as the customer would."""
-    report.step(
-        "6. One invoice for all regions, which the customer does not have to trust",
-        "intertie bill close --early; intertie bill verify invoice.json --logs logs",
-    )
-    regions = await report.until("the regions' usage records", lambda: _metered_regions(client))
-    async with Client.from_context("dev-billing", config=layout.context_file) as office:
-        month = month_of(SystemClock().now().utc_ms)
-        invoices = (await office.metering.close_period(month, early=True)).invoices
-    (invoice,) = [each for each in invoices if each.lines[0].project == client.project]
-    report.table(("REGION", "GPU", "CPU", "COST"), *(_row(invoice, each) for each in regions))
+def bill(session: Session, training: Task) -> None:
+    """Close the month so far. The first run of `training` must be refunded."""
+    report = session.report
+    report.step("8. A billing system reads the charges with stock gRPC, and checks the invoice")
+    report.until("the regions' usage records", lambda: _is_metered(session, training) or None)
+    number = session.intertie("--context dev-billing bill close --early", "-o", "name")
+    document = session.quietly("bill", "invoice", number, "-o", "json")
+    invoice = json.loads(document)["invoice"]
+    currency = invoice["currency"]
 
-    report.progress("downloading the invoice and the metering logs")
-    file, logs = layout.root / "invoice.json", layout.root / "logs"
-    config = layout.context_file
-    file.write_text(await _intertie("bill", "invoice", invoice.number, "-o", "json", config=config))
-    await _intertie("bill", "metering", "pull", logs, config=config)
-    report.progress("verifying the invoice")
+    sums, packages = _read_feed(session)
+    credits_ = [line for line in invoice["lines"] if line["kind"] == "credit"]
+    refund = -sum(Decimal(line["cost"]) for line in credits_)
     report.check(
-        not await _errors(file, logs) and {line.region for line in invoice.lines} == set(regions),
-        f"{invoice.number} for {invoice.total} {invoice.currency} is signed, and was recomputed "
-        f"offline from {sum(line.records for line in invoice.lines)} signed records.",
+        refund > 0
+        and refund == -sums.get("credit", 0)
+        and {line["region"] for line in credits_} == {training.runs[0].region},
+        f"The credit refunds the work that the GPU lost. The invoice has it too: {refund:.2f} "
+        f"{currency}.",
     )
-    forged = _forge(logs, regions[0])
     report.check(
-        any(regions[0] in message for message in await _errors(file, forged)),
-        f"With one digit changed in the log of {regions[0]}, verification fails and names it.",
+        sums["usage"] + sums["credit"] == Decimal(invoice["exact"])
+        and sums["total"] == Decimal(invoice["due"])
+        and "grpc" in packages
+        and not packages & OUR_PACKAGES,
+        f"The sum equals {number} to the last digit. The reader imported no Intertie code.",
     )
 
-
-async def _metered_regions(client: Client) -> list[str] | None:
-    """Return the regions that ran tasks, once the tasks have ended and each has sent usage."""
-    tasks = []
-    async for task in client.list_tasks():  # A service is an array, whose members are its replicas.
-        members = (
-            [each async for each in client.list_members(task, created_only=True)]
-            if task.members
-            else [task]
-        )
-        tasks += [await client.get_task(str(each.name)) for each in members]
-    if not all(task.is_final for task in tasks):
-        return None
-    statement = json.loads((await client.metering.statement()).statement)
-    ran = {run.region for task in tasks for run in task.runs if run.started_ms}
-    return sorted(ran) if ran == {line["region"] for line in statement["lines"]} else None
-
-
-def _row(invoice: Invoice, region: str) -> tuple[str, ...]:
-    lines = [line for line in invoice.lines if line.region == region]
-    gpu_ms, cpu_ms = (
-        sum(line.quantity for line in lines if line.meter == meter and line.kind == "usage")
-        for meter in ("accelerator.held_device_ms", "cpu.held_core_ms")
+    root = session.layout.root
+    (root / "invoice.json").write_text(document)
+    session.quietly("bill", "metering", "pull", root / "logs")
+    result = session.intertie(
+        "bill verify invoice.json --logs logs",
+        suffix="   # offline, from the signed logs",
+        cwd=root,
+        env={"INTERTIE_CONFIG": "/dev/null"},
     )
-    cost = sum(Decimal(line.cost) for line in lines)
-    gpu, cpu = f"{gpu_ms / 1000:.1f}s", f"{cpu_ms / 1000:.1f}s"
-    return region, gpu, cpu, f"{cost:.4f} {invoice.currency}"
+    report.check(result.startswith(f"OK: {number}"), result.removeprefix("OK: ") + ".")
 
 
-def _forge(logs: Path, region: str) -> Path:
-    """Return a copy of the logs in which one quantity of a region is changed."""
-    copy = logs.with_name("logs-forged")
-    shutil.copytree(logs, copy)
-    file = next(path for path in copy.glob(f"**/*{region}*/**/entries/**/*") if path.is_file())
-    before, mark, after = file.read_bytes().partition(b'"quantity":')
-    digit = b"8" if after.startswith(b"9") else b"9"
-    file.write_bytes(before + mark + digit + after[1:])
-    return copy
+def _is_metered(session: Session, training: Task) -> bool:
+    """Return whether the usage of the last run, and the credit of the failed one, have arrived."""
+    statement = json.loads(session.quietly("bill", "statement", "-o", "json"))["statement"]
+    device_lines = {
+        (line["region"], line["kind"])
+        for line in statement["lines"]
+        if line["meter"] == "accelerator.held_device_ms"
+    }
+    failed, last = training.runs[0], training.runs[-1]
+    return {(failed.region, "credit"), (last.region, "usage")} <= device_lines
 
 
-async def _errors(invoice: Path, logs: Path) -> list[str]:
-    """Verify an invoice without any credentials, and return what is wrong with it."""
-    result = await _intertie("bill", "verify", invoice, "--logs", logs, "-o", "json")
-    return list(json.loads(result)["errors"])
-
-
-async def _intertie(*arguments: str | Path, config: Path = Path("/dev/null")) -> str:
-    """Run the command line and return its output."""
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "intertie.cli", *arguments),
-        env={"INTERTIE_CONFIG": str(config), SCALE_VARIABLE: str(scaled(1))},
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
-    )
-    output, problem = await process.communicate()
-    if not output:
-        command = " ".join(map(str, arguments))
-        raise error(Reason.INTERNAL, f"`intertie {command}` failed: {problem.decode()}")
-    return output.decode()
+def _read_feed(session: Session) -> tuple[dict[str, Decimal], set[str]]:
+    """Run the reader. Return its sums by type of entry, and the packages that it has imported."""
+    contexts = json.loads(session.quietly("auth", "context", "list", "-o", "json"))["contexts"]
+    (context,) = [each for each in contexts if each["name"] == "dev-billing-reader"]
+    variables = {
+        "FEDERATION": context["endpoint"],
+        "SERVER_NAME": context["server_name"],
+        "IDENTITY": context["identity"],
+        "PYTHONPROFILEIMPORTTIME": "1",  # Python then lists each import on stderr.
+    }
+    session.report.command(f"python {READER}   # mutual TLS, as a billing-reader")
+    done = session.run(READER, env=variables)
+    sums = {}
+    for line in done.stdout.splitlines():
+        session.report.note(line)
+        kind, *_, amount, _ = line.split()
+        sums[kind] = Decimal(amount)
+    packages = set(re.findall(r"(?m)^import time:.*\| +(\w+)", done.stderr))
+    return sums, packages

@@ -1,7 +1,8 @@
 """The demo's output: steps, checked statements, and a progress line on a terminal."""
 
-import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+import textwrap
+import time
+from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from rich.console import Console
@@ -10,7 +11,7 @@ from rich.text import Text
 
 from intertie.base.clock import SystemClock
 from intertie.base.timeouts import scaled, slow_machine_remedy
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import Reason, error
 
 WIDTH = 100
 INDENT = " " * 10
@@ -18,12 +19,6 @@ POLL_S = scaled(0.4)
 TIMEOUT_S = scaled(300)
 
 T = TypeVar("T")
-
-
-def timeout_error(what: str) -> IntertieError:
-    """Return the error for something that did not happen within `TIMEOUT_S`."""
-    message = f"Waited {TIMEOUT_S}s for {what}."
-    return error(Reason.DEADLINE_EXCEEDED, message, remedy=slow_machine_remedy())
 
 
 class Report:
@@ -46,21 +41,23 @@ class Report:
         """Print a line without wrapping it, so that a command can be copied."""
         self._console.print(text, style=style, soft_wrap=True)
 
-    def step(self, title: str, command: str = "") -> None:
-        """Start a step. `command` is what a user would type to do the same."""
-        self.line()
+    def step(self, title: str) -> None:
+        """Start a step."""
         self.line(title, "bold")
-        if command:
-            self.line(f"{INDENT}$ {command}", "dim")
+
+    def command(self, text: str) -> None:
+        """Print a command that the demo is about to run."""
+        self.line(f"{INDENT}$ {text}", "cyan")
+        self.progress("running")
 
     def note(self, text: str) -> None:
-        """Print an explanation."""
-        self.line(INDENT + text)
+        """Print an explanation, in several lines if it is long."""
+        self.line(textwrap.fill(text, WIDTH, initial_indent=INDENT, subsequent_indent=INDENT))
 
     def table(self, *rows: Sequence[str]) -> None:
-        """Print a table whose first row has the titles."""
-        table = Table(*rows[0], box=None, pad_edge=False, header_style="dim")
-        for row in rows[1:]:
+        """Print a table without titles."""
+        table = Table(box=None, pad_edge=False, show_header=False, padding=(0, 1, 0, 0))
+        for row in rows:
             table.add_row(*row)
         for segments in self._console.render_lines(table, pad=False):
             text = Text.assemble(INDENT, *((each.text, each.style or "") for each in segments))
@@ -79,7 +76,7 @@ class Report:
         self._progress = text
         self.status.update(Text(INDENT[2:] + text, no_wrap=True))
 
-    async def until(self, what: str, poll: Callable[[], Awaitable[T | None]]) -> T:
+    def until(self, what: str, poll: Callable[[], T | None]) -> T:
         """Return the first result of `poll` that is not None.
 
         `poll` may show its own progress. The timeout counts from the last line that was new.
@@ -87,11 +84,12 @@ class Report:
         seen: set[str] = set()
         deadline = 0.0
         self.progress(f"waiting for {what}")
-        while (result := await poll()) is None:
+        while (result := poll()) is None:
             if self._progress not in seen:
                 seen.add(self._progress)
                 deadline = self.seconds() + TIMEOUT_S
             if self.seconds() > deadline:
-                raise timeout_error(what)
-            await asyncio.sleep(POLL_S)
+                message = f"Waited {TIMEOUT_S}s for {what}. Last status: {self._progress}."
+                raise error(Reason.DEADLINE_EXCEEDED, message, remedy=slow_machine_remedy())
+            time.sleep(POLL_S)
         return result

@@ -20,6 +20,17 @@ pytestmark = [pytest.mark.heavy, pytest.mark.timeout(1800)]
 
 MAX_LINES = 58
 """`make demo` may print 60 lines, of which two are about the installation."""
+STATEMENTS = (
+    "All accelerators are simulated",
+    "region cn-guian joined",
+    'printed "variant ascend"',
+    "Without `latency`, its plan is eu-frankfurt",
+    "Without `residency`, its plan is eu-frankfurt",
+    "Without `data`, its plan is eu-frankfurt",
+    "The credit refunds",
+    "The sum equals INV-000001",
+    "INV-000001 matches the logs",
+)
 MACHINES = {
     "this": (),
     "no-root-no-tun": ("env", "TUN_MODE=600", *unprivileged.COMMAND),
@@ -63,8 +74,8 @@ def test_demo_passes_and_its_console_opens(machine: str, home: Path) -> None:
     *story, start, console, stop = printed.splitlines()
     assert len(story) + 3 <= MAX_LINES, printed
     assert max(map(len, story)) <= 100, printed
-    assert "trains as a guest" in printed
-    assert "resumed in your lab" in printed
+    for statement in STATEMENTS:
+        assert statement in printed
     assert machine != "no-sandbox" or "without a sandbox" in printed
     assert not Cluster(home / "demo").processes.alive()
 

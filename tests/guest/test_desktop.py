@@ -1,17 +1,13 @@
 """A newcomer's first commands work in a desktop terminal: an ordinary user in a systemd scope."""
 
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from intertie.base.timeouts import SCALE_VARIABLE
-from intertie.formats.specfile import load_spec
-from tests.support.guest.image import VENV, download_wheels
+from tests.support.guest.image import VENV
 from tests.support.guest.machine import USER, Guest, running_guest
-from tools.environment import ROOT
 
-WHEELS = "/opt/wheels"
 DEMO_TIMEOUT_S = 1_200
 """It is multiplied by the slowdown of the guest."""
 
@@ -66,23 +62,13 @@ class TestWithNativeArithmetic:
         yield from running_guest(user_mode=True)
 
     @pytest.mark.timeout(0)  # `Terminal.run` has the timeout, which depends on the guest.
-    def test_the_demo_reaches_its_verified_invoice(
-        self, guest: Guest, terminal: Terminal, tmp_path: Path
-    ) -> None:
-        for path in (ROOT / "examples" / "demo").glob("*.yaml"):
-            python = load_spec(path).run.python
-            if python is not None:
-                download_wheels(guest.recipe, python.requirements, tmp_path)
-        guest.put_directory(WHEELS, tmp_path)
-
+    def test_the_demo_reaches_its_verified_invoice(self, guest: Guest, terminal: Terminal) -> None:
         output = terminal.run(
-            f"export PIP_NO_INDEX=1 PIP_FIND_LINKS={WHEELS}\n"
-            f"{VENV}/bin/python -m examples.demo --state .dev",
-            guest.slowdown * DEMO_TIMEOUT_S,
+            f"{VENV}/bin/python -m examples.demo --state .dev", guest.slowdown * DEMO_TIMEOUT_S
         )
 
         text = " ".join(output.split())
         assert "without a sandbox" not in text
-        assert "epochs are done, with no action by the user" in text
-        assert "is signed, and was recomputed offline" in text
-        assert "verification fails and names it" in text
+        assert "It resumed in" in text
+        assert "The sum equals INV-000001" in text
+        assert "INV-000001 matches the logs" in text

@@ -12,7 +12,7 @@ import shutil
 import subprocess
 import sys
 import tomllib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -161,11 +161,6 @@ def ensure_image(recipe: Recipe = X86_64) -> Image:
                 shutil.rmtree(outdated)
             _build(image)
     return image
-
-
-def download_wheels(recipe: Recipe, requirements: Sequence[str], directory: Path) -> None:
-    """Download packages and their dependencies for a guest, which cannot reach an index itself."""
-    _pip(recipe, "download", f"--dest={directory}", *requirements)
 
 
 def compile_bytecode(directory: Path) -> None:

@@ -43,7 +43,7 @@ def test_example_plan_can_defer_west_region() -> None:
     assert [region.id for region in with_deferred(plan, WEST).region if region.later] == [WEST]
 
 
-@pytest.mark.parametrize("name", ["train.yaml", "own-work.yaml", "service.yaml"])
+@pytest.mark.parametrize("name", ["train.yaml", "prepare.yaml", "job.yaml"])
 def test_demo_file_is_valid(name: str) -> None:
     validate(load_spec(EXAMPLES / "demo" / name), packed=False)
 
