@@ -104,7 +104,7 @@ def past_conclusion(ranked: Sequence[OfferPart], region: str, objective: Objecti
     ahead = ranked[: [part.region for part in ranked].index(region)]
     if ahead and first_choice(ranked).region != region:
         return f"It went to {region}, because earlier tasks took what {ahead[0].region} offered."
-    return f"It went to {region}. At that time, {_reason(ranked, objective)}."
+    return f"It went to {region}. The router's reason was: {_reason(ranked, objective)}."
 
 
 def conclusion(ranked: Sequence[OfferPart], objective: Objective) -> str:
