@@ -82,6 +82,12 @@ class StoredItem(Value, frozen=True, kw_only=True):
         return tuple(each.region for each in self.locations if each.is_intact)
 
     @property
+    def intact_primaries(self) -> tuple[str, ...]:
+        """The regions that have all of it, and have written it or taken it over."""
+        intact = (each for each in self.locations if each.is_intact)
+        return tuple(each.region for each in intact if each.state in PRIMARY_STATES)
+
+    @property
     def primary_region(self) -> str:
         """The region that has last taken it over, or else the one that wrote it."""
         primaries = [each for each in self.locations if each.state in PRIMARY_STATES]

@@ -62,7 +62,8 @@ class ItemCopies:
         confirmed, unreachable = self.attempts.state(task).confirmed, ""
         for item in self._read_items(task):
             copies = [region for region in item.intact_regions if (region, item.run) in confirmed]
-            if not any(map(self.regions.is_connected, (item.primary_region, *copies))):
+            sources = item.primary_region, *item.intact_primaries, *copies
+            if not any(map(self.regions.is_connected, sources)):
                 unreachable = item.primary_region
         self.inputs.set_unreachable(task.id, unreachable)
 
@@ -81,8 +82,7 @@ class ItemCopies:
             if self.regions.depends_on(item, region):
                 self._hand_over(task, item, region)
                 return
-        primaries = [e.region for e in item.locations if e.is_intact and e.state in PRIMARY_STATES]
-        primaries = list(filter(self.regions.is_durable, primaries))
+        primaries = list(filter(self.regions.is_durable, item.intact_primaries))
         if is_read or not primaries:
             if self._keep_copies(task, item, is_read=is_read):
                 return
@@ -199,7 +199,7 @@ class ItemCopies:
         if not _is_check(transfer):
             item = changed(item, problem="", failures=0, retry_ms=0)
         if transfer.is_handover:
-            item = item.with_location(transfer.recipient, LocationState.RETIRED)
+            # A drain can be cancelled, so the source keeps its location until it is gone.
             item = item.with_location(region, LocationState.PROVEN)
             message = f"{region} now keeps {describe_item(item)}"
             self._save(task, item, EventReason(f"{item.kind}_HANDED_OVER"), message)

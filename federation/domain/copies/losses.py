@@ -51,7 +51,8 @@ def record_loss(
             EventReason.COPY_LOST,
             f"{region} needed space, and deleted its copy of {what}",
         )
-        if location.state in PRIMARY_STATES and loss.kind is not ItemKind.RESULTS:
+        is_only_primary = location.state in PRIMARY_STATES and {*item.intact_primaries} <= {region}
+        if is_only_primary and loss.kind is not ItemKind.RESULTS:
             reason = EventReason.LAST_DISK_DROPPED
             message = f"{region} needed space, and deleted the last disk of run {loss.run}"
         item = item.with_location(region, LocationState.LOST)

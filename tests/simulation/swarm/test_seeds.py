@@ -36,6 +36,7 @@ def test_same_seed_produces_the_same_history() -> None:
         2000798,
         2000833,
         3000130,
+        4000471,
     ],
 )
 def test_seed_that_once_failed_keeps_the_guarantees(seed: int) -> None:

@@ -7,6 +7,7 @@ import pytest
 from federation.domain.copies.items import find_item
 from federation.domain.copies.snapshots import locations_of
 from federation.domain.events import (
+    CancelDrain,
     ChangeRegion,
     CreateDrain,
     DataLost,
@@ -118,6 +119,18 @@ class Scene:
             correlation_id=1, region=region, id=id_, reason="r", actor="root", leave=True, **more
         )
         self.harness.handle(drain)
+
+    def hand_over_and_stay(self, receiver: str) -> None:
+        """Let `eu` hand its data over to a new region, and cancel the drain before `eu` leaves."""
+        blocker = self.harness.run_task(make_spec())
+        self.harness.connect(receiver)
+        self.leave()
+        self.hand_over()
+        assert self.shown.runs[0].stored_at == receiver
+        by: dict[str, Any] = {"correlation_id": 1, "region": "eu", "reason": "r", "actor": "root"}
+        self.harness.handle(CancelDrain(id="d1", **by))
+        self.harness.handle(ChangeRegion(to=RegionState.ACTIVE, **by))
+        self.harness.end(blocker)
 
     def has_left(self, region: str = "eu") -> bool:
         self.harness.advance(1)

@@ -73,6 +73,15 @@ def test_last_copy_is_neither_purged_nor_released_but_is_deleted_with_its_task()
     assert "us" in dict(messages(effects, DeleteData))
 
 
+def test_reader_uses_the_writer_after_a_cancelled_departure_and_the_loss_of_the_receiver() -> None:
+    scene = produced()
+    scene.hand_over_and_stay("us")
+    scene.harness.disconnect("us")
+    add_reader(scene)
+    assert scene.harness.place_after_backoff("eu")
+    assert scene.shown.runs[0].stored_at == "eu"
+
+
 def test_reader_does_not_override_a_single_copy() -> None:
     scene = Scene("us", checkpoint=CheckpointSpec(copies=1))
     scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))

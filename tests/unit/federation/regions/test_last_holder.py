@@ -143,6 +143,34 @@ def test_second_copies_are_handed_over_when_they_are_the_last() -> None:
     assert (scene.shown.runs[0].stored_at, scene.held["third"]) == ("third", 1)
 
 
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_results_of_a_cancelled_departure_are_copied_after_the_loss_of_their_receiver(
+    is_removed: bool,
+) -> None:
+    scene = Scene()
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    scene.hand_over_and_stay("second")
+    if is_removed:
+        scene.remove("second")
+    else:
+        scene.harness.disconnect("second")
+        scene.harness.advance(86_400 + 120)
+    assert scene.events("DATA_LEFT_BEHIND") == []
+    scene.harness.connect("third")
+    assert scene.answer().source.region == "eu"
+    assert (scene.shown.runs[0].stored_at, scene.shown.runs[0].copied_to) == ("eu", ("third",))
+
+
+def test_last_disk_is_not_reported_as_dropped_while_its_receiver_has_it() -> None:
+    scene = Scene()
+    token = Token(scene.current.epoch, 1)
+    disk = CheckpointRef(step=1, manifest="b" * 64, size=7, token=token, committed_ms=1)
+    scene.end(Outcome.SUCCEEDED, last_disk=disk)
+    scene.hand_over_and_stay("second")
+    scene.harness.handle(DataLost(task=scene.current, region="eu", kind=ItemKind.LAST_DISK, run=1))
+    assert (len(scene.events("COPY_LOST")), scene.events("LAST_DISK_DROPPED")) == (1, [])
+
+
 @pytest.mark.parametrize("uri", ["", "s3://bucket/run"])
 def test_snapshot_that_another_task_resumes_from_is_handed_over(uri: str) -> None:
     scene = Scene("second")
