@@ -104,6 +104,13 @@ class _Pass:
         """How many runs the searches of each project have examined without a usable result."""
         self._failed: dict[str, list[tuple[JobClass, bool]]] = defaultdict(list)
         self._has_deferred = False
+        self._has_waiting_cpu_job = False
+        self._released_nodes: set[str] = set()
+        """The nodes that got a run with devices after a job without any had found no space.
+
+        That run may need less than was kept for its devices. The rest belongs to the earlier job
+        first, so the next pass gives it out.
+        """
 
     def run(self) -> SchedulingPlan:
         pinned = deque(self._pinned())
@@ -268,20 +275,27 @@ class _Pass:
             self._reservations.remove(own)
 
     def _place(self, job: Job, request: ResourceRequest, closed: Iterable[str] = ()) -> bool:
+        """Return whether a job has found space. It starts now, or competes for it in 1 ms."""
         excluded = self._reservations.excluded(job).union(closed)
         avoided = last_resort_nodes(self._state.node_reservations, job, self._now_ms)
-        placement = self._reservations.find(job, request, excluded | avoided)
-        if placement is None and not avoided <= excluded:
+        released = set() if request.devices else self._released_nodes
+        placement = self._reservations.find(job, request, excluded | avoided | released)
+        if placement is None and not avoided | released <= excluded:
             placement = self._reservations.find(job, request, excluded)
+        is_postponed = placement is not None and any(r.node in released for r in placement.ranks)
         placement = placement or self._find_reserved(job, request, excluded)
         if placement is None:
+            self._has_waiting_cpu_job |= not request.devices
             return False
+        nodes = [rank.node for rank in placement.ranks]
         self._reservations.allocate(job, request, placement)
-        self._used_nodes.update(rank.node for rank in placement.ranks)
-        self._cursor.charge(job, [rank.node for rank in placement.ranks])
+        self._used_nodes.update(nodes)
+        self._cursor.charge(job, nodes)
+        if is_postponed:
+            return True  # Its allocation keeps later jobs away until the next pass.
         self._decisions.append(placement)
-        if request.devices and any(not group.resources.devices for group in self._blocked):
-            # The run may need less than was kept for its devices, which leaves the rest to others.
+        if request.devices and self._has_waiting_cpu_job:
+            self._released_nodes.update(nodes)
             self._timers.append(self._now_ms + 1)
         if (passed := self._first_blocked.get((job.priority, job.project))) is not None:
             self._bypassed.setdefault(passed, self._now_ms)

@@ -174,6 +174,22 @@ def test_what_a_run_with_devices_does_not_need_goes_to_cpu_work(region: Region) 
     assert region.run(queued).node == "g1"
 
 
+@pytest.mark.parametrize("blocker", [Priority.OPPORTUNISTIC, Priority.GUARANTEED])
+def test_what_a_run_with_devices_does_not_need_goes_to_cpu_work_in_order(
+    region: Region, blocker: Priority
+) -> None:
+    """The first run waits for another node, by preemption or with a reservation."""
+    pool_of(region, c1=changed(CPU_NODE, cpu=4_000))
+    start(region, job(4, priority=blocker))
+    first, _ = region.assign(job(4, priority=Priority.GUARANTEED))
+    with_gpus = changed(GPU_NODE, cpu=12_000)  # This leaves 3 cores for runs without devices.
+    region.attach("g1", capability=with_gpus)
+    last, _ = region.assign(job(4, priority=Priority.OPPORTUNISTIC))
+    start(region, job(8, devices=4))
+    wait(region, 1)
+    assert (region.run(first).node, region.run(last).node) == ("g1", "")
+
+
 def test_a_task_that_fits_nowhere_else_may_take_a_whole_node(region: Region) -> None:
     assert node_of(pool_of(region, g1=GPU_NODE), job(16)) == "g1"
 
