@@ -38,7 +38,6 @@ from federation.domain.routing.prices import Prices
 from federation.domain.rows import LIVE, REGION
 from federation.server.billing.feed.expiry import FeedExpiry
 from federation.server.billing.feed.publisher import FeedPublisher
-from federation.server.billing.feed.tables import create_feed_tables
 from federation.server.billing.keys import ACTIVATION_INTERVAL_S, KeyServicer
 from federation.server.billing.metering.archiver import Archiver
 from federation.server.billing.metering.billing import RATING_INTERVAL_S, Billing
@@ -274,7 +273,6 @@ class Application(BaseApplication):
             self._publish_membership(backend.ledger)
         origins, mirror = await self._open_logs(self._store, keys)
         self._charges = await open_charge_store(config.store_url)
-        await create_feed_tables(self._charges.database)
         await self._charges.set_terms(config.settlement.as_terms())
         tasks = TaskReader(commit_loop, self._clock)
         claim_directory("state_dir", config.state_dir, "federation", ("uploads",))

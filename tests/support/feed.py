@@ -7,7 +7,7 @@ from decimal import Decimal
 
 from federation.server.billing.feed.publisher import FeedPublisher
 from federation.server.billing.feed.reader import FeedReader
-from federation.server.billing.feed.tables import FEDERATION_FEED, create_feed_tables
+from federation.server.billing.feed.tables import FEDERATION_FEED
 from intertie.base.clock import SystemClock
 from intertie.billing.charges.closing import Issuer
 from intertie.billing.charges.store import ChargeStore
@@ -19,7 +19,6 @@ from intertie.billing.reports.feed import FeedEvent
 
 async def start_feed(store: ChargeStore, issuer: Issuer) -> FeedPublisher:
     """Publish a store's changes from now on, as a starting federation does."""
-    await create_feed_tables(store.database)
     publisher = FeedPublisher.attach(store, SystemClock(), issuer.restored_ms)
     await publisher.resync()
     return publisher

@@ -4,10 +4,13 @@ import asyncio
 import io
 import json
 import shutil
+import sqlite3
 import stat
 import tarfile
+from contextlib import closing
 from pathlib import Path
 
+import asyncpg
 import pytest
 
 from devcluster.postgres import LocalPostgres
@@ -21,6 +24,7 @@ from serverlib.store.backup.restore import restore
 from serverlib.store.backup.save import save
 from serverlib.store.backup.source import find_source
 from serverlib.store.open import open_store
+from serverlib.store.sql.postgres import transfer
 from tests.support.server_files import SHARD, ServerFiles
 
 ROWS = {"a": b"one", "b": bytes(range(256)) * 400}
@@ -223,6 +227,53 @@ def test_existing_servers_and_backups_are_never_overwritten(
     refusal = ServerFiles(tmp_path / "new").restore(tmp_path / "shared", fails=True)
     assert "several servers" in refusal
     assert old.rows() == ROWS
+
+
+def postgres_row_counts(url: str) -> dict[str, int]:
+    async def count() -> dict[str, int]:
+        connection = await asyncpg.connect(url)
+        tables = await connection.fetch("SELECT relname FROM pg_stat_user_tables")
+        counts = {
+            name: await connection.fetchval(f"SELECT count(*) FROM {name}")
+            for (name,) in tables
+            if name != "meta"
+        }
+        await connection.close()
+        return counts
+
+    return asyncio.run(count())
+
+
+def test_every_table_of_a_federation_is_copied_to_and_from_postgres(
+    old: ServerFiles, postgres: LocalPostgres, postgres_url: str, tmp_path: Path
+) -> None:
+    run_once(old)
+    old.cli("federation", "migrate", "--config", old.file, "--to", postgres_url)
+    run_once(old)
+    postgres.sql("INSERT INTO feeds VALUES ('feed/payer/test', 7, '')")
+    before = postgres_row_counts(postgres_url)
+    backup = old.save(tmp_path / "fed.tar")["location"]
+    postgres.empty()
+
+    ServerFiles(tmp_path / "new" / "fed").restore(backup)
+
+    after = postgres_row_counts(postgres_url)
+    assert after.keys() == before.keys()
+    assert {name for name in before if after[name] < before[name]} == set()
+
+
+def test_a_backup_adds_no_table_to_the_database_of_an_older_version(
+    old: ServerFiles, postgres: LocalPostgres, postgres_url: str, tmp_path: Path
+) -> None:
+    old.configure({"store": postgres_url})
+    old.put({"c": b"in PostgreSQL"})
+    postgres.sql("DROP TABLE feed_entries, feeds, feed_state")
+
+    asyncio.run(transfer.dump(postgres_url, tmp_path / "copy.sqlite"))
+
+    with closing(sqlite3.connect(tmp_path / "copy.sqlite")) as copy:
+        tables = copy.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
+    assert {name for (name,) in tables} == {"meta", *postgres_row_counts(postgres_url)}
 
 
 def test_postgres_is_backed_up_and_restored(

@@ -67,7 +67,14 @@ _SCHEMA = (
     "TABLE IF NOT EXISTS settlement_terms (after_serial BIGINT PRIMARY KEY, body TEXT)",
     "TABLE IF NOT EXISTS disputes (task TEXT, n BIGINT, body TEXT, open_in TEXT,"
     " PRIMARY KEY (task, n))",
+    "TABLE IF NOT EXISTS feed_entries (n BIGINT PRIMARY KEY, payer TEXT, payer_n BIGINT,"
+    " region TEXT, region_n BIGINT, series BIGINT, created_ms BIGINT, body TEXT)",
+    "INDEX IF NOT EXISTS feed_of_payer ON feed_entries (payer, payer_n)",
+    "INDEX IF NOT EXISTS feed_of_region ON feed_entries (region, region_n)",
+    "TABLE IF NOT EXISTS feeds (name TEXT PRIMARY KEY, size BIGINT, expired TEXT) WITHOUT ROWID",
+    "TABLE IF NOT EXISTS feed_state (id BIGINT PRIMARY KEY, body TEXT) WITHOUT ROWID",
 )
+"""A copy to or from PostgreSQL knows only these tables, so the charge feed's are here too."""
 # A stale version yields NULL, which violates the constraint and aborts the transaction.
 _NEXT_VERSION = "UPDATE charge_version SET version = CASE WHEN version = $1 THEN version + 1 END"
 _PUT_LOG = "INSERT INTO charge_logs VALUES ($1, $2) ON CONFLICT (region) DO UPDATE SET tree = $2"

@@ -2,7 +2,7 @@
 
 `feed_entries` has one row per entry. The row has a number in each of the feeds that show it: that
 of the federation, of its payer, and of the region that has sold it. `feeds` holds the size of each
-feed, and `feed_state` how far the charge tables are published.
+feed, and `feed_state` how far the charge tables are published. `ChargeStore.open` creates them.
 """
 
 from collections.abc import AsyncIterator, Iterable, Sequence
@@ -13,14 +13,6 @@ from intertie.base.values import Value
 from intertie.billing.charges.database import Database, Write
 from intertie.billing.reports.feed import PAGE_ENTRIES
 
-_SCHEMA = (
-    "TABLE IF NOT EXISTS feed_entries (n BIGINT PRIMARY KEY, payer TEXT, payer_n BIGINT,"
-    " region TEXT, region_n BIGINT, series BIGINT, created_ms BIGINT, body TEXT)",
-    "INDEX IF NOT EXISTS feed_of_payer ON feed_entries (payer, payer_n)",
-    "INDEX IF NOT EXISTS feed_of_region ON feed_entries (region, region_n)",
-    "TABLE IF NOT EXISTS feeds (name TEXT PRIMARY KEY, size BIGINT, expired TEXT) WITHOUT ROWID",
-    "TABLE IF NOT EXISTS feed_state (id BIGINT PRIMARY KEY, body TEXT) WITHOUT ROWID",
-)
 _ADD_ENTRY = "INSERT INTO feed_entries VALUES ($1, $2, $3, $4, $5, $6, $7, $8)"
 _PUT_SIZE = "INSERT INTO feeds VALUES ($1, $2, '') ON CONFLICT (name) DO UPDATE SET size = $2"
 _PUT_STATE = "INSERT INTO feed_state VALUES (1, $1) ON CONFLICT (id) DO UPDATE SET body = $1"
@@ -83,11 +75,6 @@ class FeedRow(Value, frozen=True):
 _decode_entry = decoder(FeedEntry)
 _decode_state = decoder(FeedState)
 _decode_position = decoder(FeedPosition)
-
-
-async def create_feed_tables(database: Database) -> None:
-    """Create the tables if they are missing."""
-    await database.write([(f"CREATE {each}", [()]) for each in _SCHEMA])
 
 
 class FeedTables:

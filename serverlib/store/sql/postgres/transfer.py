@@ -72,6 +72,10 @@ async def dump(url: str, target: Path) -> None:
         with closing(sqlite3.connect(target)) as copy, copy:
             copy.execute("PRAGMA journal_mode=DELETE").fetchall()
             for table, columns in _tables(copy).items():
+                # A backup made before an upgrade must suit the old version, which has fewer tables.
+                if not await connection.fetchval(_HAS_TABLE, table):
+                    copy.execute(f"DROP TABLE {table}")
+                    continue
                 copy.execute(f"DELETE FROM {table}")  # noqa: S608 - our own table
                 insert = f"INSERT INTO {table} VALUES ({', '.join('?' * len(columns))})"  # noqa: S608 - the same
                 cursor = await connection.cursor(_select(table, columns))
