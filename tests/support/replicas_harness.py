@@ -194,6 +194,19 @@ class Replicas:
             if not token:
                 return names
 
+    async def leader_task_names(self) -> list[str]:
+        """List the names of all tasks. A leader may still step down just after a store outage."""
+
+        async def listed() -> list[str]:
+            try:
+                return await self.names(await self.leader())
+            except grpc.aio.AioRpcError as failure:
+                if failure.code() is not grpc.StatusCode.UNAVAILABLE:
+                    raise
+                return []
+
+        return await eventually(listed, what="a list of tasks from the leader")
+
     async def kill(self, name: str) -> None:
         self.processes[name].kill()
         await self.processes[name].wait()

@@ -61,7 +61,7 @@ async def test_federation_survives_a_database_failover(replicas: Replicas) -> No
             standby.sql("SELECT pg_promote()")
             await wait_for_acks(load, 50, "tasks after the failover")
             await load.stop()
-            names = await replicas.names(await replicas.leader())
+            names = await replicas.leader_task_names()
             assert len(names) == len(set(names)), "a repeated request made a second task"
             assert set(load.acked) <= set(names)
         finally:
@@ -109,5 +109,5 @@ async def test_federation_acknowledges_nothing_while_connections_are_exhausted(
                 await connection.close()
         await wait_for_acks(load, 20, "tasks afterwards")
         await load.stop()
-        assert set(load.acked) <= set(await replicas.names(await replicas.leader()))
+        assert set(load.acked) <= set(await replicas.leader_task_names())
         await replicas.close()

@@ -72,4 +72,4 @@ async def test_federation_recovers_after_a_total_database_outage(
     before = len(load.acked)
     await eventually(lambda: len(load.acked) >= before + 20, what="tasks afterwards")
     await load.stop()
-    assert set(load.acked) <= set(await replicas.names(await replicas.leader()))
+    assert set(load.acked) <= set(await replicas.leader_task_names())
