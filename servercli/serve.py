@@ -12,6 +12,8 @@ from typing import Annotated
 
 import typer
 
+from intertie.cli.options import Systemd
+from intertie.cli.printing import print_text
 from intertie.errors import invalid
 from servercli.classify import classify
 from servercli.connections import connections
@@ -50,13 +52,22 @@ def region_group() -> None:
 
 @federation.command("serve")
 def serve_federation(
-    config: ServiceConfigFile, check: Check = False, settings: Settings = None
+    config: ServiceConfigFile,
+    check: Check = False,
+    settings: Settings = None,
+    systemd: Systemd = False,
 ) -> None:
-    """Run a federation replica in the foreground, logging JSON to stderr.
+    """Run a federation replica in the foreground, logging JSON to stderr, or as a systemd unit.
 
     Example: intertie server federation serve --config config.toml
     """
-    _exec_service("federation", config, settings or [], check=check)
+    if not systemd:
+        _exec_service("federation", config, settings or [], check=check)
+    elif check or settings:
+        remedy = "Omit one of the options. A unit takes its settings from the file."
+        raise invalid("--systemd", "cannot be combined with --check or --set.", remedy=remedy)
+    else:
+        _start_replica_unit(config)
 
 
 @region.command("serve")
@@ -101,6 +112,18 @@ def serve_agent(
 federation.command()(restore)
 agent.command()(pause)
 agent.command()(resume)
+
+
+def _start_replica_unit(file: Path) -> None:
+    # The other commands of this module exec a service, and must not wait for these imports.
+    from federation.config import Config as FederationConfig
+    from intertie.sdk.membership import systemd as units
+    from serverlib.config import load
+
+    replica = load(FederationConfig, file=file).replica
+    units.check_unit_is_free("federation", replica, file)
+    print_text(units.install_unit("federation", replica, file))
+    units.wait_until_started("federation", replica)
 
 
 def _exec_service(

@@ -269,6 +269,11 @@ def ensure_running(service: Service, name: str, config: Path) -> None:
         _systemctl("enable", "--no-reload", _unit_path(service, name).name, remedy=_REPEAT)
     else:
         install_unit(service, name, config)
+    wait_until_started(service, name)
+
+
+def wait_until_started(service: Service, name: str) -> None:
+    """Wait until the service of a unit serves. Raises as `restart_and_wait` does."""
     _wait_until_serving(_unit_path(service, name), 1)
 
 
@@ -277,7 +282,7 @@ def check_unit_is_free(service: Service, name: str, config: Path) -> None:
     unit = _unit_path(service, name)
     if unit.exists() and unit not in units_of(config):
         message = f"{unit} belongs to a service in another directory."
-        remedy = "Pass its --dir, or remove it with `intertie server uninstall`."
+        remedy = "Use that directory, or remove it with `intertie server uninstall`."
         raise error(Reason.ALREADY_EXISTS, message, remedy=remedy)
 
 
