@@ -131,6 +131,7 @@ nav:
       - Set up:
           - Install: operate/install.md
           - Start or join a federation: operate/joining.md
+          - Run a federation in production: operate/production.md
           - Run a lab: operate/run-a-lab.md
           - Run a region: operate/run-a-region.md
           - Lend an existing cluster: operate/existing-clusters.md
@@ -148,7 +149,6 @@ nav:
           - Use a machine that you lend: operate/owner-first.md
           - Size the machines: operate/sizing.md
           - Use PostgreSQL: operate/postgresql.md
-          - Run several replicas: operate/high-availability.md
           - Work behind a proxy: operate/closed-sites.md
           - Networks and timeouts: operate/networks.md
       - How-to guides:

@@ -23,7 +23,7 @@ from serverlib.etcd.interface import Membership
 RELOAD_S = 10.0
 _REMEDY = (
     "Give etcd its own CA and set etcd.ca, etcd.cert and etcd.key "
-    "(docs/operate/high-availability.md#etcd)."
+    "(docs/operate/production.md#create-certificates-for-etcd)."
 )
 
 _log = logger(__name__)

@@ -31,6 +31,7 @@ Other layouts start from the fixture `bed`:
 | `link` | `Link`: delay, loss, bandwidth, packet size and outages |
 | `host` | `Host` and `HostProcess`: commands, files and services |
 | `deployment` | the commands of docs/operate/joining.md |
+| `packages` | Intertie and Debian's servers, on hosts with systemd |
 | `install` | the wheels, and the environments that the hosts use |
 
 Hosts share this machine's /usr, /tmp, clock and CPUs. A test must use only the commands and

@@ -3,10 +3,10 @@
 import re
 import shlex
 import textwrap
-import tomllib
 
 from tests.support.sites.deployment import Deployment
 from tests.support.sites.host import HOME, Host
+from tests.support.sites.packages import install_package
 from tests.support.tutorial import ROOT
 from tests.support.waiting import eventually_sync
 
@@ -15,12 +15,11 @@ name: long
 run: {command: ["sleep", "3600"]}
 resources: {cpu: 0.1, memory: 64MiB, disk: 64MiB}
 """
-_COMMAND = re.compile(r"^\S.*(?:\n +.*)*", re.MULTILINE)
+_COMMAND = re.compile(r"^\S.*<<END\n(?:.*\n)*?END$|^\S.*(?:\n +.*|\ndone$)*", re.MULTILINE)
+"""A line with its here-document, or with the indented lines that continue it."""
 _SERVER_PORTS = {
     "federation serve": (7443,),
     "region serve": (7171, 7172),
-    "etcd --": (2379,),
-    "haproxy -f": (7443, 7444),
 }
 
 
@@ -60,8 +59,9 @@ def follow(deployment: Deployment, block: str) -> str:
 def follow_section(host: Host, page: str, heading: str, **placeholders: str) -> str:
     """Apply the code blocks between a heading of a page in docs/ and the next heading.
 
-    Commands run in the host's home, and one that starts a server becomes `host.service`. A `toml`
-    block is added to `fed/config.toml`. A `text` block that starts with `# NAME` is that file.
+    Commands run in the host's home, and one that runs a server in the foreground becomes
+    `host.service`. A `toml` block is added to `fed/config.toml`: a table at the end, and other
+    settings at the top.
 
     Returns:
         The standard output of the commands.
@@ -74,9 +74,8 @@ def follow_section(host: Host, page: str, heading: str, **placeholders: str) -> 
     output = ""
     for language, body in blocks:
         if language == "toml":
-            host.configure("fed/config.toml", tomllib.loads(body))
-        elif language == "text":
-            host.write(body.partition("\n")[0].removeprefix("# "), body)
+            old = host.path("fed/config.toml").read_text(encoding="utf-8")
+            host.write("fed/config.toml", old + body if body.startswith("[") else body + old)
         else:
             output += "".join(_run(host, command) for command in _COMMAND.findall(body))
     return output
@@ -88,8 +87,11 @@ def _section(page: str, heading: str) -> str:
 
 
 def _run(host: Host, command: str) -> str:
+    if command.startswith("apt-get install -y "):
+        install_package(host, command.split()[-1])
+        return ""
     for words, ports in _SERVER_PORTS.items():
-        if words in command:
+        if words in command and "--systemd" not in command:
             host.service = host.start(command)
             host.service.wait_for_ports(*ports)
             return ""
