@@ -7,9 +7,14 @@ _FEDERATION = (
     "Import newer invoices and credit notes with `intertie bill import` before the next close.",
     "A task can run twice if it ran in a region that joined later, or that is restored too.",
 )
+_RESERVATIONS = (
+    "Newer reservations are lost, and deleted ones are back. Check them: "
+    "intertie pool reservation list"
+)
 _REGION = (
     "Newer native tasks, logs and outputs are lost, and so is usage that was not mirrored.",
     "Repeat removals of nodes, revocations and changes of the lending policy.",
+    _RESERVATIONS,
     "A task can run twice if it ran while the region had no connection to a federation, or if "
     "the federation is restored too.",
     "Switch off nodes that joined later, or connect them before the region reaches the federation.",
@@ -20,6 +25,7 @@ _LAB = (
     "within minutes. Retry or cancel each: intertie task list --state HELD",
     "Native tasks, which bypass the federation, are not held and can run again.",
     "Repeat removals of people and workers, and changes of sharing, secrets and budgets.",
+    _RESERVATIONS,
     "Tasks that were deleted since are back. Ask their users to delete them again.",
     "People who joined later need a new invitation.",
     "Repeat --archive if workers have another architecture.",
