@@ -191,7 +191,10 @@ def plan_jobs(sites: Consortium, at_home: dict[str, str]) -> list[TrialJob]:
         return TrialJob(user, name, "train", all_steps, {**each_save, **fields}, is_large=True)
 
     refused = {"checkpoint": {"interval": "30s"}, "placement": {"prefer": [FIRST_LAB]}}
-    from_volume = {"data": [{"name": "model", "uri": "volume:models"}]}
+    from_volume = {
+        "data": [{"name": "model", "uri": "volume:models"}],
+        "placement": {"only": [sites.heir]},
+    }
     # As if the site were lost between the end of a task and the copy of its outputs.
     uncopied = {"checkpoint": {"copies": 1}, "placement": {"prefer": [sites.to_lose]}}
     return [

@@ -13,6 +13,7 @@ from federation.domain.tasks.deadlines import is_past_deadline
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.links import TaskLinks
 from federation.domain.tasks.workspaces import WorkspaceTracker
+from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.inputs import items_of, volume_requirements
 from intertie.model.position import parse_position
@@ -146,19 +147,38 @@ class Admission:
             f"and run: intertie task rerun {task.id} --set KEY=VALUE",
         )
 
-    def check_volumes(self, project: str, spec: TaskSpec) -> None:
-        """Raise INVALID_FIELD if several regions offer a new task's volumes, and it names none."""
-        names_regions = spec.placement.only or (spec.service and spec.service.replicas.regions)
+    def with_volume_placement(self, project: str, spec: TaskSpec) -> TaskSpec:
+        """Return a new task's spec, bound to its project's home if it uses volumes there.
+
+        A volume is known only by its name, which another region can take at any time. A spec that
+        names its regions is not changed.
+
+        Raises:
+            IntertieError: INVALID_FIELD if the spec could mean the volumes of several regions.
+        """
+        placement = spec.placement
+        names_regions = placement.only or (spec.service and spec.service.replicas.regions)
         if names_regions or not volume_requirements(spec, project):
-            return
+            return spec
         regions = self._router.regions_with_volumes(project, spec, self._effects.now)
+        home = self._projects.home(project)
+        may_run_at_home = bool(home) and home not in placement.never
         if len(regions) > 1:
-            raise invalid(
-                "placement.only",
-                f"is required, because several regions ({abbreviated(regions)}) have a volume "
-                "of the same name, and their files can differ.",
-                remedy="Name the regions that have your files: --set 'placement.only=[REGION]'.",
+            raise _ambiguous_volume_error(
+                f"several regions ({abbreviated(regions)}) have a volume of the same name, and "
+                "their files can differ"
             )
+        if not may_run_at_home:
+            return spec
+        # A region reports no volumes while their nodes are down, so the home may have them too.
+        if regions and regions != [home]:
+            raise _ambiguous_volume_error(
+                f"{regions[0]} has a volume of this name, but is not the project's home ({home})"
+            )
+        prefer = tuple(region for region in placement.prefer if region == home)
+        if placement.prefer and not prefer:
+            placement = changed(placement, spill_after=0)
+        return changed(spec, placement=changed(placement, only=(home,), prefer=prefer))
 
     def _untrusted_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
         refusals = [self._router.refusal(project, region) for region in spec.placement.only]
@@ -211,6 +231,11 @@ class Admission:
             remedy="Change the task as `intertie plan` advises, or omit --fail-if-unmatched to "
             "wait for a matching region.",
         )
+
+
+def _ambiguous_volume_error(why: str) -> IntertieError:
+    remedy = "Name the regions that have your files: --set 'placement.only=[REGION]'."
+    return invalid("placement.only", f"is required, because {why}.", remedy=remedy)
 
 
 def origin_error(spec: TaskSpec, records: Mapping[str, RegionRecord]) -> IntertieError | None:

@@ -144,9 +144,9 @@ class Submissions:
         return with_project_residency(spec, trust, self._ingress.policy())
 
     async def admit(self, project: str, spec: TaskSpec) -> TaskSpec:
-        """Check a spec's volumes and secrets, and return it with the bounds of the secrets."""
+        """Check a spec's volumes and secrets, and return it with the bounds of both."""
         # Secrets come last: they can fill in `placement.only`, which is then not the user's choice.
-        self._tasks.core.admission.check_volumes(project, spec)
+        spec = self._tasks.core.admission.with_volume_placement(project, spec)
         return await self._admit_secrets(project, spec)
 
     async def create(

@@ -1,11 +1,12 @@
-"""A task must name its regions if several of them use the name of its volume."""
+"""A task never gets the volume of another site only because it has the same name."""
 
 from typing import Any
 
 import pytest
 
+from federation.domain.events import SetProjectHome
 from intertie.errors import CallerError
-from intertie.model.spec import DataItem, Placement, Residency
+from intertie.model.spec import DataItem, Placement, Residency, TaskSpec
 from tests.support.federation import PROJECT, CoreHarness, make_node_class, make_spec
 
 
@@ -18,7 +19,7 @@ def test_a_volume_name_that_two_regions_use_needs_a_choice() -> None:
 
     def check(**fields: Any) -> None:
         spec = make_spec(data=(DataItem(name="in", uri="volume:corpus/a"),), **fields)
-        harness.core.admission.check_volumes(PROJECT, spec)
+        harness.core.admission.with_volume_placement(PROJECT, spec)
 
     offer("eu", "DE", PROJECT, "rw")
     offer("private", "DE", "other", "rw")
@@ -31,4 +32,50 @@ def test_a_volume_name_that_two_regions_use_needs_a_choice() -> None:
     check(placement=Placement(only=("eu", "us")))
     check(placement=Placement(never=("us",)))
     check(residency=Residency(within=("DE",)))
-    harness.core.admission.check_volumes(PROJECT, make_spec())
+    harness.core.admission.with_volume_placement(PROJECT, make_spec())
+
+
+WITH_VOLUME = make_node_class(software={"volume:home@*": "rw"})
+
+
+def _admit_with_home(harness: CoreHarness, **placement: Any) -> TaskSpec:
+    harness.handle(SetProjectHome(correlation_id=2, id=PROJECT, home="eu"))
+    data = (DataItem(name="home", uri="volume:home"),)
+    spec = make_spec(data=data, placement=Placement(**placement))
+    return harness.core.admission.with_volume_placement(PROJECT, spec)
+
+
+@pytest.mark.parametrize("are_nodes_up", [True, False])
+def test_a_waiting_task_stays_at_home_when_another_region_takes_the_name(
+    are_nodes_up: bool,
+) -> None:
+    harness = CoreHarness()
+    harness.connect("eu", classes=(WITH_VOLUME,) if are_nodes_up else ())
+    task = harness.submit(_admit_with_home(harness))
+    harness.disconnect("eu")
+    harness.connect("us", classes=(WITH_VOLUME,))
+
+    def feasible() -> list[str]:
+        plan = harness.core.explainer.explain(task, harness.clock.now())
+        return [verdict.region for verdict in plan.verdicts if verdict.feasible]
+
+    assert "us" not in feasible()
+    harness.connect("eu", classes=(WITH_VOLUME,))
+    assert feasible() == ["eu"]
+
+
+def test_a_volume_that_only_another_region_offers_needs_a_choice() -> None:
+    harness = CoreHarness()
+    harness.connect("eu", classes=())
+    harness.connect("us", classes=(WITH_VOLUME,))
+    with pytest.raises(CallerError, match=r"placement\.only: is required, because us has"):
+        _admit_with_home(harness)
+    assert _admit_with_home(harness, only=("us",)).placement.only == ("us",)
+    assert _admit_with_home(harness, never=("eu",)).placement.only == ()
+
+
+def test_a_task_that_is_bound_to_its_home_has_a_valid_placement() -> None:
+    harness = CoreHarness()
+    harness.connect("eu", classes=(WITH_VOLUME,))
+    spec = _admit_with_home(harness, prefer=("us",), spill_after=60_000)
+    assert spec.placement == Placement(only=("eu",))
