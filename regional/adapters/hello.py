@@ -9,6 +9,7 @@ from regional.adapters.keys import Keys
 from regional.adapters.membership import FederationMembership
 from regional.adapters.rows import high_water
 from regional.config import Config
+from serverlib.blobs.space import PARTNERS_SHARE
 from serverlib.runtime.commit_loop import CommitLoop
 
 
@@ -49,5 +50,6 @@ def partner_hello(
         region_hello(config, incarnation, membership.keys, "", None, commit_loop),
         region=membership.region,
         gates_drains=False,
+        max_project_bytes=int(config.project_space() * PARTNERS_SHARE),
         high_water=high_water(commit_loop, membership.federation),
     )

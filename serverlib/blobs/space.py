@@ -6,6 +6,9 @@ writer's own older snapshot. Within a class, guests give first, and then whoever
 
 A guest's write drops only the caches and spare data of a home project. A copy for another region
 drops only those classes of any project.
+
+Results and checkpoints are never dropped, and a dead partner cannot delete its own. So partners may
+fill only a part of the store with them.
 """
 
 import asyncio
@@ -24,7 +27,7 @@ from dataclasses import dataclass
 
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.partners import tenant_of
+from intertie.model.partners import federation_of, tenant_of
 from intertie.model.units import format_size
 from serverlib.blobs.drop_plan import DropPlan
 from serverlib.blobs.group_commit import GroupCommit
@@ -42,6 +45,8 @@ SMALL_BYTES = 1 << 20
 """Writes up to this size, such as most logs, may use space that larger ones must leave free."""
 PROJECT_SHARE = 0.8
 """The part of a store that one project may fill with data that cannot be dropped."""
+PARTNERS_SHARE = 0.5
+"""The part that all partners together may fill so. One of them gets `PROJECT_SHARE` of that."""
 _EXPENDABLE = (StorageClass.CACHE, StorageClass.SPARE)
 _DROP_ORDER = (*_EXPENDABLE, StorageClass.COPY, StorageClass.LAST_DISK)
 _DELETE_TASKS = (
@@ -261,22 +266,33 @@ class StoreSpace:
     async def _check_limits(self, write: _Write, plan: DropPlan) -> None:
         project = tenant_of(write.project)
         size = write.size
-        capacity, _ = await self.measure()
-        classes = set(StorageClass).difference(_DROP_ORDER)
-        if write.is_copy:
-            classes.add(StorageClass.COPY)
-        names = [name for name in self.references.usage if tenant_of(name) == project]
-        kept = sum(plan.used(classes, name) for name in names)
-        kept += sum(r.left_bytes for r in self._active() if tenant_of(r.project) == project)
+        counted = size if size > SMALL_BYTES else 0
+        capacity, free = await self.measure(0)
+        if federation_of(project):
+            # Other programs may share the disk, so only the space that they leave is divided.
+            reserved = sum(each.left_bytes for each in self._active())
+            capacity = int(min(capacity, self.used() + reserved + free) * PARTNERS_SHARE)
+            kept = self._kept(write, plan, lambda name: bool(federation_of(name)))
+            if kept + counted > capacity:
+                raise _full(size, f"all partners together may use only {format_size(capacity)}")
+        kept = self._kept(write, plan, lambda name: tenant_of(name) == project)
         limit = int(capacity * PROJECT_SHARE)
         if size > max(limit, SMALL_BYTES):
             raise _full(size, f"one project may use only {format_size(limit)}", _STORE_LESS)
-        if kept + (size if size > SMALL_BYTES else 0) > limit:
+        if kept + counted > limit:
             has = f"project {project} has {format_size(kept)}"
             raise _full(size, f"{has} of the {format_size(limit)} that one project may use")
         if self._exceeds_copy_limit(write, plan):
             limit = self._max_copy_bytes or 0
             raise _full(size, f"`retention.max_copy_bytes` is {format_size(limit)}")
+
+    def _kept(self, write: _Write, plan: DropPlan, is_counted: Callable[[str], bool]) -> int:
+        """Return the bytes of some projects that are reserved, or that a write cannot displace."""
+        classes = set(StorageClass).difference(_DROP_ORDER)
+        if write.is_copy:
+            classes.add(StorageClass.COPY)
+        stored = sum(plan.used(classes, name) for name in filter(is_counted, self.references.usage))
+        return stored + sum(each.left_bytes for each in self._active() if is_counted(each.project))
 
     def _exceeds_copy_limit(
         self, write: _Write, plan: DropPlan, *also_counted: StorageClass

@@ -4,6 +4,7 @@ import asyncio
 import itertools
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from unittest.mock import patch
@@ -255,3 +256,29 @@ async def test_concurrent_pulls_measure_the_whole_link_and_a_cache_hit_nothing(
         await asyncio.gather(*(puller.pull(tree, source) for tree in trees))
     assert len(rates) == 2
     assert rates[-1] == ("ada", "us", 32 * MIB)
+
+
+@pytest.mark.parametrize(("other_mib", "east_mib", "west_mib"), [(0, 400, 100), (600, 160, 40)])
+async def test_partners_leave_half_of_a_store_to_its_own_federation(
+    tmp_path: Path, other_mib: int, east_mib: int, west_mib: int
+) -> None:
+    table = await open_table(tmp_path, FakeClock())
+    space = StoreSpace(table, is_home="home".__eq__)
+
+    def disk_space() -> tuple[int, int]:
+        return 1000 * MIB, (1000 - other_mib) * MIB - space.used()
+
+    async def fill(partner: str) -> int:
+        """Store the results of ever new projects until one is refused. Return their MiB."""
+        before = space.used()
+        with suppress(IntertieError):
+            for number in range(100):
+                lease = table.new(f"p{number}.{partner}", "task", "lease")
+                await space.reserve(lease, 20 * MIB)
+                await keep(table, lease.project, StorageClass.RESULT, 20)
+                space.release(lease)
+        return (space.used() - before) // MIB
+
+    with patch.object(table.blobs, "disk_space", disk_space):
+        assert (await fill("east"), await fill("west")) == (east_mib, west_mib)
+        await space.reserve(table.new("home", "task", "lease"), (east_mib + west_mib - 20) * MIB)
