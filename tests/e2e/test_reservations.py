@@ -72,6 +72,19 @@ async def test_customer_runs_on_booked_nodes_while_nothing_is_lent(
         await _cli(cluster, *lend)
 
 
+async def test_misspelled_holder_is_named_at_once_and_in_the_list(
+    cluster: RealCluster, user: User
+) -> None:
+    project = user.client.project
+    await user.wait(await user.submit("true"))
+    holders = ("--project", project, "--project", f"{project}x", "--user", f"{project}/alcie")
+    created = await _cli(cluster, *RESERVE, "--since", "+30d", "--yes", *holders)
+    for text in (created, await _cli(cluster, "pool", "reservation", "list")):
+        assert text.count("warning: test: the region has no recent run of") == 2
+        assert f"of {project}x" in text
+        assert f"of {project}/alcie" in text
+
+
 async def test_context_with_a_project_and_a_region_can_cordon_that_region(
     cluster: RealCluster,
 ) -> None:

@@ -1,5 +1,6 @@
 """`intertie pool reservation ...`: keep whole nodes for some people, or for maintenance."""
 
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from typing import Annotated
@@ -14,17 +15,18 @@ from intertie.cli.printing import Column, View, print_notice, print_result
 from intertie.errors import IntertieError, invalid
 from intertie.formats.text import format_time, format_time_left
 from intertie.model.names import TaskName, full_name
+from intertie.model.partners import federation_of
 from intertie.model.reservations import InterruptedRun, NodeReservation
+from intertie.model.tags import suggestion
 from intertie.model.units import parse_millis
 from intertie.sdk.pool import PoolClient
 from intertie.sdk.protojson import json_of
-from intertie.sdk.resources import PoolRun
 
 reservations = typer.Typer(
     no_args_is_help=True, help="Reserve nodes for projects, for people or for maintenance."
 )
 
-_RECENT_RUNS = 200
+_RECENT_RUNS = 1_000
 
 ReservationId = Annotated[str, typer.Argument(metavar="NAME", help="Name of the reservation.")]
 
@@ -118,31 +120,54 @@ def create(
         lambda client: client.create_reservation(new, may_interrupt=yes or bool(interrupted)),
     )
     NODE_RESERVATIONS.print_one(created, output)
-    if projects_of_users := {user.partition("/")[0] for user in created.users if "/" in user}:
-        _warn_of_unknown_names(ctx, projects_of_users)
+    _warn_of_unknown_holders(ctx, [created])
 
 
-def _warn_of_unknown_names(ctx: typer.Context, projects: set[str]) -> None:
-    """Warn about each project, unless its latest run has come with the name of its user."""
+def _warn_of_unknown_holders(ctx: typer.Context, found: Sequence[NodeReservation]) -> None:
+    """Warn about each holder without a recent run.
 
-    async def latest_runs(client: PoolClient) -> dict[str, PoolRun]:
-        latest: dict[str, PoolRun] = {}
-        examined = 0
-        async for run in client.list_runs():
-            latest.setdefault(TaskName.parse(run.task).project, run)
-            examined += 1
-            if examined == _RECENT_RUNS or projects <= latest.keys():
-                break
-        return latest
+    A region has no list of projects and users, so it cannot refuse a misspelled one.
+    """
+    holders = {holder for each in found for holder in (*each.projects, *each.users)}
+    if not holders:
+        return
+    known = call_api(open_pool(ctx), lambda client: _recent_holders(client, holders))
+    for reservation in found:
+        for holder in (*reservation.projects, *reservation.users):
+            if holder not in known:
+                print_notice(_describe_unknown_holder(reservation, holder, known))
 
-    latest = call_api(open_pool(ctx), latest_runs)
-    for project in sorted(projects):
-        if project not in latest or not latest[project].user:
-            print_notice(
-                f"notice: the region recognizes a member of {project} only if that project lists "
-                "it as trusted (`intertie project trust --regions`). Otherwise give --user the "
-                "pseudonym from `intertie pool run list -o wide`."
-            )
+
+async def _recent_holders(client: PoolClient, wanted: set[str]) -> set[str]:
+    """Return each way to name the submitters of recent runs. It stops once it has all `wanted`."""
+    known: set[str] = set()
+    examined = 0
+    async for run in client.list_runs():
+        project = TaskName.parse(run.task).project
+        known.add(project)
+        if not federation_of(project):  # The users of a partner cannot be holders.
+            known.add(run.principal)
+            if run.user:
+                known.add(f"{project}/{run.user}")
+        examined += 1
+        if examined == _RECENT_RUNS or wanted <= known:
+            break
+    return known
+
+
+def _describe_unknown_holder(reservation: NodeReservation, holder: str, known: set[str]) -> str:
+    text = (
+        f"warning: {reservation.id}: the region has no recent run of {holder}"
+        f"{suggestion(holder, tuple(sorted(known)))}. If the name is wrong, the nodes stay idle."
+    )
+    project, slash, _ = holder.partition("/")
+    if slash and not any(name.startswith(f"{project}/") for name in known):
+        text += (
+            f" The region recognizes a member of {project} only if that project lists it as "
+            "trusted (`intertie project trust --regions`). Otherwise give --user the pseudonym "
+            "from `intertie pool run list -o wide`."
+        )
+    return text
 
 
 def _split(values: list[str] | None) -> tuple[str, ...]:
@@ -191,6 +216,7 @@ def list_reservations(ctx: typer.Context, output: Output = Format.TABLE) -> None
     """
     found = call_api(open_pool(ctx), lambda client: client.list_reservations())
     NODE_RESERVATIONS.print_list(found, output)
+    _warn_of_unknown_holders(ctx, found)
 
 
 @reservations.command()
