@@ -159,7 +159,7 @@ class _Pass:
         pinned += starved
         for job in first.values():
             is_above_share = self._cursor.shares.is_above_share
-            has_lost_its_turn = job.info.preemptions and is_above_share(job.priority, job.project)
+            has_lost_its_turn = job.info.preemptions and is_above_share(job.priority, job.tenant)
             if not has_lost_its_turn and is_first_of_project(self._state, job):
                 pinned.append(job)
         return sorted({job.key: job for job in pinned}.values(), key=lambda job: job.priority)
@@ -195,7 +195,7 @@ class _Pass:
                 self._count_scanned(group)  # A later job of the class may be shorter.
                 return
             self._blocked[group] = job.timeout_ms
-            self._first_blocked.setdefault((job.priority, job.project), job.key)
+            self._first_blocked.setdefault((job.priority, job.tenant), job.key)
             if not group.has_timeout or not self._state.nodes.fits(request, job.project):
                 self._cursor.skip(group)
 
@@ -297,7 +297,7 @@ class _Pass:
         if request.devices and self._has_waiting_cpu_job:
             self._released_nodes.update(nodes)
             self._timers.append(self._now_ms + 1)
-        if (passed := self._first_blocked.get((job.priority, job.project))) is not None:
+        if (passed := self._first_blocked.get((job.priority, job.tenant))) is not None:
             self._bypassed.setdefault(passed, self._now_ms)
         waiters = (r for r in self._reservations.all if r.job.key in placement.backfill_for)
         self._timers += (r.start_by_ms - job.grace_ms for r in waiters)
@@ -346,7 +346,7 @@ class _Pass:
         self._used_nodes.update(found.nodes)
         for run in found.runs:
             rule = preemption.rule(job, run)
-            if rule is None and any(run.job.project == each.project for each in donors):
+            if rule is None and any(run.job.tenant == each.project for each in donors):
                 rule = PreemptionRule.SHARE
             self._stop(run, job, rule)
         earlier = (each for node in found.nodes for each in reservations.by_node.get(node, ()))
@@ -383,7 +383,7 @@ class _Pass:
         for run in found.runs:
             is_new = not run.stop_by_ms and run.job.key not in self._victims
             if is_new and preemption.rule(job, run) is None:
-                taken.setdefault(run.job.project, []).append(run)
+                taken.setdefault(run.job.tenant, []).append(run)
         rate = shares.rate_on(job, found.nodes)
         fair = [d for d in donors if shares.may_take(job, rate, d, taken.get(d.project, ()))]
         if len(fair) < len(donors):
@@ -405,7 +405,7 @@ class _Pass:
         if key in self._backoffs:
             self._has_deferred = True
             return None
-        if self._wasted[group.project] >= _MAX_WASTED:
+        if self._wasted[group.tenant] >= _MAX_WASTED:
             self._timers.append(self._now_ms + _RETRY_MS)
             return None
         if (found := search.run()) is None:
@@ -414,7 +414,7 @@ class _Pass:
 
     def _waste(self, group: JobClass, search: Search) -> None:
         """Count a search without a usable result. If it was costly, it is not repeated soon."""
-        key, project = (group, search.cost is not None), group.project
+        key, project = (group, search.cost is not None), group.tenant
         self._wasted[project] += search.examined
         self._failed[project].append(key)
         if self._wasted[project] >= _MAX_WASTED:

@@ -28,7 +28,7 @@ class QueueCursor:
         # so a comparison never gets past them.
         by_project: dict[tuple[int, str], dict[str, list[_ClassHead]]] = {}
         for group, entries in self._queue.classes.items():
-            by_user = by_project.setdefault((group.priority, group.project), {})
+            by_user = by_project.setdefault((group.priority, group.tenant), {})
             heapq.heappush(by_user.setdefault(group.principal, []), (entries[0], 0, group, entries))
         share = self.shares.order_key
         turn = self.shares.turn
@@ -48,7 +48,7 @@ class QueueCursor:
             if heads:
                 heapq.heappush(users, (turn(group.principal), heads[0][0], heads))
             if users:
-                place = share(priority, group.project)
+                place = share(priority, group.tenant)
                 heapq.heappush(projects, (priority, place, users[0][1], users))
 
     def charge(self, job: Job, node_ids: Sequence[str] = ()) -> None:
@@ -70,7 +70,7 @@ def is_first_of_project(state: ClusterState, job: Job) -> bool:
     _, (_, first) = min(
         (state.running.users.turn(group.principal, state.now_ms), entries[0])
         for group, entries in state.queue.classes.items()
-        if group.priority == job.priority and group.project == job.project
+        if group.priority == job.priority and group.tenant == job.tenant
         if group.principal == job.info.principal or service_rate(group.resources) >= size
     )
     return first == job.key

@@ -8,6 +8,8 @@ What a priority class has allocated is divided among its active projects:
 - Its *guaranteed share* is its part by weight, and at least half of its fair share. It can take
   that much back by preemption whatever it has used, as with the nominal quota of Kueue.
 
+All projects of a partner count as one project here (`Job.tenant`), as it can invent any number.
+
 All amounts are service rates, in devices.
 """
 
@@ -110,9 +112,9 @@ class ProjectShares:
     def start(self, job: Job, node_ids: Sequence[str] = ()) -> None:
         """Count a job that starts, or that will start when its victims have stopped."""
         rate = self.rate_on(job, node_ids)
-        self._starting[job.project] += rate
+        self._starting[job.tenant] += rate
         self._starting_by_user[job.info.principal] += rate
-        self._usage.pop(job.project, None)
+        self._usage.pop(job.tenant, None)
         self._change(job, rate)
 
     def stop(self, run: RunningJob) -> None:
@@ -129,7 +131,7 @@ class ProjectShares:
 
     def has_used_less(self, job: Job, project: str) -> bool:
         """Return whether a job's project has recently used less per weight than another."""
-        return self.usage(job.project) < self.usage(project)
+        return self.usage(job.tenant) < self.usage(project)
 
     def is_above_share(self, priority: int, project: str) -> bool:
         """Return whether a project has recently used its fair share or more."""
@@ -159,7 +161,7 @@ class ProjectShares:
             projects = self._state.running.preemptible_projects(priority)
             rows = ((self._allocation(priority, name), name) for name in projects)
             self._largest[priority] = sorted(rows, reverse=True)[:_MAX_DONORS]
-        others = [project for _, project in self._largest[priority] if project != job.project]
+        others = [project for _, project in self._largest[priority] if project != job.tenant]
         return self._donors_among(others, job, service_rate(job.resources))
 
     def may_take(self, job: Job, rate: float, donor: Donor, victims: Sequence[RunningJob]) -> bool:
@@ -181,7 +183,7 @@ class ProjectShares:
         # A gang of small ranks could otherwise stop one large run on each node.
         if left < share.guaranteed and sum(taken) - max(taken) > rate:
             return False
-        allocation_after = self._allocation(priority, job.project, rate)
+        allocation_after = self._allocation(priority, job.tenant, rate)
         if allocation_after <= left:
             return True
         can_take_turns = job.is_preemptible or allocation_after <= _MAX_OVERSHOOT * share.fair
@@ -191,8 +193,8 @@ class ProjectShares:
         if not projects:
             return []
         priority = job.priority
-        allocation_after = self._allocation(priority, job.project, rate)
-        own_key = self.order_key(priority, job.project)
+        allocation_after = self._allocation(priority, job.tenant, rate)
+        own_key = self.order_key(priority, job.tenant)
         of_pool = self._share(priority).guaranteed
         of_hardware = self._share(priority, self._capacity_for(job.resources)).guaranteed
         donors = []
@@ -215,7 +217,7 @@ class ProjectShares:
         return round(held / self._weight(project), 6)
 
     def _change(self, job: Job, rate: float) -> None:
-        self._changes[job.priority, job.project] += rate
+        self._changes[job.priority, job.tenant] += rate
         self._net_change[job.priority] += rate
         self._largest.pop(job.priority, None)
 
@@ -267,8 +269,8 @@ class ProjectShares:
         requests = defaultdict(list)
         for group, entries in state.queue.classes.items():
             if group.priority == priority:
-                requests[group.project].append(group.resources)
-                demands[group.project] += service_rate(group.resources) * len(entries)
+                requests[group.tenant].append(group.resources)
+                demands[group.tenant] += service_rate(group.resources) * len(entries)
         usage_ms = sum(state.running.shares.key(project, 1, state.now_ms) for project in demands)
         weighted = [(demand, self._weight(project)) for project, demand in demands.items()]
         self._active[priority] = _ActiveProjects(allocated, usage_ms, weighted, requests)

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from intertie.base.interfaces import Now
 from intertie.base.values import Value, changed
 from intertie.model.arrays import array_id_of
+from intertie.model.partners import tenant_of
 from intertie.model.pool import WHOLE, NodeCapability, ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority
@@ -85,6 +86,11 @@ class Job(Value, frozen=True, kw_only=True):
     leave_ms: int = 0
     is_booked: bool = False
     needs_booking: bool = False
+
+    @property
+    def tenant(self) -> str:
+        """The name of its fair share: its project, or one name for all projects of a partner."""
+        return tenant_of(self.project)
 
     @property
     def is_native(self) -> bool:

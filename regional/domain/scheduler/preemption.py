@@ -61,7 +61,7 @@ class Preemption:
             rule = PreemptionRule.OWNER
         elif job.priority < victim.priority and victim.is_preemptible:
             rule = PreemptionRule.CLASS
-        elif (job.priority, job.project) == (victim.priority, victim.project):
+        elif (job.priority, job.tenant) == (victim.priority, victim.tenant):
             is_possible = victim.interruptible and not run.is_staging and self._lower_levels(job)
             rule = PreemptionRule.SERVICE if is_possible else None
         return rule if rule in self.policy.preemption else None
@@ -131,7 +131,7 @@ class Preemption:
     def next_candidates_ms(self, job: Job, donors: Sequence[Donor]) -> Iterator[int]:
         """Yield the next times at which `job` may get another possible victim."""
         sources = [(d.project, level) for d in donors for level in self._donor_levels(job, d)[:1]]
-        sources += [(job.project, level) for level in self._lower_levels(job)[:1]]
+        sources += [(job.tenant, level) for level in self._lower_levels(job)[:1]]
         for project, level in sources:
             entries = self.running.preemptible_at_level(job.priority, project, level)
             if (count := self._count_served(entries)) < len(entries):
@@ -159,7 +159,7 @@ class Preemption:
             groups += [running.of_priority(priority, preemptible=True) for priority in lower]
         yield from ((entries, len(entries)) for entries in (*groups, *share_tiers))
         for level in reversed(self._lower_levels(job)):
-            entries = running.preemptible_at_level(job.priority, job.project, level)
+            entries = running.preemptible_at_level(job.priority, job.tenant, level)
             yield entries, self._count_served(entries)
         backfill = running.backfill(job.key)
         backfill = [entry for entry in backfill if running.by_key[entry[1]].job.is_preemptible]

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
 from intertie.base.values import Value
+from intertie.model.partners import tenant_of
 from intertie.model.pool import ResourceRequest
 from intertie.rules.scheduling.order import OWNER, OrderMode, OrderPolicy, service_rate
 from regional.domain.scheduler.jobs import Job, RunningJob
@@ -38,6 +39,11 @@ class JobClass(Value, frozen=True, cache_hash=True):
     level: int
     may_use_reservations: bool
     has_timeout: bool
+
+    @property
+    def tenant(self) -> str:
+        """See `Job.tenant`."""
+        return tenant_of(self.project)
 
     @property
     def is_native(self) -> bool:

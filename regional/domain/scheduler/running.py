@@ -50,7 +50,7 @@ class RunningJobs:
             added_rate -= self.by_key[key].rate
             self._unlist(key)
         if added_rate:
-            self.shares.allocate(run.job.project, added_rate, now_ms)
+            self.shares.allocate(run.job.tenant, added_rate, now_ms)
             self.users.allocate(run.job.info.principal, added_rate, now_ms)
         self.by_key[key], self._positions[key] = run, list(self._positions_of(run))
         self._count(run, 1)
@@ -61,7 +61,7 @@ class RunningJobs:
         """Remove a job whose last rank has left its node."""
         self._unlist(key)
         run = self.by_key.pop(key)
-        self.shares.allocate(run.job.project, -run.rate, now_ms)
+        self.shares.allocate(run.job.tenant, -run.rate, now_ms)
         self.users.allocate(run.job.info.principal, -run.rate, now_ms)
 
     def by_end(self) -> Entries:
@@ -141,9 +141,9 @@ class RunningJobs:
             return
         job = run.job
         rates = self._allocated.setdefault(job.priority, {})
-        rate = round(rates.pop(job.project, 0.0) + sign * run.rate, 6)
+        rate = round(rates.pop(job.tenant, 0.0) + sign * run.rate, 6)
         if rate > 0:
-            rates[job.project] = rate
+            rates[job.tenant] = rate
 
     def _positions_of(self, run: RunningJob) -> Iterator[tuple[_ListName, int]]:
         job = run.job
@@ -163,7 +163,7 @@ class RunningJobs:
             if job.reclaimable:
                 yield ("reclaimable",), -run.saved_ms
             for level in self._levels_of(run):
-                yield ("level", job.priority, job.project, level), self.served_ms(run, level)
+                yield ("level", job.priority, job.tenant, level), self.served_ms(run, level)
 
     def _unlist(self, key: str) -> None:
         self._count(self.by_key[key], -1)

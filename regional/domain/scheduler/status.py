@@ -164,7 +164,7 @@ class QueueReporter:
             sentences.append(f"It needs {job.resources.nodes} nodes at once")
         if reservation is not None:
             sentences.append(_describe_reservation(reservation, is_node_named=bool(shortage)))
-        share = _held_per_weight(state, job.priority, job.project, service_rate(job.resources))
+        share = _held_per_weight(state, job.priority, job.tenant, service_rate(job.resources))
         if share < largest_share and not (reservation and reservation.is_preempting):
             sentences.append("It may start earlier by preempting a project that is above its share")
         if state.queue.is_sorted_by_length(job) and state.queue.expected_ms(job) >= MINUTE_MS:
@@ -283,7 +283,7 @@ def _shares(state: ClusterState) -> tuple[ProjectShare, ...]:
     shares, weights = state.running.shares, state.queue.weights
     queued = dict.fromkeys(shares.projects, 0)
     for group, entries in state.queue.classes.items():
-        queued[group.project] = queued.get(group.project, 0) + len(entries)
+        queued[group.tenant] = queued.get(group.tenant, 0) + len(entries)
     return tuple(
         ProjectShare(
             project=project,

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import Value
+from intertie.model.partners import tenant_of
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.rows import SHARD, USAGE
@@ -53,10 +54,11 @@ class JobTracker:
 
     def load(self, row: ProjectUsage) -> None:
         """Load a stored row, before or after the project's runs."""
-        shares = self.running.shares
-        rate = shares.rate(row.project)
-        shares.restore(row.project, row.usage_ms, row.at_ms)
-        shares.allocate(row.project, rate, self.effects.now.utc_ms)
+        if row.project == tenant_of(row.project):
+            shares = self.running.shares
+            rate = shares.rate(row.project)
+            shares.restore(row.project, row.usage_ms, row.at_ms)
+            shares.allocate(row.project, rate, self.effects.now.utc_ms)
         self.queue.restore_run_times(row.project, row.run_times)
 
     def on_run_change(self, run: RegionRank) -> None:
@@ -98,6 +100,8 @@ class JobTracker:
         if before is not None:
             if after is None:
                 self.queue.record_end(before, now_ms)
+            # A partner has one row with its usage, and one with the run times of each project.
+            self._save_usage(before.job.tenant)
             self._save_usage(before.job.project)
         if after == before:
             return

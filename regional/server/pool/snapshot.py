@@ -8,6 +8,7 @@ from intertie.base.codec import decoder
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.model.lending import Quantity
+from intertie.model.partners import tenant_of
 from intertie.model.project import Project
 from intertie.model.spec import Placement, Priority, Residency, TaskSpec
 from intertie.rules.residency import payload
@@ -62,7 +63,12 @@ class RegionSnapshots:
         usage = {each.project: each.usage_ms for each in core.queue_reporter.status().shares}
         project = partial(Project, max_priority=Priority.GUARANTEED, updated_ms=now_ms)
         projects = [
-            project(id=name, weight=weight, usage_ms=usage.get(name, 0), home=homes.get(name, ""))
+            project(
+                id=name,
+                weight=weight,
+                usage_ms=usage.get(tenant_of(name), 0),
+                home=homes.get(name, ""),
+            )
             for name, weight in weights.items()
         ]
         source, policy = f"region {site.region}", core.residency.policy

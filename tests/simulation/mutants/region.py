@@ -293,8 +293,8 @@ MUTANTS = (
         (
             Cut(
                 "regional.domain.scheduler.cursor:QueueCursor.__iter__",
-                "(group.priority, group.project)",
-                "(0, group.project)",
+                "(group.priority, group.tenant)",
+                "(0, group.tenant)",
             ),
         ),
     ),

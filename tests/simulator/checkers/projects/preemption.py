@@ -13,6 +13,7 @@ from types import NoneType
 from typing import Any
 
 from federation.domain.tasks.lifecycle import MAX_RUNS
+from intertie.model.partners import tenant_of
 from intertie.model.project import Project
 from intertie.model.reservations import NodeReservation
 from intertie.model.spec import Priority
@@ -64,7 +65,7 @@ class PreemptionChecker(Checker):
                 self._weights[key].add(row.weight)
             elif kind == "run" and isinstance(row, RegionRank):
                 if row.federation:
-                    self._weights[row.project] = {1}
+                    self._weights[tenant_of(row.project)] = {1}
                 self._runs[entry.store][key] = row
                 if row.node:
                     self._placed_ms.setdefault(row.placement_id, entry.at_ms)
@@ -129,17 +130,17 @@ class PreemptionChecker(Checker):
             fail("it is at home, and only guests wait")
         if any(run.priority < victim.priority or run.key in holders for run in waiting):
             return
-        rivals = {run.project for run in waiting if run.priority == victim.priority}
+        rivals = {tenant_of(run.project) for run in waiting if run.priority == victim.priority}
         age_ms = entry.at_ms - self._placed_ms[victim.placement_id]
         is_age_known = entry.store not in self._slow_stores and not victim.is_replayed
         if not rivals:
             fail("no run of its class or a higher one waits")
         elif is_age_known and age_ms + _SLACK_MS < QUEUE.quantum_ms:
             fail(f"it was placed only {age_ms} ms ago")
-        elif victim.project not in rivals:
+        elif tenant_of(victim.project) not in rivals:
             self.occurrences["preemption for fair share"] += 1
             peers = [r for r in before.values() if r.priority == victim.priority and r.is_live]
-            if self._holds_least(victim.project, rivals, peers, after):
+            if self._holds_least(tenant_of(victim.project), rivals, peers, after):
                 fail("its project holds the least per weight")
 
     def _holds_least(
@@ -152,7 +153,7 @@ class PreemptionChecker(Checker):
         """Return whether a project held no more than any other throughout a commit."""
         own = _held(project, peers) / min(self._weights[project])
         kept = [after[run.key] for run in peers if run.node and run.key in after]
-        others = (rivals | {run.project for run in peers}) - {project}
+        others = (rivals | {tenant_of(run.project) for run in peers}) - {project}
         return all(own <= _held(other, kept) / max(self._weights[other]) for other in others)
 
 
@@ -177,7 +178,7 @@ def _held(project: str, ranks: Iterable[RegionRank]) -> float:
     rates = {
         rank.placement_id: rank.placement.occupied_rate or service_rate(rank.resources)
         for rank in ranks
-        if rank.project == project and rank.node and rank.is_live and rank.stop is None
+        if tenant_of(rank.project) == project and rank.node and rank.is_live and rank.stop is None
     }
     return sum(rates.values())
 

@@ -22,6 +22,7 @@ from intertie.model.pool import Summary
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import DataItem, Priority, TaskSpec
 from intertie.model.states import Outcome
+from intertie.model.units import HOUR_MS
 from intertie.model.validate import resource_requests
 from intertie.rules.residency.cache_keys import cache_keys
 from regional.domain.admission import assignments
@@ -103,6 +104,30 @@ def test_silent_partner_loses_only_its_own_lease(lender: Region) -> None:
     assert [(each.partner, each.lease_ms) for each in lease.partners] == [("east", 0)]
     assert not sent(_assign(lender, move_spec()), StartRun)
     assert sent(_renew_partner(lender), StartRun)
+
+
+def test_projects_of_a_partner_have_one_fair_share(lender: Region, spec: TaskSpec) -> None:
+    whole_node = changed(spec, resources=changed(spec.resources, cpu=CAPABILITY.cpu))
+    starts: list[StartRun] = []
+    for number in range(12):
+        invented = task_name(number).replace("/vision/", f"/p{number}.east/")
+        starts += sent(_assign(lender, whole_node, invented), StartRun)
+        starts += sent(lender.assign(whole_node, task_name(100 + number))[1], StartRun)
+    for turn in range(11):
+        lender.advance_ms(1_000)
+        starts += sent(lender.report_ended("n1", starts[turn]), StartRun)
+    assert [".east/" in start.task for start in starts] == [True, False] * 6
+
+
+def test_usage_of_a_partner_survives_a_restart(lender: Region, spec: TaskSpec) -> None:
+    (start,) = sent(_assign(lender, spec), StartRun)
+    lender.advance_ms(HOUR_MS)
+    lender.report_ended("n1", start)
+    (before,) = lender.core.queue_reporter.status().shares
+    lender.restart()
+    (after,) = lender.core.queue_reporter.status().shares
+    assert (after.project, after.usage_ms) == ("*.east", before.usage_ms)
+    assert after.usage_ms > 0
 
 
 def test_partner_cannot_claim_a_home_or_a_better_place(lender: Region, spec: TaskSpec) -> None:
