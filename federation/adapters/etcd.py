@@ -139,6 +139,6 @@ def start_etcd_session(
         on_taken=on_taken,
         body=body,
     )
-    # A replica that remembers no earlier incarnation may have been restored from a backup.
-    session.start(wait_for_expiry=not earlier and not config.is_shared)
+    # A replica that remembers no earlier incarnation may replace one that has just died.
+    session.start(wait_for_expiry=not earlier)
     return session

@@ -1,5 +1,6 @@
 """Status conditions with several replicas: leader, standbys, shards, etcd and the database."""
 
+import shutil
 import signal
 from collections.abc import Mapping
 
@@ -45,6 +46,26 @@ async def test_status_reports_replicas_shards_and_dependencies(
         return not (await conditions(replicas, leader))["replicas"].passed
 
     await eventually(is_alone, every_s=0.2, what="the owner alone")
+
+
+@pytest.mark.heavy
+async def test_replica_on_a_new_disk_waits_for_the_session_of_its_predecessor(
+    replicas: Replicas,
+) -> None:
+    replicas.settings = {"etcd.ttl_seconds": 10}  # The session must outlast the restart.
+    await replicas.spawn("r1")
+    await replicas.leader()
+    await replicas.kill("r1")
+    shutil.rmtree(replicas.root / "r1")
+    await replicas.spawn("r1")
+
+    await eventually(lambda: replicas.log("r1").count("became leader") == 2, what="a new leader")
+
+    async def has_session() -> bool:
+        return (await conditions(replicas, await replicas.leader()))["etcd"].passed
+
+    assert "ALARM" not in replicas.log("r1")
+    await eventually(has_session, every_s=0.2, what="the session")
 
 
 @pytest.mark.heavy
