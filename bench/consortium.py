@@ -1,13 +1,16 @@
 """One trial of everything together: `python -m bench.consortium [--seed N] [-o json]`. Needs root.
 
 It installs the software that it needs, and builds the bundle unless INTERTIE_TEST_BUNDLES names a
-directory with one. Three labs of the test bed, one behind a proxy and one behind NAT, install from
-it and lend 16 simulated GPUs. Two are the homes of two projects. Their four users run trainings,
-a gang with a shared directory, the stock Trainer, DuckDB, batch inference, a sweep from a workspace
-and a service. First, they borrow machines and take them back, and the federation is off for longer
-than the regions' lease. Then, for 10 minutes, owners take devices back, uploads are slow, a disk
-fills, a volume hangs, the federation is killed again and one site is lost for good, with the only
-copy of a result. A fourth lab refuses all runs, and leaves with the only copy of restricted data.
+directory with one. Three independent labs of the test bed, one behind a proxy and one behind NAT,
+install from it and lend 16 simulated GPUs to each other. Each has its own federation, and a billing
+system that follows its charge feed. The four users of two labs run trainings, a gang with a shared
+directory, the stock Trainer, DuckDB, batch inference, a sweep from a workspace and a service.
+
+First, they borrow machines and take them back. Both their federations are off for longer than the
+regions' lease, while the third lab goes on borrowing. Then, for 10 minutes, owners take devices
+back, uploads are slow, a disk fills, a volume hangs, and each of the two federations is killed
+again, and so is its billing system. The third lab is lost for good, with the only copy of a result.
+A second region of one lab refuses all runs, and leaves with the only copy of restricted data.
 
 Disks, links, snapshot intervals and the regions' lease are scaled down. Tasks have a normal CPU
 and I/O weight, because all hosts share the same CPUs. The exit code is 1 unless
@@ -21,21 +24,26 @@ their copies, or from a printed command.
 
 admin_interventions: what is left for an administrator or operator, who only cause the faults. These
 are servers that have exited, checks of `intertie status` that newly fail and do not name the lost
-site, and surviving sites that cannot run a new task on all their devices.
+site, and surviving labs that cannot run a new task of either project on all their devices.
 
 invoice_mismatches: differences in `bill reconcile`; projects without exactly one invoice that
 passes `bill verify`; device lines that do not match the tariff; and tasks whose device time in a
 region, without staging, differs from the life of their processes by over 3 s for each. The lost
 site may bill 65 s less, and for runs that it still had, nothing since the last 20-minute record.
+It also counts a settlement that differs from the invoice; device-hours on which lender, borrower
+and invoice disagree; a reader of a feed that has exited; and a feed that has a duplicate or a gap,
+fails `bill verify`, or does not add up to each invoice.
 
 failed_steps: submissions, faults and checks that the trial could not carry out. It also counts a
 trial that was too easy: written_disks or stored_disks below 5, or saves_during_upload below 2.
 The first two are sums over all regions, divided by the disk of one. A step also fails unless an
 array borrows, a home stops a guest gang that then resumes, the outage stops all guest trainings and
-none at home, all trainings outlast the lost site, and the result without a copy is really lost.
+none at home, the third lab's guest outlasts the outage but not its own lab, all trainings outlast
+the lost site, and the result without a copy is really lost.
 
-leaked_bytes: what is left two minutes after the users have deleted all tasks. These are the files
-in the blob roots, except for cached inputs, and the nodes' run directories, chunks and saves.
+leaked_bytes: what is left two minutes after the users have deleted all tasks, and an operator has
+removed the lost partner. These are the files in the blob roots, except for cached inputs, and the
+nodes' run directories, chunks and saves.
 
 user_commands: the commands that users copy from an error or from `task show`, such as `task fence`
 and `submit`. They fill in only their task file, and run them for a held task or the lost site.
@@ -55,19 +63,22 @@ import time
 from collections import defaultdict
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import redirect_stdout, suppress
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 from bench import consortium_departure as departure
 from bench import consortium_faults as faults
+from bench import consortium_feed as feed
 from bench import consortium_homes as homes
 from bench import consortium_setup as setup
 from bench import consortium_users as users
+from bench import consortium_visitor as visitor
+from bench.consortium_invoices import check_invoices
 from bench.consortium_sites import (
     DEVICES,
     DISK_BYTES,
-    FIRST_LAB,
-    PROJECTS,
+    HOMES,
     TINY,
     Consortium,
     log,
@@ -75,28 +86,22 @@ from bench.consortium_sites import (
 )
 from bench.consortium_storage import MIN_DISKS, MIN_SAVES_DURING_UPLOAD, StorageWatch, find_leaks
 from bench.harness import Figure, Report, require
-from intertie.base.clock import SystemClock
-from intertie.model.meters import DEVICE_METER
 from tests.support.guest.bundle import built_bundle
-from tests.support.sites.host import Host
 from tests.support.sites.network import open_bed
 from tests.support.waiting import WaitTimeoutError, eventually_sync
 
 MUST_BE_ZERO = ("wrong_results", "admin_interventions", "invoice_mismatches", "failed_steps")
-DEVICE_HOUR_EUR = 1.80
-TOLERANCE_S = 3
-"""How far the bill may differ from the life of one process. It includes the cleanup."""
-UNSENT_S = 65
-RECORD_S = 1200
-"""A region records the usage of a running task at multiples of this Unix time."""
 DELETE_S = 120
 SETTLE_S = 60
 """`bill reconcile` skips the runs that have ended within this time."""
 
 
 def failing_checks(sites: Consortium) -> dict[str, str]:
-    """Return the failing checks of the federation and the surviving regions."""
-    reports = {"federation": json.loads(sites.admin("status -o json"))}
+    """Return the failing checks of the surviving federations and regions."""
+    reports = {
+        f"the federation of {lab}": json.loads(sites.admin(lab, "status -o json"))
+        for lab in HOMES.values()
+    }
     for region, head in sites.heads.items():
         if sites.survives(head):
             reports[region] = head.json(f"{operator(region)} status --pool")
@@ -111,75 +116,15 @@ def failing_checks(sites: Consortium) -> dict[str, str]:
 
 def check_operations(sites: Consortium, failed_before: set[str]) -> None:
     """Count what has not recovered by itself."""
-    for region in sorted(DEVICES.keys() - {sites.lost}):
-        with sites.step(f"a task on all devices of {region}", "admin_interventions"):
-            sites.users["ann"].run(
+    for region, name in product(HOMES.values(), ("ann", "chen")):
+        with sites.step(f"a task of {name} on all devices of {region}", "admin_interventions"):
+            sites.users[name].run(
                 f"intertie submit --name probe --nodes 2 --gpus {DEVICES[region]} {TINY} -- true"
             )
     sites.ended.wait(SETTLE_S)
     for name, check in failing_checks(sites).items():
         if name not in failed_before:
             sites.count("admin_interventions", f"{name}: {check}")
-
-
-def billed_seconds(sites: Consortium, user: Host) -> dict[tuple[str, str], float]:
-    """Verify the invoice of a user's project. Return its device time by task ID and region."""
-    (number,) = user.run("intertie bill invoice -o name").split()
-    user.run(f"intertie bill invoice {number} -o json > invoice.json")
-    user.run("intertie bill metering pull logs")
-    user.run("intertie bill verify invoice.json --logs logs")
-    billed = defaultdict[tuple[str, str], float](float)
-    lines = json.loads(user.path("invoice.json").read_text())["invoice"]["lines"]
-    for position, line in enumerate(lines, start=1):
-        log.info("%s: %s", number, line)
-        if (line["kind"], line["meter"]) != ("usage", DEVICE_METER):
-            continue
-        traced = user.run(f"intertie bill verify invoice.json --line {position} --logs logs")
-        records = [json.loads(text) for text in traced.splitlines()]
-        cost = sum(record["quantity"] for record in records) / 3_600_000 * DEVICE_HOUR_EUR
-        if abs(float(line["cost"]) - cost) > 1e-6 or line["project"] != PROJECTS[user.name]:
-            sites.count("invoice_mismatches", f"{number}: the records cost {cost}, but {line}")
-        for record in records:
-            is_staging = record["run"].endswith(".0")
-            if not is_staging:
-                billed[record["task"], line["region"]] += record["quantity"] / 1000
-    return billed
-
-
-def unsent_seconds(sites: Consortium, task: str) -> float:
-    """Return the most device time of a task that the lost site may have left unreported."""
-    sent_until_s = sites.lost_at_s - UNSENT_S
-    utc_offset_s = SystemClock().now().utc_ms / 1000 - time.perf_counter()
-    recorded_until_s = sent_until_s - (sent_until_s + utc_offset_s) % RECORD_S
-    unsent_s = 0.0
-    for pid, lived_s in sites.processes.get((task, sites.lost), {}).items():
-        unsent_s += UNSENT_S
-        if (seen_s := sites.last_seen_s[task, pid]) > sent_until_s:
-            unrecorded_s = seen_s - max(recorded_until_s, seen_s - lived_s)
-            unsent_s += max(0, unrecorded_s + TOLERANCE_S - UNSENT_S)
-    return unsent_s
-
-
-def check_invoices(sites: Consortium, probes: set[str]) -> None:
-    """Close the month, and compare the invoices with what really ran."""
-    sites.admin("bill close --early")
-    reconcile = f"intertie --context {FIRST_LAB}-admin bill reconcile -o json"
-    differences = sites.federation.attempt(reconcile).stdout
-    for row in json.loads(differences)["rows"]:
-        sites.count("invoice_mismatches", str(row))
-    billed: dict[tuple[str, str], float] = {}
-    for name in ("ann", "chen"):
-        with sites.step(f"the invoice of {PROJECTS[name]}", "invoice_mismatches"):
-            billed |= billed_seconds(sites, sites.users[name])
-    for task, region in sorted({*billed, *sites.processes}):
-        lived = sites.processes.get((task, region), {})
-        excess_s = billed.get((task, region), 0) - sum(lived.values())
-        description = f"{task} ran {sum(lived.values()):.1f} s in {region}; bill {excess_s:+.1f} s"
-        log.info(description)
-        max_s = TOLERANCE_S * max(1, len(lived))
-        min_s = -unsent_seconds(sites, task) if region == sites.lost else -max_s
-        if task not in probes and not min_s <= excess_s <= max_s:
-            sites.count("invoice_mismatches", description)
 
 
 def check_results(sites: Consortium, jobs: list[users.TrialJob]) -> float:
@@ -225,7 +170,8 @@ def check_proportions(sites: Consortium, storage: StorageWatch) -> list[Figure]:
 
 
 def check_leaks(sites: Consortium) -> Figure:
-    """Delete all tasks, and measure what stays."""
+    """Delete all tasks and the data of the lost lab, and measure what stays."""
+    sites.attempt(visitor.remove_lost_partner, sites)
     sites.attempt(users.delete_everything, sites)
     with suppress(WaitTimeoutError):
         eventually_sync(lambda: not find_leaks(sites), DELETE_S, 5)
@@ -278,10 +224,11 @@ def run_homes(
         ]
     )
     stop_if_failed(sites, options)
+    sites.attempt(visitor.start_visitor, sites)
     sites.attempt(caller.deploy)
     sites.attempt(homes.borrow_machines, sites, trainings, named["overflow"])
     stop_if_failed(sites, options)
-    sites.attempt(homes.outlast_federation, sites, trainings)
+    sites.attempt(homes.outlast_federations, sites, trainings)
 
 
 def wait_for_results(
@@ -410,13 +357,14 @@ def main() -> None:
         at_home = users.run_at_home()
         archive = built_bundle("x86_64")
     with open_bed() as bed, ThreadPoolExecutor(24) as pool:
-        sites = Consortium(bed, options.minutes * 60, options.seed)
+        sites = Consortium(bed, options.minutes * 60)
         log.warning("until the end, the hosts' logs are in %s", bed.directory)
         try:
-            setup.start_first_lab(sites, archive)
+            setup.start_labs(sites, archive)
+            feed.start_readers(sites)
             sites.attempt(departure.run_restricted_work, sites)
             stop_if_failed(sites, options)
-            setup.add_labs(sites, archive)
+            setup.share_machines(sites)
             figures = run_trial(sites, pool, users.plan_jobs(sites, at_home), options)
         finally:
             sites.ended.set()

@@ -1,8 +1,8 @@
-"""In `bench.consortium`, the first lab leaves while it alone has some restricted work."""
+"""In `bench.consortium`, a region leaves while it alone has some restricted work."""
 
 import json
 
-from bench.consortium_sites import AREA, DEVICES, DISK, FIRST_LAB, STATE, Consortium, operator
+from bench.consortium_sites import ANNEX, AREA, DEVICES, DISK, HEIR, STATE, Consortium, operator
 from tests.support.canaries import files_with
 from tests.support.sites.host import Host
 
@@ -22,9 +22,10 @@ def _has_canary(host: Host) -> bool:
 
 
 def run_restricted_work(sites: Consortium) -> None:
-    """Run two tasks before any other lab has joined. Of those labs, they allow only the heir."""
+    """Run two tasks while their project trusts only the annex. They allow no lab but the heir."""
+    sites.heads[HEIR].run(f"intertie project trust --regions {ANNEX}")
     user = sites.users["chen"]
-    forbidden = [f"{AREA}/{name}" for name in DEVICES if name != sites.heir]
+    forbidden = [f"{AREA}/{name}" for name in DEVICES if name != HEIR]
     for name, script in SCRIPTS.items():
         spec = {
             "name": name,
@@ -40,18 +41,19 @@ def run_restricted_work(sites: Consortium) -> None:
         f"PASSWORD={SECRET} intertie submit failed/task.yaml --secret PASSWORD --wait --timeout 2m"
     )
     assert done.returncode == 10, done.stdout + done.stderr
+    sites.heads[HEIR].run(f"intertie project trust --add {HEIR}")
 
 
 def leave_federation(sites: Consortium) -> None:
     """Follow "Leave the federation" in docs/operate/run-a-region.md."""
-    was_copied = files_with(sites.heads[sites.heir].path(DISK), CANARY)
-    head = sites.federation
-    head.run(f"{operator(FIRST_LAB)} region drain {FIRST_LAB} --reason 'the contract ends' --leave")
-    sites.release_server(sites.first_node, f"intertie-agent-{sites.first_node.name}")
-    sites.first_node.power_off()
-    sites.stop_server(head, f"intertie-regional-{FIRST_LAB}")
-    del sites.heads[FIRST_LAB]
-    assert not was_copied, f"{sites.heir} had the restricted data before the handover"
+    was_copied = files_with(sites.heads[HEIR].path(DISK), CANARY)
+    head = sites.heads[ANNEX]
+    head.run(f"{operator(ANNEX)} region drain {ANNEX} --reason 'the contract ends' --leave")
+    sites.release_server(sites.annex_node, f"intertie-agent-{sites.annex_node.name}")
+    sites.annex_node.power_off()
+    sites.stop_server(head, f"intertie-regional-{ANNEX}")
+    del sites.heads[ANNEX]
+    assert not was_copied, f"{HEIR} had the restricted data before the handover"
 
 
 def check_restricted_work(sites: Consortium) -> None:
@@ -65,6 +67,6 @@ def check_restricted_work(sites: Consortium) -> None:
         assert printed == f"{expected}\n", f"the log of {name} is {printed!r}"
     hosts = filter(sites.survives, (*sites.heads.values(), *sites.nodes))
     holders = {host.site.name for host in hosts if _has_canary(host)}
-    assert holders == {sites.heir}, f"the restricted data is at {holders}"
-    central = files_with(sites.federation.path(f"{STATE}/federation"), CANARY)
+    assert holders == {HEIR}, f"the restricted data is at {holders}"
+    central = files_with(sites.heads[HEIR].path(f"{STATE}/federation"), CANARY)
     assert not central, f"the federation has the restricted data in {central}"

@@ -5,10 +5,14 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
+from bench.consortium_feed import restart_reader
 from bench.consortium_sites import (
+    ANNEX,
     DEVICES,
     FEDERATION_UNIT,
-    FIRST_LAB,
+    HEIR,
+    HOMES,
+    LAB_TO_LOSE,
     NODE,
     REGION,
     TINY,
@@ -39,45 +43,45 @@ signal.pause()
 
 def hang_volume(sites: Consortium) -> None:
     """Hang a site's file server. Check that `status` names it, and that other tasks run there."""
-    nodes = sites.nodes_of(sites.heir)
+    nodes = sites.nodes_of(HEIR)
     for node in nodes:
         node.service = node.start(f"exec /opt/intertie/bin/python3 -c '{HANG_VOLUME}'")
-    count = f"{operator(sites.heir)} status --pool -o name | grep -c ' volume$'"
-    wait_until_prints(sites.heads[sites.heir], count, str(len(nodes)))
+    count = f"{operator(HEIR)} status --pool -o name | grep -c ' volume$'"
+    wait_until_prints(sites.heads[HEIR], count, str(len(nodes)))
     sites.users["ann"].run(
-        f"intertie submit --name beside --set placement.only=[{sites.heir}] {TINY} -- true"
+        f"intertie submit --name beside --set placement.only=[{HEIR}] {TINY} -- true"
     )
 
 
 def end_hung_volume(sites: Consortium) -> None:
     """Bring the file server back."""
-    for node in sites.nodes_of(sites.heir):
+    for node in sites.nodes_of(HEIR):
         node.service.stop()
         node.run(f"umount --lazy --no-canonicalize {VOLUME}")
 
 
 def refuse_everything(sites: Consortium) -> None:
-    """Give the first lab a wrong key, so that it offers its devices and then refuses each run."""
-    sites.federation.run(f"cp {REGION}/config.toml correct.toml")
-    sites.federation.configure(f"{REGION}/config.toml", {"federation.grant_keys": [WRONG_KEY]})
-    sites.restart_region(FIRST_LAB)
-    sites.wait_for_nodes(FIRST_LAB)
+    """Give the annex a wrong key, so that it offers its devices and then refuses each run."""
+    sites.heads[ANNEX].run(f"cp {REGION}/config.toml correct.toml")
+    sites.heads[ANNEX].configure(f"{REGION}/config.toml", {"federation.grant_keys": [WRONG_KEY]})
+    sites.restart_region(ANNEX)
+    sites.wait_for_nodes(ANNEX)
 
     for _ in range(10):
-        sites.users["ann"].run(
-            f"intertie submit --name refused --set placement.prefer=[{FIRST_LAB}] {TINY} -- true"
+        sites.users["dana"].run(
+            f"intertie submit --name refused --set placement.prefer=[{ANNEX}] {TINY} -- true"
         )
-        if f"regions/{FIRST_LAB} runs" in sites.admin("status -o name"):
+        if f"regions/{ANNEX} runs" in sites.admin(HEIR, "status -o name"):
             return
-    raise AssertionError(f"status does not name {FIRST_LAB}:\n{sites.admin('status')}")
+    raise AssertionError(f"status does not name {ANNEX}:\n{sites.admin(HEIR, 'status')}")
 
 
 def end_refusals(sites: Consortium) -> None:
-    """Prepare the first lab's departure. Its gateway needs the right key to hand over data."""
-    cordon = f"{operator(FIRST_LAB)} region cordon {FIRST_LAB} --reason 'we will leave'"
-    wait_until_prints(sites.federation, cordon, "")  # The federation may be down.
-    sites.federation.run(f"cp correct.toml {REGION}/config.toml")
-    sites.restart_region(FIRST_LAB)
+    """Prepare the annex's departure. Its gateway needs the right key to hand over data."""
+    cordon = f"{operator(ANNEX)} region cordon {ANNEX} --reason 'we will leave'"
+    wait_until_prints(sites.heads[ANNEX], cordon, "")  # The federation may be down.
+    sites.heads[ANNEX].run(f"cp correct.toml {REGION}/config.toml")
+    sites.restart_region(ANNEX)
 
 
 def slow_uploads(sites: Consortium, storage: StorageWatch) -> None:
@@ -123,21 +127,22 @@ def fill_disk(sites: Consortium, node: Host) -> None:
     _occupy(sites, node, fill, f"rm {NODE}/big")
 
 
-def kill_federation(sites: Consortium) -> None:
-    """Kill the federation, so that it cannot extend the leases, and keep it off."""
-    pid = sites.release_server(sites.federation, FEDERATION_UNIT)
-    sites.federation.run(f"kill -KILL {pid}; systemctl stop {FEDERATION_UNIT}")
+def kill_federation(sites: Consortium, head: Host) -> None:
+    """Kill a lab's federation, so that it cannot extend the leases, and keep it off."""
+    pid = sites.release_server(head, FEDERATION_UNIT)
+    head.run(f"kill -KILL {pid}; systemctl stop {FEDERATION_UNIT}")
 
 
-def restart_federation(sites: Consortium, _: Host) -> None:
-    """Kill the federation, and start it after the time of a reboot."""
-    kill_federation(sites)
+def restart_federation(sites: Consortium, head: Host) -> None:
+    """Kill a federation, and start it after the time of a reboot. Its reader restarts first."""
+    kill_federation(sites, head)
+    restart_reader(sites, head.site.name)
     sites.ended.wait(sites.duration_s / 20)
-    sites.start_server(sites.federation, FEDERATION_UNIT)
+    sites.start_server(head, FEDERATION_UNIT)
 
 
 def lose_site(sites: Consortium, node: Host) -> None:
-    """Switch a site off for good. The link goes first, so that no peer sees a connection close."""
+    """Switch a lab off for good. The link goes first, so that no peer sees a connection close."""
     sites.lost_at_s = time.perf_counter()
     sites.lost = node.site.name
     node.site.link.cut()
@@ -164,15 +169,18 @@ def inject_faults(sites: Consortium, seed: int) -> None:
             sites.attempt(action, sites)
 
     rng = random.Random(seed)
-    faults = [*[reclaim_site, pause_node] * 3, fill_disk, restart_federation]
+    faults = [
+        (fault, rng.sample(sites.nodes, len(sites.nodes)))
+        for fault in (*[reclaim_site, pause_node] * 3, fill_disk)
+    ]
+    faults += [(restart_federation, [sites.heads[lab]]) for lab in HOMES.values()]
     rng.shuffle(faults)
-    plan = [(fault, 0.9 * (i + rng.random()) / len(faults)) for i, fault in enumerate(faults)]
-    with ThreadPoolExecutor(len(plan) + 3) as pool:
+    with ThreadPoolExecutor(len(faults) + 3) as pool:
         pool.submit(end, end_refusals, 0.3)
         pool.submit(end, end_hung_volume, 0.5)
-        pool.submit(inject, lose_site, rng.uniform(0.4, 0.75), [sites.heads[sites.to_lose]])
-        for fault, at in plan:
-            pool.submit(inject, fault, at, rng.sample(sites.nodes, len(sites.nodes)))
+        pool.submit(inject, lose_site, rng.uniform(0.4, 0.75), [sites.heads[LAB_TO_LOSE]])
+        for position, (fault, hosts) in enumerate(faults):
+            pool.submit(inject, fault, 0.9 * (position + rng.random()) / len(faults), hosts)
         try:
             sites.ended.wait(sites.duration_s)
         except KeyboardInterrupt:

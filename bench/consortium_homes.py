@@ -1,4 +1,4 @@
-"""Before the faults of `bench.consortium`, labs share machines and the federation has an outage.
+"""Before the faults of `bench.consortium`, labs share machines and two federations have an outage.
 
 Each step asserts that its situation has really occurred. No other fault stops a run meanwhile.
 """
@@ -6,6 +6,7 @@ Each step asserts that its situation has really occurred. No other fault stops a
 import time
 
 from bench import consortium_users as users
+from bench import consortium_visitor as visitor
 from bench.consortium_faults import kill_federation
 from bench.consortium_sites import (
     FEDERATION_UNIT,
@@ -74,8 +75,11 @@ def borrow_machines(sites: Consortium, trainings: list[TrialJob], array: TrialJo
     eventually_sync(runs_at_home_and_elsewhere, START_TIMEOUT_S, 1, what=f"the spread of {array}")
 
 
-def outlast_federation(sites: Consortium, trainings: list[TrialJob]) -> None:
-    """Kill the federation for longer than a lease. Runs at home go on, and guests are fenced."""
+def outlast_federations(sites: Consortium, trainings: list[TrialJob]) -> None:
+    """Kill the users' federations for longer than a lease.
+
+    Runs at home go on, and guests are fenced. The third lab still borrows as if nothing happened.
+    """
     at_home = set()
     guests = []
     for job in trainings:
@@ -87,14 +91,18 @@ def outlast_federation(sites: Consortium, trainings: list[TrialJob]) -> None:
     homes = {program.node.site.name for program in at_home}
     assert homes == set(HOMES.values()), f"only {homes} have a run at home"
     assert guests, "no training is a guest"
+    visiting = eventually_sync(lambda: visitor.find_processes(sites), every_s=1, what="the visitor")
 
     log.warning("fault: a long outage, with the guests %s", ", ".join(map(str, guests)))
-    kill_federation(sites)
+    heads = [sites.heads[lab] for lab in HOMES.values()]
+    for head in heads:
+        kill_federation(sites, head)
     killed_s = time.perf_counter()
     try:
         sites.ended.wait(LEASE_S / 3)
         early = [str(job) for job in guests if not _ranks(sites, job)]
         assert not early, f"{early} stopped long before the end of the lease"
+        visitor.borrow_once(sites)
         sites.ended.wait(killed_s + LEASE_S - time.perf_counter())
         unfenced = [str(job) for job in guests if _ranks(sites, job)]
         assert not unfenced, f"{unfenced} still run after the end of the lease"
@@ -102,8 +110,10 @@ def outlast_federation(sites: Consortium, trainings: list[TrialJob]) -> None:
         sites.ended.wait(OUTAGE_S - LEASE_S)
         stalled = [program for program in at_home if saved_step(program) <= steps[program]]
         assert not stalled, f"runs at home made no progress without a lease: {stalled}"
+        assert visitor.find_processes(sites) == visiting, "the outage has stopped the visitor"
     finally:
-        sites.start_server(sites.federation, FEDERATION_UNIT)
+        for head in heads:
+            sites.start_server(head, FEDERATION_UNIT)
     for job in guests:
         _wait_for_save(sites, job)
     stopped = at_home - set(sites.running)

@@ -1,4 +1,4 @@
-"""Install the sites of `bench.consortium` from the bundle: one lab, and regions that join it."""
+"""Install the labs of `bench.consortium` from the bundle, and share as docs/start/lab.md says."""
 
 import json
 import os
@@ -6,15 +6,17 @@ import shutil
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from ipaddress import IPv4Address
 from pathlib import Path
 
 from bench.consortium_sites import (
+    ANNEX,
     AREA,
     DEVICES,
     DISK,
     DISK_BYTES,
     FEDERATION_UNIT,
-    FIRST_LAB,
+    HEIR,
     HOMES,
     LEASE_S,
     NODE,
@@ -67,39 +69,37 @@ def install_software() -> None:
         environment.install_heavy_software()
 
 
-def start_first_lab(sites: Consortium, archive: Path) -> None:
-    """Start the federation with its own lab, and add the users."""
-    head = sites.federation
-    _install_site(sites, archive, FIRST_LAB, "")
-    settings = {"allow_simulated_devices": True, "timing.lease": f"{LEASE_S}s"}
-    head.configure(f"{STATE}/federation/config.toml", {**settings, **_forward_port_443(head)})
-    sites.stop_server(head, FEDERATION_UNIT)
-    sites.start_server(head, FEDERATION_UNIT)
+def start_labs(sites: Consortium, archive: Path) -> None:
+    """Start the labs and the annex, and add the users. The labs share nothing yet."""
     sites.internet.service.wait_for_ports(443)
-    _start_nodes(sites, FIRST_LAB)
-    for project in HOMES:
-        sites.admin(f"project create {project}")
-    for name, laptop in sites.users.items():
-        member = f"--project {PROJECTS[name]} --name {name} --location {AREA}/home"
-        token = sites.admin(f"admin token create --role client {member} -o name").strip()
-        laptop.run(f"intertie join {token}")
-        laptop.run("intertie task list")  # The bed cannot start a host's CLI from two threads.
-
-
-def add_labs(sites: Consortium, archive: Path) -> None:
-    """Let the other sites join the federation as regions, and give each project its home."""
-    create = "admin token create --role region --pre-approved -o name --region"
-    tokens = {name: sites.admin(f"{create} {name}").strip() for name in DEVICES}
     with ThreadPoolExecutor() as pool:
-        list(pool.map(partial(_install_site, sites, archive), tokens, tokens.values()))
+        list(pool.map(partial(_install_lab, sites, archive), DEVICES))
+        _install_annex(sites, archive)
         # An agent's self-test should not compete with the installations.
-        list(pool.map(partial(_start_nodes, sites), tokens))
-    for project, home in HOMES.items():
-        sites.heads[home].run(f"{operator(home)} pool lend --add-home {project} --reason 'ours'")
-        sites.admin(f"project update {project} --home {home}")
+        list(pool.map(partial(_start_nodes, sites), sites.heads))
+
+
+def share_machines(sites: Consortium) -> None:
+    """Let each lab lend to both others, except that `clinic` borrows only from `metro`."""
+    _invite(sites, "metro", "campus")
+    _invite(sites, "metro", "clinic")
+    # The proxy of `campus` allows only port 443, on which `clinic` does not listen.
+    _invite(sites, "campus", "clinic", "--lend-only")
+    for lab in HOMES.values():
+        for other in DEVICES.keys() - {lab}:
+            wait_until_prints(sites.heads[lab], f"intertie region show {other}", " REACHABLE")
     for name in ("ann", "chen"):
         wait_until_prints(sites.users[name], "intertie project show", "AGREED")
     sites.bed.set_wan(rtt_ms=50, mbit_per_s=100)
+
+
+def _invite(sites: Consortium, lab: str, other: str, option: str = "") -> None:
+    """Run the three commands of "Share machines". The other lab calls this one by its name."""
+    log.warning("%s invites %s", lab, other)
+    line = sites.heads[lab].json(f"intertie server init --invite-lab {other}")["lab"]
+    line = line.replace(f"{lab}-example-net", lab)
+    if return_line := sites.heads[other].json(f"{line} {option}")["lab"]:
+        sites.heads[lab].run(return_line)
 
 
 def _unpack(head: Host, archive: Path) -> str:
@@ -112,7 +112,7 @@ def _unpack(head: Host, archive: Path) -> str:
 
 def _forward_port_443(head: Host) -> dict[str, list[str]]:
     """Follow "Use only port 443" in docs/operate/closed-sites.md, and return the settings."""
-    second = f"{head.address.rpartition('.')[0]}.60"
+    second = str(IPv4Address(head.address) + 20)
     head.site.bed.set_name("join.example.net", second)
     head.run(f"""
         ip address add {second} dev eth0
@@ -126,11 +126,8 @@ def _forward_port_443(head: Host) -> dict[str, list[str]]:
     }
 
 
-def _install_site(sites: Consortium, archive: Path, name: str, token: str) -> None:
-    """Start a head that lends to both projects at `PRICES`, and install its workers.
-
-    Without a region's `token`, the head starts a lab, which has the federation.
-    """
+def _prepare_head(sites: Consortium, name: str) -> str:
+    """Give a region a small disk. Return the command that exports the site's variables."""
     head = sites.heads[name]
     log.warning("installing %s", head.name)
     head.run(f"""
@@ -139,6 +136,7 @@ def _install_site(sites: Consortium, archive: Path, name: str, token: str) -> No
         mount -t tmpfs -o size={DISK_BYTES},mode=700 none {DISK}
         chown {REGION_USER}: {DISK}""")
     head.write(f"/etc/systemd/system/intertie-regional-{name}.service.d/disk.conf", SMALL_DISK)
+    head.write("prices.yaml", PRICES.replace("eu-", f"{name}-"))
     sites.internet.copy_to(head, "ca.pem")
     export = (
         f"export SSL_CERT_FILE={HOME}/ca.pem HF_ENDPOINT=https://hub.example.net "
@@ -146,49 +144,84 @@ def _install_site(sites: Consortium, archive: Path, name: str, token: str) -> No
     )
     if name == "campus":
         export += f" https_proxy=http://{LOGIN}@proxy.example.net:3128 no_proxy={head.dns_name}"
-    init = _unpack(head, archive)
-    options = f"--host {head.dns_name} --jurisdiction {AREA}/{name}"
-    start = f"{init} --name {name} {options}"
-    if token:
-        options += " --lend 100% --free --no-gateway --no-beacon --systemd"
-        start = f"{LINK_COMMAND}; intertie join {token} --dir {REGION} {options}"
-    head.run(f"{export}; {start}", INSTALL_TIMEOUT_S)
-    wait_until_prints(head, f"{operator(name)} pool lending -o json", "{")
-    node_token = head.run(f"{operator(name)} admin token create --role node --max-uses 2 -o name")
-    head.write("prices.yaml", PRICES.replace("eu-", f"{name}-"))
-    head.write("lending.yaml", json.dumps({"projects": sorted(set(PROJECTS.values()))}))
-    head.run(f"""
-        {export}
-        ls {DISK}/store.sqlite {DISK}/blobs
-        {operator(name)} bill tariff publish prices.yaml --yes
-        intertie pool lend lending.yaml --reason 'the consortium'""")
-    services = "--services" if name in ("lab", "metro") else ""
-    if name != "campus":
-        head.run(f"intertie join --dir {REGION} --gateway {services}")
-    sites.restart_region(name)
-    user = unit_property(head, f"intertie-regional-{name}", "User")
-    assert token or user == REGION_USER, f"{name} is not confined"
-    # The agent starts later, when its configuration has the simulated devices.
-    worker = f"{LINK_COMMAND}; intertie join {node_token.strip()} --dir {NODE} --try-services"
+    return export
+
+
+def _install_lab(sites: Consortium, archive: Path, name: str) -> None:
+    """Start a head that charges `PRICES` everywhere, and paste its lines on workers and laptops."""
+    head = sites.heads[name]
+    export = _prepare_head(sites, name)
+    init = _unpack(head, archive).partition(" --host")[0]
+    init += f" --name {name} --host {head.dns_name} --jurisdiction {AREA}/{name}"
+    if name == HEIR:
+        init += " --services"
+    for user, project in PROJECTS.items():
+        if HOMES[project] == name:
+            init += f" --invite {user}"
+    lines = json.loads(head.run(f"{export}; {init} -o json", INSTALL_TIMEOUT_S))
+    unit = f"intertie-regional-{name}"
+    assert unit_property(head, unit, "User") == REGION_USER, f"{name} is not confined"
+    head.run(f"ls {DISK}/store.sqlite {DISK}/blobs")
+    sites.start_server(head, unit)
+
+    settings: dict[str, object] = {"allow_simulated_devices": True, "timing.lease": f"{LEASE_S}s"}
+    if name == "metro":  # `campus` lends to it through the proxy.
+        settings |= _forward_port_443(head)
+    head.configure(f"{STATE}/federation/config.toml", settings)
+    sites.stop_server(head, FEDERATION_UNIT)
+    sites.start_server(head, FEDERATION_UNIT)
+    head.run(f"{operator(name)} bill tariff publish prices.yaml --yes")
+    head.write("partners.yaml", PRICES.replace("eu-", "partners-"))
+    sites.admin(name, "bill tariff publish partners.yaml --yes")
+
+    for user, line in lines["colleagues"].items():
+        # The laptops have the client already, with the bed's faster start for frequent commands.
+        token = line.split()[1]
+        sites.users[user].run(f"intertie join {token}")
+        # The bed cannot start a host's CLI from two threads.
+        sites.users[user].run("intertie task list")
     for node in sites.nodes_of(name):
-        log.warning("installing %s", node.name)
-        node.run(f"mkdir -p {NODE}; mount -t tmpfs -o size=2g,mode=755 none {NODE}")
-        _unpack(node, archive)
-        node.run(f"{worker} --gangs {services}", INSTALL_TIMEOUT_S)
+        _prepare_node(node)
+        node.run(lines["worker"], INSTALL_TIMEOUT_S)
+        sites.stop_server(node, f"intertie-agent-{node.name}")
+
+
+def _install_annex(sites: Consortium, archive: Path) -> None:
+    """Join the heir's federation as an ordinary region, as docs/operate/joining.md says."""
+    head = sites.heads[ANNEX]
+    export = _prepare_head(sites, ANNEX)
+    _unpack(head, archive)
+    create = "admin token create -o name --role"
+    token = sites.admin(HEIR, f"{create} region --pre-approved --region {ANNEX}").strip()
+    options = f"--host {head.dns_name} --jurisdiction {AREA}/{ANNEX} --lend 100% --systemd"
+    join = f"intertie join {token} --dir {REGION} --tariff prices.yaml {options}"
+    head.run(f"{export}; {LINK_COMMAND}; {join}", INSTALL_TIMEOUT_S)
+    sites.start_server(head, f"intertie-regional-{ANNEX}")
+    node = sites.annex_node
+    _prepare_node(node)
+    _unpack(node, archive)
+    token = head.run(f"{operator(ANNEX)} {create} node").strip()
+    node.run(f"{LINK_COMMAND}; intertie join {token} --dir {NODE}", INSTALL_TIMEOUT_S)
+
+
+def _prepare_node(node: Host) -> None:
+    log.warning("installing %s", node.name)
+    node.run(f"mkdir -p {NODE}; mount -t tmpfs -o size=2g,mode=755 none {NODE}")
 
 
 def _start_nodes(sites: Consortium, region: str) -> None:
+    """Start the agents with their simulated devices."""
     for node in sites.nodes_of(region):
         log.warning("starting %s", node.name)
         settings: dict[str, object] = {
             "fake_gpus": DEVICES.get(region, "L40S:4"),
             "task_path": f"/opt/intertie/bin:{ML_PYTHON.parent}",
         }
-        if region == sites.heir:
+        if region == HEIR:
             node.write(f"{VOLUME}/weights", sites.model().read_text())
             settings["volumes.models"] = {"path": VOLUME, "projects": ["*"]}
         node.configure(f"{NODE}/config.toml", settings)
-        node.run(f"intertie join --dir {NODE} --systemd")
+        node.run(f"intertie join --dir {NODE} --gangs --systemd")
         sites.start_server(node, f"intertie-agent-{node.name}")
         # As everywhere in the bed, tasks do not yield, because all hosts share the same CPUs.
         node.run("systemctl set-property intertie.slice CPUWeight=100 IOWeight=100")

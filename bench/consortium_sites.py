@@ -21,16 +21,20 @@ from tests.support.sites.internet import close_site, start_internet
 from tests.support.sites.network import Bed
 from tests.support.waiting import eventually_sync
 
-DEVICES = {"campus": "A100:2", "lab": "L40S:4", "metro": "H100:2"}
-"""On each of a site's two nodes. `campus` is behind a proxy, and `lab` behind NAT."""
-PROJECTS = {"ann": "vision", "bob": "vision", "chen": "speech", "dana": "speech"}
-HOMES = {"vision": "campus", "speech": "metro"}
-"""Each project needs more devices than its home has. Both are guests in `lab`."""
+DEVICES = {"campus": "A100:2", "clinic": "L40S:4", "metro": "H100:2"}
+"""On each of a lab's two nodes. `campus` is behind a proxy, and `clinic` behind NAT."""
+HOMES = {"campus-team": "campus", "metro-team": "metro"}
+"""Each project needs more devices than its lab has. Both borrow from each other and `clinic`."""
+PROJECTS = {"ann": "campus-team", "bob": "campus-team", "chen": "metro-team", "dana": "metro-team"}
 LEASE_S = 180
 """The regions' lease (default: 600). A lost site's guests restart elsewhere when it expires."""
 OUTAGE_S = LEASE_S + 30
-FIRST_LAB = "core"
-"""A fourth region with one node, on the federation's host. It refuses all jobs, and then leaves."""
+LAB_TO_LOSE = "clinic"
+"""A lab takes its federation with it, so this must be the one whose results nobody needs."""
+HEIR = "metro"
+"""The lab with a gateway. It has the service and the volume, and gets the restricted data."""
+ANNEX = "annex"
+"""A second region of the heir's federation, with one node. It refuses all jobs, and then leaves."""
 AREA = "DE/DE-HE"
 STATE = "/var/lib/intertie"
 REGION = f"{STATE}/region"
@@ -40,6 +44,7 @@ DISK = f"{HOME}/disk"
 DISK_BYTES = 320 << 20
 VOLUME = f"{HOME}/models"
 FEDERATION_UNIT = f"intertie-federation-{REPLICA}"
+FEDERATION_PORTS = (7443, 7444)
 TINY = "--cpu 0.2 --memory 64MiB --disk 64MiB --workdir '' --wait --timeout 2m"
 START_TIMEOUT_S = 300
 
@@ -75,20 +80,18 @@ class Consortium:
 
     Attributes:
         findings: A description of each counted event, by metric.
-        to_lose: The site that will be lost. Three seeds in a row lose each site once.
-        heir: A surviving site with a gateway. It has the volume, and gets the restricted data.
+        heads: The host of each region. That of a lab also has its federation.
+        billing: The host of each lab's billing system.
         lost: The name of the lost site, once it is lost.
         processes: The seconds that each PID of the program has lived, by task ID and region.
         last_seen_s: When each of them last ran, by task ID and PID.
         servers: The PID that each server should still have, by host and systemd unit.
     """
 
-    def __init__(self, bed: Bed, duration_s: float, seed: int) -> None:
+    def __init__(self, bed: Bed, duration_s: float) -> None:
         self.bed = bed
         self.duration_s = duration_s
         self.findings = defaultdict[str, list[str]](list)
-        self.to_lose = list(DEVICES)[seed % len(DEVICES)]
-        self.heir = "metro" if self.to_lose == "lab" else "lab"
         self.lost = ""
         self.lost_at_s = 0.0
         self.processes = defaultdict[tuple[str, str], dict[str, float]](dict)
@@ -97,19 +100,22 @@ class Consortium:
         self.running: list[SeenProgram] = []
         self.ended = threading.Event()
         self.internet = start_internet(bed)
-        self.federation = bed.add_site(FIRST_LAB).add_host("fed", bare=True)
-        self.first_node = self.federation.site.add_host(f"{FIRST_LAB}-n1", bare=True)
         home = bed.add_site("home", nat=True)
         self.users = {name: home.add_host(name, client_only=True) for name in PROJECTS}
-        sites = [bed.add_site(name, nat=name == "lab") for name in DEVICES]
-        self.heads = {site.name: site.add_host(site.name, bare=True) for site in sites}
-        self.heads[FIRST_LAB] = self.federation
+        self.billing = {lab: home.add_host(f"{lab}-billing", client_only=True) for lab in DEVICES}
+        labs = [bed.add_site(name, nat=name == "clinic") for name in DEVICES]
+        annex = bed.add_site(ANNEX)
+        self.heads = {site.name: site.add_host(site.name, bare=True) for site in (*labs, annex)}
         self.nodes = [
-            site.add_host(f"{site.name}-n{n}", bare=True) for site in sites for n in (1, 2)
+            site.add_host(f"{site.name}-n{n}", bare=True) for site in labs for n in (1, 2)
         ]
+        self.annex_node = annex.add_host(f"{ANNEX}-n1", bare=True)
         close_site(bed.sites["campus"])
-        for port in (7174, 7175, 7177):
-            bed.sites["lab"].forward(port, self.heads["lab"])
+        # To borrow, a lab must let others reach its federation.
+        for port in FEDERATION_PORTS:
+            answers = f"ct direction reply tcp sport {port} accept"
+            bed.sites["campus"].router.shell(f"nft insert rule ip closed out {answers}")
+            bed.sites["clinic"].forward(port, self.heads["clinic"])
 
     def count(self, metric: str, description: str) -> None:
         """Count an event once."""
@@ -142,16 +148,16 @@ class Consortium:
 
     def nodes_of(self, region: str) -> list[Host]:
         """Return the nodes of a region."""
-        return [node for node in (self.first_node, *self.nodes) if node.site.name == region]
+        return [node for node in (self.annex_node, *self.nodes) if node.site.name == region]
 
     def model(self) -> Path:
         """Return the hub's file that the jobs read."""
         (path,) = self.internet.path("www/team/model").rglob("weights")
         return path
 
-    def admin(self, command: str) -> str:
-        """Run a command of `intertie` as the federation's administrator."""
-        return self.federation.run(f"intertie --context {FIRST_LAB}-admin {command}")
+    def admin(self, lab: str, command: str) -> str:
+        """Run a command of `intertie` as the administrator of a lab's federation."""
+        return self.heads[lab].run(f"intertie --context {lab}-admin {command}")
 
     def run_as_owner(self, host: Host, script: str) -> None:
         """Run a script that must succeed, unless the host's site gets lost."""

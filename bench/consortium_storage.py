@@ -8,7 +8,7 @@ from pathlib import Path
 
 from bench.consortium_departure import CANARY
 from bench.consortium_job import SAVE_EVERY
-from bench.consortium_sites import DISK, NODE, STATE, Consortium, SeenProgram, operator
+from bench.consortium_sites import DISK, HOMES, NODE, STATE, Consortium, SeenProgram, operator
 from tests.support.canaries import files_with
 from tests.support.sites.host import Host
 
@@ -106,7 +106,9 @@ class StorageWatch:
 
 def find_leaks(sites: Consortium) -> dict[str, int]:
     """Return the bytes that the remaining hosts keep, by a description of where they are."""
-    leaks = _blob_sizes(sites.federation, f"{STATE}/federation/state/blobs")
+    leaks: dict[str, int] = {}
+    for lab in HOMES.values():
+        leaks |= _blob_sizes(sites.heads[lab], f"{STATE}/federation/state/blobs")
     for region, head in sites.heads.items():
         if not sites.survives(head):
             continue

@@ -17,7 +17,7 @@ import yaml
 from bench import consortium_job
 from bench.consortium_remedies import follow_advice, give_up_lost_site
 from bench.consortium_setup import ML_PYTHON
-from bench.consortium_sites import FIRST_LAB, HOMES, OUTAGE_S, Consortium, log, operator
+from bench.consortium_sites import ANNEX, LAB_TO_LOSE, OUTAGE_S, Consortium, log, operator
 from tests.differential.same_result import scenarios
 from tests.differential.same_result.local import run_locally
 from tests.differential.same_result.results import parse_steps, read_files
@@ -49,7 +49,6 @@ SERVICE = {
     "run": {"command": ["python3", "job.py", "serve"], "workdir": "."},
     "resources": {**SMALL, "accelerators": 1},
     "service": {"replicas": {"min": 2}},
-    "tolerance": {"reclaimable": True},
 }
 
 
@@ -157,7 +156,7 @@ class StockJob(TrialJob):
             return
         if max(self._steps_of_last_run(), default=0) >= 3:
             log.warning("fault: evict %s (%s)", self, task["region"])
-            evict = f"{operator(task['region'])} pool run evict {task['name']} --reason 'a trial'"
+            evict = f"{operator(task['region'])} pool run evict {self.task} --reason 'a trial'"
             sites.run_as_owner(sites.heads[task["region"]], evict)
             self.was_evicted = True
 
@@ -190,24 +189,21 @@ def plan_jobs(sites: Consortium, at_home: dict[str, str]) -> list[TrialJob]:
         all_steps = steps + BEFORE_FAULTS_S // STEP_S
         return TrialJob(user, name, "train", all_steps, {**each_save, **fields}, is_large=True)
 
-    refused = {"checkpoint": {"interval": "30s"}, "placement": {"prefer": [FIRST_LAB]}}
-    from_volume = {
-        "data": [{"name": "model", "uri": "volume:models"}],
-        "placement": {"only": [sites.heir]},
-    }
+    refused = {"checkpoint": {"interval": "30s"}, "placement": {"prefer": [ANNEX]}}
+    from_volume = {"data": [{"name": "model", "uri": "volume:models"}]}
     # As if the site were lost between the end of a task and the copy of its outputs.
-    uncopied = {"checkpoint": {"copies": 1}, "placement": {"prefer": [sites.to_lose]}}
+    uncopied = {"checkpoint": {"copies": 1}, "placement": {"prefer": [LAB_TO_LOSE]}}
     return [
         training(ann, "train"),
-        training(chen, "train", placement={"prefer": ["lab"]}),
+        training(chen, "train", placement={"prefer": ["clinic"]}),
         training(dana, "train"),
-        training(ann, "gang", gang={"nodes": 2}, placement={"prefer": [HOMES["speech"]]}),
+        training(ann, "gang", gang={"nodes": 2}, placement={"prefer": ["metro"]}),
         TrialJob(bob, "overflow", "train", 180, {"array": 4}),
         TrialJob(bob, "uncopied", "train", 1, uncopied),
         TrialJob(chen, "batch", "infer", steps // 3, {**refused, "array": 6, "max_parallel": 2}),
         TrialJob(bob, "sweep", "train", steps // 4, {"array": 8, "max_parallel": 2}),
         TrialJob(dana, "reader", "infer", 10, from_volume),
-        StockJob(bob, "trainer", "stock", 2 * steps // 3, refused, at_home=at_home["trainer"]),
+        StockJob(chen, "trainer", "stock", 2 * steps // 3, refused, at_home=at_home["trainer"]),
         StockJob(dana, "duckdb", "stock", 2 * steps // 3, refused, at_home=at_home["duckdb"]),
     ]
 
@@ -228,7 +224,7 @@ def submit(job: TrialJob) -> None:
         return
     path = _write_project(job.user, job.spec(), EVALUATE)
     job.user.run(f"""
-        intertie workspace create desk --allow-submit --disk 256MiB --set tolerance.reclaimable=true
+        intertie workspace create desk --allow-submit --disk 256MiB
         intertie task cp sweep desk:sweep
         intertie task exec desk -- intertie submit {path}
         intertie task checkpoint desk --save""")
@@ -331,32 +327,28 @@ def delete_everything(sites: Consortium) -> None:
 
 
 class ServiceCaller:
-    """Deploys the service, and calls it with the commands that `service deploy` prints."""
+    """Deploys the service, and calls it with the command that `service deploy` prints."""
 
     def __init__(self, sites: Consortium) -> None:
         self._sites = sites
         self._user = sites.users["dana"]
-        self._commands: list[str] = []
+        self._command = ""
         self.answered: list[bool] = []
 
     def deploy(self) -> None:
         """Wait until the service is ready."""
         printed = self._user.run(f"intertie service deploy {_write_project(self._user, SERVICE)}")
         (export,) = re.findall(r"export INTERTIE_API_KEY=\S+", printed)
-        self._commands = [f"{export}; {curl}" for curl in re.findall(r"(curl .*)/\n", printed)]
-        assert len(self._commands) == 2, printed
+        (curl,) = re.findall(r"(curl .*)/\n", printed)
+        self._command = f"{export}; {curl}"
 
     def call(self) -> bool:
-        """Send one request, to the other gateway if the first does not answer within 5 s."""
+        """Send one request, and return whether the gateway has answered within 5 s."""
         path = f"/{len(self.answered)}"
-        self._commands.reverse()
-        for command in tuple(self._commands):
-            done = self._user.attempt(f"{command}{path} --fail -sS --max-time 5")
-            if done.returncode == 0:
-                if done.stdout.encode() != consortium_job.digest(path.encode()):
-                    self._sites.count("wrong_results", f"{path} returned {done.stdout!r}")
-                return True
-        return False
+        done = self._user.attempt(f"{self._command}{path} --fail -sS --max-time 5")
+        if done.returncode == 0 and done.stdout.encode() != consortium_job.digest(path.encode()):
+            self._sites.count("wrong_results", f"{path} returned {done.stdout!r}")
+        return done.returncode == 0
 
     def call_during_faults(self) -> None:
         """Send requests at even times, so that slow failures do not count less than answers."""
