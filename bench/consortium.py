@@ -38,8 +38,8 @@ failed_steps: submissions, faults and checks that the trial could not carry out.
 trial that was too easy: written_disks or stored_disks below 5, or saves_during_upload below 2.
 The first two are sums over all regions, divided by the disk of one. A step also fails unless an
 array borrows, a home stops a guest gang that then resumes, the outage stops all guest trainings and
-none at home, the third lab's guest outlasts the outage but not its own lab, all trainings outlast
-the lost site, and the result without a copy is really lost.
+none at home, the third lab's guest outlasts the outage but not its own lab, the lost site has a
+running job, all trainings outlast that site, and the result without a copy is really lost.
 
 leaked_bytes: what is left two minutes after the users have deleted all tasks, and an operator has
 removed the lost partner. These are the files in the blob roots, except for cached inputs, and the
@@ -76,9 +76,9 @@ from bench import consortium_users as users
 from bench import consortium_visitor as visitor
 from bench.consortium_invoices import check_invoices
 from bench.consortium_sites import (
-    DEVICES,
     DISK_BYTES,
     HOMES,
+    LABS,
     TINY,
     Consortium,
     log,
@@ -118,9 +118,8 @@ def check_operations(sites: Consortium, failed_before: set[str]) -> None:
     """Count what has not recovered by itself."""
     for region, name in product(HOMES.values(), ("ann", "chen")):
         with sites.step(f"a task of {name} on all devices of {region}", "admin_interventions"):
-            sites.users[name].run(
-                f"intertie submit --name probe --nodes 2 --gpus {DEVICES[region]} {TINY} -- true"
-            )
+            devices = f"--nodes 2 --gpus {LABS[region]} --set placement.only=[{region}]"
+            sites.users[name].run(f"intertie submit --name probe {devices} {TINY} -- true")
     sites.ended.wait(SETTLE_S)
     for name, check in failing_checks(sites).items():
         if name not in failed_before:

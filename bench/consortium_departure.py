@@ -2,7 +2,7 @@
 
 import json
 
-from bench.consortium_sites import ANNEX, AREA, DEVICES, DISK, HEIR, STATE, Consortium, operator
+from bench.consortium_sites import ANNEX, AREA, DISK, HEIR, LABS, STATE, Consortium, operator
 from tests.support.canaries import files_with
 from tests.support.sites.host import Host
 
@@ -25,7 +25,7 @@ def run_restricted_work(sites: Consortium) -> None:
     """Run two tasks while their project trusts only the annex. They allow no lab but the heir."""
     sites.heads[HEIR].run(f"intertie project trust --regions {ANNEX}")
     user = sites.users["chen"]
-    forbidden = [f"{AREA}/{name}" for name in DEVICES if name != HEIR]
+    forbidden = [f"{AREA}/{name}" for name in LABS if name != HEIR]
     for name, script in SCRIPTS.items():
         spec = {
             "name": name,

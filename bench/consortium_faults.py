@@ -8,11 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 from bench.consortium_feed import restart_reader
 from bench.consortium_sites import (
     ANNEX,
-    DEVICES,
     FEDERATION_UNIT,
     HEIR,
     HOMES,
     LAB_TO_LOSE,
+    LABS,
     NODE,
     REGION,
     TINY,
@@ -26,8 +26,11 @@ from tests.support.sites.host import Host
 from tests.support.sites.runbook import wait_until_prints
 from tests.support.waiting import eventually_sync
 
+Fault = Callable[[Consortium, Host], None]
 MIN_DEADLINE_S = 30
 """Also in a shortened trial, a reclaim must leave time for the notice and the kill."""
+MIN_WORK_S = 30
+"""How long a guest must have run in the lab that is lost."""
 SLOW_LINK = "tbf rate 3mbit burst 32kb latency 300ms"
 """A large save then needs about three times as long as the steps between two saves."""
 WRONG_KEY = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a"
@@ -108,7 +111,7 @@ def _occupy(sites: Consortium, host: Host, start: str, end: str) -> None:
 
 def reclaim_site(sites: Consortium, node: Host) -> None:
     """Take back all devices of a site from its guests for a while."""
-    devices = 2 * int(DEVICES[node.site.name].partition(":")[2])
+    devices = 2 * LABS[node.site.name]
     deadline_s = max(MIN_DEADLINE_S, round(sites.duration_s / 20))
     times = f"--deadline {deadline_s}s --for {deadline_s + sites.duration_s / 10:.0f}s"
     reclaim = f"pool reclaim --devices {devices} {times} --reason 'our own work'"
@@ -141,19 +144,29 @@ def restart_federation(sites: Consortium, head: Host) -> None:
     sites.start_server(head, FEDERATION_UNIT)
 
 
-def lose_site(sites: Consortium, node: Host) -> None:
-    """Switch a lab off for good. The link goes first, so that no peer sees a connection close."""
+def lose_site(sites: Consortium, head: Host) -> None:
+    """Switch a lab off for good, as soon as that destroys some work of a guest."""
+    lab = head.site.name
+
+    def has_work() -> bool:
+        guests = (each for each in sites.running if each.node.site.name == lab)
+        return any(sites.processes[each.task, lab].get(each.pid, 0) > MIN_WORK_S for each in guests)
+
+    with sites.step("the wait for a guest in the lab to lose"):
+        eventually_sync(has_work, sites.duration_s / 4, every_s=1, what=f"work in {lab}")
+    lost = sorted({each.task for each in sites.running if each.node.site.name == lab})
+    log.warning("%s is lost with the tasks %s", lab, lost)
     sites.lost_at_s = time.perf_counter()
-    sites.lost = node.site.name
-    node.site.link.cut()
-    for host in node.site.hosts:
+    sites.lost = lab
+    head.site.link.cut()  # First, so that no peer sees a connection close.
+    for host in head.site.hosts:
         host.power_off()
 
 
 def inject_faults(sites: Consortium, seed: int) -> None:
     """Run the faults, which may overlap. Each hits the first busy node of a random order."""
 
-    def inject(fault: Callable[[Consortium, Host], None], at: float, nodes: list[Host]) -> None:
+    def inject(fault: Fault, at: float, nodes: list[Host]) -> None:
         if sites.ended.wait(at * sites.duration_s):
             return
         with sites.step(fault.__name__):
@@ -169,7 +182,7 @@ def inject_faults(sites: Consortium, seed: int) -> None:
             sites.attempt(action, sites)
 
     rng = random.Random(seed)
-    faults = [
+    faults: list[tuple[Fault, list[Host]]] = [
         (fault, rng.sample(sites.nodes, len(sites.nodes)))
         for fault in (*[reclaim_site, pause_node] * 3, fill_disk)
     ]

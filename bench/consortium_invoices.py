@@ -8,7 +8,7 @@ from itertools import permutations
 from typing import Any
 
 from bench.consortium_feed import check_feed
-from bench.consortium_sites import DEVICES, HOMES, PROJECTS, Consortium, log
+from bench.consortium_sites import HOMES, LABS, PROJECTS, Consortium, log
 from intertie.base.clock import SystemClock
 from intertie.model.meters import DEVICE_METER
 from tests.support.sites.host import Host
@@ -116,7 +116,7 @@ def check_invoices(sites: Consortium, probes: set[str]) -> None:
     for borrower, lender in permutations(HOMES.values()):
         with sites.step(f"what {lender} has lent to {borrower}", "invoice_mismatches"):
             check_lending(sites, borrower, lender, lines[borrower])
-    for lab in DEVICES:
+    for lab in LABS:
         with sites.step(f"the charge feed of {lab}", "invoice_mismatches"):
             check_feed(sites, lab)
     for task, region in sorted({*billed, *sites.processes}):

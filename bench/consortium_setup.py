@@ -12,12 +12,13 @@ from pathlib import Path
 from bench.consortium_sites import (
     ANNEX,
     AREA,
-    DEVICES,
     DISK,
     DISK_BYTES,
     FEDERATION_UNIT,
+    GPU_MODEL,
     HEIR,
     HOMES,
+    LABS,
     LEASE_S,
     NODE,
     PROJECTS,
@@ -73,7 +74,7 @@ def start_labs(sites: Consortium, archive: Path) -> None:
     """Start the labs and the annex, and add the users. The labs share nothing yet."""
     sites.internet.service.wait_for_ports(443)
     with ThreadPoolExecutor() as pool:
-        list(pool.map(partial(_install_lab, sites, archive), DEVICES))
+        list(pool.map(partial(_install_lab, sites, archive), LABS))
         _install_annex(sites, archive)
         # An agent's self-test should not compete with the installations.
         list(pool.map(partial(_start_nodes, sites), sites.heads))
@@ -86,7 +87,7 @@ def share_machines(sites: Consortium) -> None:
     # The proxy of `campus` allows only port 443, on which `clinic` does not listen.
     _invite(sites, "campus", "clinic", "--lend-only")
     for lab in HOMES.values():
-        for other in DEVICES.keys() - {lab}:
+        for other in LABS.keys() - {lab}:
             wait_until_prints(sites.heads[lab], f"intertie region show {other}", " REACHABLE")
     for name in ("ann", "chen"):
         wait_until_prints(sites.users[name], "intertie project show", "AGREED")
@@ -214,7 +215,7 @@ def _start_nodes(sites: Consortium, region: str) -> None:
     for node in sites.nodes_of(region):
         log.warning("starting %s", node.name)
         settings: dict[str, object] = {
-            "fake_gpus": DEVICES.get(region, "L40S:4"),
+            "fake_gpus": f"{GPU_MODEL}:{LABS.get(region, 4)}",
             "task_path": f"/opt/intertie/bin:{ML_PYTHON.parent}",
         }
         if region == HEIR:

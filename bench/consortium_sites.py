@@ -21,8 +21,10 @@ from tests.support.sites.internet import close_site, start_internet
 from tests.support.sites.network import Bed
 from tests.support.waiting import eventually_sync
 
-DEVICES = {"campus": "A100:2", "clinic": "L40S:4", "metro": "H100:2"}
-"""On each of a lab's two nodes. `campus` is behind a proxy, and `clinic` behind NAT."""
+LABS = {"campus": 2, "clinic": 4, "metro": 2}
+"""The GPUs on each of a lab's two nodes. `campus` is behind a proxy, and `clinic` behind NAT."""
+GPU_MODEL = "A100"
+"""The jobs sleep, so all GPUs are equally fast. With several models, they would wait for one."""
 HOMES = {"campus-team": "campus", "metro-team": "metro"}
 """Each project needs more devices than its lab has. Both borrow from each other and `clinic`."""
 PROJECTS = {"ann": "campus-team", "bob": "campus-team", "chen": "metro-team", "dana": "metro-team"}
@@ -102,8 +104,8 @@ class Consortium:
         self.internet = start_internet(bed)
         home = bed.add_site("home", nat=True)
         self.users = {name: home.add_host(name, client_only=True) for name in PROJECTS}
-        self.billing = {lab: home.add_host(f"{lab}-billing", client_only=True) for lab in DEVICES}
-        labs = [bed.add_site(name, nat=name == "clinic") for name in DEVICES]
+        self.billing = {lab: home.add_host(f"{lab}-billing", client_only=True) for lab in LABS}
+        labs = [bed.add_site(name, nat=name == "clinic") for name in LABS]
         annex = bed.add_site(ANNEX)
         self.heads = {site.name: site.add_host(site.name, bare=True) for site in (*labs, annex)}
         self.nodes = [
