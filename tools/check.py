@@ -46,6 +46,8 @@ TESTS_FAILED = 1
 """pytest's exit status if it ran to the end and some tests failed."""
 PYTEST_SUMMARY = re.compile(r"\d+ (failed|error).* in \d+\.\d+s")
 ERROR_LINE = re.compile(r"^[>E] .*", re.MULTILINE)
+REFUSED_BY_GATE = ("PYTEST_ADDOPTS", "INTERTIE_TEST_BUNDLES")
+"""Variables that can leave tests out, or let them run the code of another commit."""
 ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
 
 
@@ -77,6 +79,11 @@ class Result:
         return [test for test in self.tests if test.outcome == "failed"]
 
     @property
+    def is_skipped(self) -> bool:
+        """Whether it has tests, and all of them were skipped."""
+        return bool(self.tests) and all(test.outcome == "skipped" for test in self.tests)
+
+    @property
     def may_repeat(self) -> bool:
         """Whether only a few tests have failed, and none of them checks a guarantee."""
         if self.status != TESTS_FAILED or not 0 < len(self.failures) <= MAX_REPEATED:
@@ -89,7 +96,7 @@ class Result:
 class CheckRunner:
     """Runs `workers` checks at once, and keeps the log and the results of each in `directory`.
 
-    `commit` is called after each check that passes, because the tree can change during a long run.
+    `commit` is called before and after each check, because the tree can change during a long run.
     """
 
     def __init__(self, directory: Path, commit: Callable[[], str], workers: int) -> None:
@@ -134,8 +141,10 @@ class CheckRunner:
         if record.exists():
             earlier = json.loads(record.read_text(encoding="utf-8"))
             return Result(check, 0, earlier["seconds"], "", self._tests(check), earlier["commit"])
+        # A resumed check skips the modules that have passed, so they need a commit too.
+        self._file(check, "started").write_text(self._commit(), encoding="utf-8")
         result = self._execute(check)
-        if result.ok:
+        if result.ok and not result.is_skipped:
             self._record(result)
         return result
 
@@ -273,12 +282,19 @@ def passed_commits(directory: Path) -> dict[str, str]:
     return {file.stem: json.loads(file.read_bytes())["commit"] for file in records}
 
 
+def started_commits(directory: Path) -> dict[str, str]:
+    """Return the commit at which each check in a suite's directory has last started, by name."""
+    return {file.stem: file.read_text(encoding="utf-8") for file in directory.glob("*.started")}
+
+
 def gate_refusal(directory: Path, *, resume: bool) -> str:
     """Return why the release gate cannot start or continue on this tree, or ""."""
     commit = current_commit()
     if not re.fullmatch("[0-9a-f]+", commit):
         return f"The gate tests one commit, but this tree is {commit}. Commit or remove them."
-    others = set(passed_commits(directory).values()) - {commit}
+    if variables := " and ".join(filter(os.environ.get, REFUSED_BY_GATE)):
+        return f"The gate runs all of its tests on this commit's code. Unset {variables}."
+    others = {*started_commits(directory).values(), *passed_commits(directory).values()} - {commit}
     if resume and others:
         return (
             f"The gate was begun at commit {min(others)}, and this is {commit}. "
@@ -289,8 +305,9 @@ def gate_refusal(directory: Path, *, resume: bool) -> str:
 
 def report_gate(directory: Path, checks: Sequence[Check], commit: str, *, is_whole: bool) -> int:
     """Say whether all parts have passed on `commit`. Return 1 if they should have, but have not."""
-    passed = passed_commits(directory)
-    missing = [check.name for check in checks if passed.get(check.name) != commit]
+    started, passed = started_commits(directory), passed_commits(directory)
+    names = (check.name for check in checks)
+    missing = [name for name in names if not started.get(name) == passed.get(name) == commit]
     if missing:
         print(f"the gate has NOT passed; not passed at commit {commit}: {' '.join(missing)}")
         return int(is_whole)
@@ -370,7 +387,9 @@ def summarise(results: Sequence[Result], suite: str = "test") -> int:
             counts["passed"] += 1
     failed = [result.check.name for result in results if not result.ok]
     if failed:
-        print(f"failed: {', '.join(failed)}; after a fix, run: make {suite} RESUME=1")
+        # A fix is a new commit, so the gate must begin again.
+        command = f"make {suite}" if suite == GATE else f"make {suite} RESUME=1"
+        print(f"failed: {', '.join(failed)}; after a fix, run: {command}")
     shown = ["passed", "failed", *(kind for kind in ("skipped", "FLAKY") if counts[kind])]
     print(", ".join(f"{counts[kind]} {kind}" for kind in shown))
     return 1 if failed else 0

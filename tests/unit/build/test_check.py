@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from tools.check import CheckRunner, main, print_slowest, summarise
+from tools.check import REFUSED_BY_GATE, CheckRunner, main, print_slowest, summarise
 from tools.checklist import GATE, GUARANTEES, PROPERTIES_PART, SUITES, Check
 from tools.environment import ROOT
 from tools.workers import MAX_WORKERS, default_workers
@@ -126,32 +126,69 @@ def test_a_group_selects_its_parts_and_slow_ones_are_named(
     assert output.splitlines()[-1] == "2 passed, 0 failed"
 
 
+def git(project: Project, arguments: str) -> None:
+    identity = ("-c", "user.name=t", "-c", "user.email=t@example.org")
+    subprocess.run(["git", *identity, *arguments.split()], cwd=project.root, check=True)
+
+
+def gate(*arguments: str) -> object:
+    try:
+        with mock.patch("signal.signal"):
+            return main([f"--suite={GATE}", "--workers=1", *arguments])
+    except SystemExit as refusal:
+        return refusal.code
+
+
+def commit_gate(project: Project, monkeypatch: pytest.MonkeyPatch, *checks: Check) -> None:
+    """Make the project a repository with one commit, whose release gate has these checks."""
+    monkeypatch.setattr("tools.check.SUITES", {GATE: checks})
+    monkeypatch.setattr("tools.check.LOGS", project.root / "logs")
+    for variable in REFUSED_BY_GATE:
+        monkeypatch.delenv(variable, raising=False)
+    project.write({".gitignore": "logs\n__pycache__\n"})
+    for arguments in ("init -q", "add .", "commit -qm first"):
+        git(project, arguments)
+
+
+def test_the_gate_does_not_resume_a_failed_part_at_another_commit(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = {"test_a.py": "def test_it(): pass", "test_b.py": "def test_it(): assert False"}
+    commit_gate(project, monkeypatch, project.tests(files))
+    assert gate() == 1
+    project.write({"test_a.py": files["test_b.py"], "test_b.py": files["test_a.py"]})
+    git(project, "commit -qam second")
+    assert gate("--resume") == 2
+
+
+def test_the_gate_does_not_count_a_part_whose_tests_were_all_skipped(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    skipped = "import pytest\ndef test_it(): pytest.skip('needs root')"
+    commit_gate(project, monkeypatch, project.tests({"test_a.py": skipped}))
+    assert gate() == 1
+
+
+def test_the_gate_refuses_options_that_can_leave_tests_out(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = {"test_a.py": "def test_good(): pass\ndef test_bad(): assert False"}
+    commit_gate(project, monkeypatch, project.tests(files))
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-k good")
+    assert gate() == 2
+
+
 def test_the_gate_passes_only_on_one_unchanged_commit(
     project: Project, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def git(arguments: str) -> None:
-        identity = ("-c", "user.name=t", "-c", "user.email=t@example.org")
-        subprocess.run(["git", *identity, *arguments.split()], cwd=project.root, check=True)
-
-    def gate(*arguments: str) -> object:
-        try:
-            with mock.patch("signal.signal"):
-                return main([f"--suite={GATE}", "--workers=1", *arguments])
-        except SystemExit as refusal:
-            return refusal.code
-
     checks = (shell("a", "true"), shell("b", "test ! -e logs/edit || echo >> .gitignore"))
-    monkeypatch.setattr("tools.check.SUITES", {GATE: checks})
-    monkeypatch.setattr("tools.check.LOGS", project.root / "logs")
-    project.write({".gitignore": "logs"})
-    for arguments in ("init -q", "add .", "commit -qm first"):
-        git(arguments)
+    commit_gate(project, monkeypatch, *checks)
     assert gate("a") == 0
     assert "has NOT passed" in capsys.readouterr().out
     assert gate("--resume") == 0
     assert "the gate has passed" in capsys.readouterr().out
 
-    git("commit -q --allow-empty -m second")
+    git(project, "commit -q --allow-empty -m second")
     assert gate("--resume") == 2
     assert "was begun at commit" in capsys.readouterr().err
     project.write({"logs/edit": ""})
