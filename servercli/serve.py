@@ -120,6 +120,7 @@ def _start_replica_unit(file: Path) -> None:
     from intertie.sdk.membership import systemd as units
     from serverlib.config import load
 
+    units.require_systemd("Omit --systemd to run the replica in the foreground.")
     replica = load(FederationConfig, file=file).replica
     units.check_unit_is_free("federation", replica, file)
     print_text(units.install_unit("federation", replica, file))

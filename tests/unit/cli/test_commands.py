@@ -172,3 +172,15 @@ def test_option_without_effect_is_usage_error(line: str) -> None:
     result = run(*line.split())
     assert result.exit_code == 2
     assert "has no effect" in result.stderr
+
+
+def test_serve_writes_no_unit_on_a_host_without_systemd(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr("intertie.sdk.membership.systemd._unit_directory", lambda: tmp_path)
+    config = tmp_path / "config.toml"
+    config.write_text(f'state_dir = "{tmp_path}"\nidentity_dir = "{tmp_path}"\n')
+    result = run("server", "federation", "serve", "--config", str(config), "--systemd")
+    assert "to run the replica in the foreground" in f"{result.output}{result.exception}"
+    assert list(tmp_path.iterdir()) == [config]
