@@ -71,6 +71,11 @@ class _Write:
     size: int
     is_copy: bool
 
+    @property
+    def counted_bytes(self) -> int:
+        """The size that counts against limits. A small write is allowed until they are exceeded."""
+        return self.size if self.size > SMALL_BYTES else 0
+
 
 @dataclass(frozen=True, slots=True)
 class OlderSnapshot:
@@ -213,7 +218,11 @@ class StoreSpace:
         async with self._reserving["" if write.is_copy else tenant_of(write.project)]:
             replaced = self._reservations.pop(lease.key, None)
             try:
+                capacity = await self._capacity_for(write)
                 await self._make_space(write, older)
+                # Partners do not take turns, so that none can delay another. So one may have
+                # reserved space meanwhile.
+                self._check_partners_limit(write, self._new_plan(), capacity)
             except IntertieError:
                 if replaced is not None:  # The lease's other writes go on.
                     self._reservations[lease.key] = replaced
@@ -263,23 +272,32 @@ class StoreSpace:
             finally:
                 self._claimed_bytes = 0
 
+    async def _capacity_for(self, write: _Write) -> int:
+        """Return the bytes that the store can hold, or for a partner those of all partners."""
+        capacity, free = await self.measure(0)
+        if not federation_of(write.project):
+            return capacity
+        # Other programs may share the disk, so only the space that they leave is divided.
+        reserved = sum(each.left_bytes for each in self._active())
+        return int(min(capacity, self.used() + reserved + free) * PARTNERS_SHARE)
+
+    def _check_partners_limit(self, write: _Write, plan: DropPlan, capacity: int) -> None:
+        if federation_of(write.project):
+            kept = self._kept(write, plan, lambda name: bool(federation_of(name)))
+            if kept + write.counted_bytes > capacity:
+                limit = format_size(capacity)
+                raise _full(write.size, f"all partners together may use only {limit}")
+
     async def _check_limits(self, write: _Write, plan: DropPlan) -> None:
         project = tenant_of(write.project)
         size = write.size
-        counted = size if size > SMALL_BYTES else 0
-        capacity, free = await self.measure(0)
-        if federation_of(project):
-            # Other programs may share the disk, so only the space that they leave is divided.
-            reserved = sum(each.left_bytes for each in self._active())
-            capacity = int(min(capacity, self.used() + reserved + free) * PARTNERS_SHARE)
-            kept = self._kept(write, plan, lambda name: bool(federation_of(name)))
-            if kept + counted > capacity:
-                raise _full(size, f"all partners together may use only {format_size(capacity)}")
+        capacity = await self._capacity_for(write)
+        self._check_partners_limit(write, plan, capacity)
         kept = self._kept(write, plan, lambda name: tenant_of(name) == project)
         limit = int(capacity * PROJECT_SHARE)
         if size > max(limit, SMALL_BYTES):
             raise _full(size, f"one project may use only {format_size(limit)}", _STORE_LESS)
-        if kept + counted > limit:
+        if kept + write.counted_bytes > limit:
             has = f"project {project} has {format_size(kept)}"
             raise _full(size, f"{has} of the {format_size(limit)} that one project may use")
         if self._exceeds_copy_limit(write, plan):

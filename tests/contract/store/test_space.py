@@ -282,3 +282,13 @@ async def test_partners_leave_half_of_a_store_to_its_own_federation(
     with patch.object(table.blobs, "disk_space", disk_space):
         assert (await fill("east"), await fill("west")) == (east_mib, west_mib)
         await space.reserve(table.new("home", "task", "lease"), (east_mib + west_mib - 20) * MIB)
+
+
+async def test_partners_that_reserve_at_once_do_not_exceed_their_half(tmp_path: Path) -> None:
+    table = await open_table(tmp_path, FakeClock())
+    space = StoreSpace(table)
+    leases = [table.new(f"p.{partner}", "task", "lease") for partner in ("east", "west", "north")]
+    with patch.object(table.blobs, "disk_space", lambda: (1000 * MIB, 1000 * MIB)):
+        reservations = (space.reserve(lease, 300 * MIB) for lease in leases)
+        results = await asyncio.gather(*reservations, return_exceptions=True)
+    assert results.count(None) == 1
