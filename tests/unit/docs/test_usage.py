@@ -50,6 +50,7 @@ _WITHOUT_PREFIX = re.compile(rf"`((?:{'|'.join(COMMANDS)})\s+[a-z-][^`]*)`")
 _NOT_COMMANDS = (
     *("import", "itself", "command", "high water", "federation session ended"),
     *("deploy/helm", "log key rotation", "refresh v1", "rejoin v1", "project update X --max-X"),
+    "intertie samenet",
 )
 """Prose, log messages and other text that the patterns above match by accident."""
 _END_OF_TEXT = re.compile(r'</\w+>|\.?[]"]+,?$|[^\x00-\x7f]', re.MULTILINE)
