@@ -20,9 +20,9 @@ async def spill(tour: Tour) -> None:
     async with tour.pool(EDGE) as pool:
         fillers = await _fill(tour, pool)
         after = await tour.until_plan(
-            "campus", lambda p: p.chosen != EDGE, "a plan for another region"
+            "campus", lambda plan: "spill_after" in plan.conclusion, "a plan that waits at first"
         )
-        assert after.chosen == CORE
+        assert after.remedy.startswith(f"{CORE} could start it now")
         task = await tour.ended(await tour.submit("campus"))
         assert (task.state, task.region) == (TaskState.SUCCEEDED, CORE)
         await _clear(tour, pool, fillers)

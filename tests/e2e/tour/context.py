@@ -55,9 +55,9 @@ class Tour:
         """Return the current plan for a task file."""
         return await self.client.plan_task(self.spec(name), base=self.file(name).parent)
 
-    async def submit(self, name: str) -> str:
-        """Submit a task file, and return the task's full name."""
-        spec = load_spec(self.file(name))
+    async def submit(self, name: str, spec: TaskSpec | None = None) -> str:
+        """Submit a task file, or a changed `spec` of it, and return the task's full name."""
+        spec = spec or self.spec(name)
         task = await self.client.create_task(spec, base=self.file(name).parent)
         self.names.setdefault(name, []).append(str(task.name))
         return str(task.name)

@@ -7,6 +7,7 @@ import asyncio
 import time
 from dataclasses import dataclass
 
+from intertie.base.values import changed
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import Run, Task
 from intertie.sdk.resources import PoolRun
@@ -16,6 +17,7 @@ TRAINING = "campus-training"
 FIRST_SNAPSHOT = 2
 """Wait for this snapshot before killing anything, so that there is progress to recover."""
 
+EDGE_WAIT_MS = 300_000
 NODE_GRACE_S = 7.0
 """How long a node keeps running without its region: the 10 s lease minus kill time and margin."""
 
@@ -60,11 +62,14 @@ async def kill_servers(tour: Tour) -> None:
 
 
 async def kill_region(tour: Tour) -> LostRegion:
-    """Kill all processes of the region in which the training runs."""
-    name = tour.names[TRAINING][0]
-    moved = await tour.client.get_task(name)
-    resumed_step = moved.run.resumed_step if moved.run is not None else 0
-    before = await _checkpointed(tour, name, resumed_step + 1)
+    """Start another training at the edge, and kill all processes of that region."""
+    # The first training may have left the edge during the earlier failures, or have ended.
+    await tour.until_plan(TRAINING, lambda plan: plan.chosen == EDGE, f"{EDGE} to reconnect")
+    spec = tour.spec(TRAINING)
+    placement = changed(spec.placement, spill_after=EDGE_WAIT_MS)
+    name = await tour.submit(TRAINING, changed(spec, placement=placement))
+    before = await _checkpointed(tour, name, FIRST_SNAPSHOT)
+    assert before.region == EDGE
     assert before.checkpoint is not None, "awaited"
     step = before.checkpoint.step
     await tour.until_task(
@@ -78,7 +83,7 @@ async def kill_region(tour: Tour) -> LostRegion:
 
 async def check_region_recovery(tour: Tour, lost: LostRegion) -> None:
     """Check that the training resumed from a copy of its checkpoint in another campus region."""
-    name = tour.names[TRAINING][0]
+    name = tour.names[TRAINING][-1]
     after = await tour.running(
         name, lambda run: run.region != lost.region, "the task to restart in another region"
     )
