@@ -173,7 +173,8 @@ async def test_second_scheduler_of_a_region_is_refused(
 ) -> None:
     task = await user.submit("sleep 1000")
     before = await user.wait_running(task)
-    ports = [f"{key}=127.0.0.1:0" for key in ("listen", "enrollment.listen", "gateway.listen")]
+    listeners = ("listen", "enrollment.listen", "gateway.listen", "beacon.listen")
+    ports = [f"{key}=127.0.0.1:0" for key in listeners]
     own = (f"state_dir={tmp_path}", *ports)
     second = await asyncio.create_subprocess_exec(
         *service_command(cluster, "region", *own),
