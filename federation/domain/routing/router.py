@@ -227,6 +227,13 @@ class Router:
             and any(map(has_volumes, member.classes))
         )
 
+    def is_outside_residency(self, project: str, spec: TaskSpec, region: str, now: Now) -> bool:
+        """Return whether a region is a member, and fails the residency filter for a spec."""
+        if region not in self._fleet.members:
+            return False
+        fails = self.candidate_set(self.classes.of(spec, (), project), now).fails
+        return bool(fails[self._columns.index[region]] & BIT["residency"])
+
     def checkpoint_for(self, task: Task, region: str, now: Now) -> CheckpointRef | None:
         """Return the task's checkpoint if the residency policy allows it in the region."""
         assert task.spec is not None, "a live task has its spec"

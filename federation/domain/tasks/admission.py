@@ -175,10 +175,12 @@ class Admission:
             raise _ambiguous_volume_error(
                 f"{regions[0]} has a volume of this name, but is not the project's home ({home})"
             )
-        prefer = tuple(region for region in placement.prefer if region == home)
-        if placement.prefer and not prefer:
-            placement = changed(placement, spill_after=0)
-        return changed(spec, placement=changed(placement, only=(home,), prefer=prefer))
+        stays = f"a task with a volume stays at its project's home ({home})"
+        if set(placement.prefer) - {home}:
+            raise _ambiguous_volume_error(f"{stays}, but `placement.prefer` names another region")
+        if self._router.is_outside_residency(project, spec, home, self._effects.now):
+            raise _ambiguous_volume_error(f"{stays}, which its residency does not allow")
+        return changed(spec, placement=changed(placement, only=(home,)))
 
     def _untrusted_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
         refusals = [self._router.refusal(project, region) for region in spec.placement.only]

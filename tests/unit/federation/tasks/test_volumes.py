@@ -38,10 +38,14 @@ def test_a_volume_name_that_two_regions_use_needs_a_choice() -> None:
 WITH_VOLUME = make_node_class(software={"volume:home@*": "rw"})
 
 
-def _admit_with_home(harness: CoreHarness, **placement: Any) -> TaskSpec:
+def _admit_with_home(
+    harness: CoreHarness, residency: Residency | None = None, **placement: Any
+) -> TaskSpec:
     harness.handle(SetProjectHome(correlation_id=2, id=PROJECT, home="eu"))
     data = (DataItem(name="home", uri="volume:home"),)
-    spec = make_spec(data=data, placement=Placement(**placement))
+    spec = make_spec(
+        data=data, residency=residency or Residency(), placement=Placement(**placement)
+    )
     return harness.core.admission.with_volume_placement(PROJECT, spec)
 
 
@@ -74,8 +78,17 @@ def test_a_volume_that_only_another_region_offers_needs_a_choice() -> None:
     assert _admit_with_home(harness, never=("eu",)).placement.only == ()
 
 
-def test_a_task_that_is_bound_to_its_home_has_a_valid_placement() -> None:
+def test_a_task_that_prefers_another_region_needs_a_choice() -> None:
     harness = CoreHarness()
     harness.connect("eu", classes=(WITH_VOLUME,))
-    spec = _admit_with_home(harness, prefer=("us",), spill_after=60_000)
-    assert spec.placement == Placement(only=("eu",))
+    assert _admit_with_home(harness, prefer=("eu",)).placement.only == ("eu",)
+    with pytest.raises(CallerError, match=r"home \(eu\), but `placement.prefer` names another"):
+        _admit_with_home(harness, prefer=("us",))
+
+
+def test_a_task_whose_residency_excludes_its_home_needs_a_choice() -> None:
+    harness = CoreHarness()
+    harness.connect("eu", jurisdiction="DE", classes=(WITH_VOLUME,))
+    assert _admit_with_home(harness, Residency(within=("DE",))).placement.only == ("eu",)
+    with pytest.raises(CallerError, match=r"home \(eu\), which its residency does not allow"):
+        _admit_with_home(harness, Residency(within=("CN",)))
