@@ -31,6 +31,7 @@ from intertie.model.task import Task
 from intertie.model.task_updates import TaskUpdate, UpdateSettings
 from intertie.model.texts import shortened
 from intertie.model.validate import resource_requests
+from intertie.rules.scheduling.order import PRIORITY_NUMBERS
 
 _RESEND_NS = 5 * NS_PER_S
 
@@ -71,14 +72,33 @@ class PendingUpdates:
     def reconcile(self) -> None:
         """Take the next step for the noted tasks. The core calls this after every event."""
         while self._due:
-            task = self.tasks.live.get(self._due.popitem()[0])
-            if task is None:
-                continue
-            if (update := _pending(task)) is not None:
-                self._advance(task, update)
-            elif task.id in self._lost:
-                self._check_later(task)
-                self._send(task, self._acknowledged(task))
+            newest_first = reversed(self._due)
+            self._due = {}
+            for task_id in sorted(newest_first, key=self._position):
+                self._reconcile_task(task_id)
+
+    def _position(self, task_id: str) -> int:
+        """Order the requests so that no queued task outranks a running one in between.
+
+        A region applies the requests one by one. If an array's priority changes, a queued member
+        could otherwise preempt a running member. So it is lowered first, and raised last.
+        """
+        task = self.tasks.live.get(task_id)
+        update = _pending(task) if task is not None else None
+        if task is None or update is None or task.live_run is None or not is_queued(task):
+            return 0
+        old = spec_of(task).priority
+        return PRIORITY_NUMBERS[old] - PRIORITY_NUMBERS[update.settings.priority or old]
+
+    def _reconcile_task(self, task_id: str) -> None:
+        task = self.tasks.live.get(task_id)
+        if task is None:
+            return
+        if (update := _pending(task)) is not None:
+            self._advance(task, update)
+        elif task.id in self._lost:
+            self._check_later(task)
+            self._send(task, self._acknowledged(task))
 
     def on_run_update(self, region: str, report: RunUpdate) -> None:
         """Apply the answer in a report of a current run, before the report can end the task."""

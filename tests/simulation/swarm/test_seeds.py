@@ -37,6 +37,7 @@ def test_same_seed_produces_the_same_history() -> None:
         2000833,
         3000130,
         4000471,
+        7000217,
     ],
 )
 def test_seed_that_once_failed_keeps_the_guarantees(seed: int) -> None:
