@@ -38,6 +38,7 @@ def test_same_seed_produces_the_same_history() -> None:
         3000130,
         4000471,
         7000217,
+        7000485,
     ],
 )
 def test_seed_that_once_failed_keeps_the_guarantees(seed: int) -> None:

@@ -69,6 +69,8 @@ class ReservationChecker(Checker):
         self._announced: dict[tuple[str, str], _Announced] = {}
         self._ranks: dict[_Placement, RegionRank] = {}
         self._processes: set[_Placement] = set()
+        self._with_long_notice: set[_Placement] = set()
+        """A later stop may shorten the notice. It counts from then, so it can still end late."""
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:
@@ -117,6 +119,8 @@ class ReservationChecker(Checker):
                 if placement not in self._ranks and not run.is_replayed:
                     self._check_placement(entry, run)
                 self._ranks[placement] = run
+                if run.stop is not None and run.stop.notice_ms > ANNOUNCED_MS - 5_000:
+                    self._with_long_notice.add(placement)
 
     def _check_placement(self, entry: Committed, run: RegionRank) -> None:
         for (region, name), each in self._stored.by_key.items():
@@ -139,7 +143,6 @@ class ReservationChecker(Checker):
                 run = self._ranks[placement]
                 if run.node not in reservation.nodes or run.project in reservation.projects:
                     continue
-                has_long_notice = run.stop is not None and run.stop.notice_ms > ANNOUNCED_MS - 5_000
-                if not has_long_notice:
+                if placement not in self._with_long_notice:
                     text = f"{run.key} still ran on {run.node} at the start of {reservation.name}"
                     self.fail("I26", at_ms, text)
