@@ -155,6 +155,8 @@ async def test_prometheus_sees_the_work_and_answers_every_query(
     for expression in expressions:
         server.query(expression)  # Fails if real series do not match one to one.
     names = set(re.findall(r"intertie_\w+", " ".join(expressions)))
+    # No region here has a partner. test_partner_billing.py checks those metrics.
+    names = {name for name in names if not name.startswith("intertie_partner_")}
     assert [name for name in names if not has_data(name)] == []
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
@@ -9,6 +10,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 
@@ -23,6 +25,7 @@ from intertie.sdk.client import Client
 from serverlib.store.backup.archive import RESTORED
 from tests.support.cluster import SMALL, RealCluster, connect, count_metric
 from tests.support.partners import LENT_REGION, PARTNER, TwoLabs, two_labs
+from tests.support.prometheus import alert_rules
 from tests.support.waiting import eventually
 
 BILLING = "dev-billing"
@@ -146,6 +149,13 @@ async def assert_logs_are_separate(lab: Lab, *, at_home: str, borrowed: str) -> 
         assert names == {(region, PROJECT, task)}
 
 
+def assert_alerts_have_partner_metrics(port: int) -> None:
+    expressions = " ".join(rule["expr"] for rule in alert_rules())
+    with urlopen(f"http://127.0.0.1:{port}/metrics", timeout=60) as response:
+        exported = re.findall(r"^(intertie_partner_\w+)\{", response.read().decode(), re.MULTILINE)
+    assert set(re.findall(r"intertie_partner_\w+", expressions)) <= set(exported)
+
+
 @pytest.mark.heavy
 @pytest.mark.timeout(400)
 async def test_each_side_verifies_its_bill_and_the_hours_agree(
@@ -167,7 +177,8 @@ async def test_each_side_verifies_its_bill_and_the_hours_agree(
     port = west.cluster.description.region.telemetry
     for origin in ("home", "guest"):
         assert count_metric(port, origin, "runs_ended_total") == 1
-    assert count_metric(port, PARTNER, "partner_attached") == 1
+    assert count_metric(port, PARTNER, "intertie_partner_attached") == 1
+    assert_alerts_have_partner_metrics(port)
     assert f"{PROJECT}.{PARTNER}" in await west.cli("pool", "run", "list")
     policy = tmp_path / "lending.yaml"
     policy.write_text(f"projects: [other.{PARTNER}]\n")
