@@ -15,8 +15,12 @@ from serverlib.store.sql import schema_1
 from tests.unit.stored_formats.golden import round_trip, stored_types
 from tests.unit.stored_formats.test_stored_formats import field_paths
 
-RELEASE = Path(__file__).parents[2] / "data" / "stores-0.6.1"
-REMOVED_FIELDS = {"asked_to_copy", "is_cataloged", "borrowed", "restores_own", "checkpoint_shards"}
+DATA = Path(__file__).parents[2] / "data"
+RELEASE = DATA / "stores-0.6.1"
+REMOVED_FIELDS = {
+    *("asked_to_copy", "is_cataloged", "borrowed", "restores_own", "checkpoint_shards"),
+    "same_user",  # Only the cluster of the old demo set it.
+}
 """The migration has moved their values, or refuses the state that needs them."""
 
 
@@ -42,6 +46,12 @@ def test_released_rows_keep_all_their_fields() -> None:
         written = round_trip(stored_types()[label], row)
         lost = set(field_paths(row, label)) - set(field_paths(written, label))
         assert not [path for path in lost if REMOVED_FIELDS.isdisjoint(re.findall(r"\w+", path))]
+
+
+def test_rows_of_this_release_keep_all_their_fields() -> None:
+    for label, row in json.loads((DATA / "stores-0.7.0" / "rows.json").read_text())["rows"].items():
+        written = round_trip(stored_types()[label], row)
+        assert set(field_paths(row, label)) <= set(field_paths(written, label))
 
 
 def test_stored_digests_and_keys_are_unchanged() -> None:
