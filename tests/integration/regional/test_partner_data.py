@@ -133,7 +133,7 @@ async def test_only_a_partner_that_answers_keeps_a_last_disk(
 
 async def test_all_projects_of_a_partner_share_the_limit_of_one(lender: Lender) -> None:
     for project in ("one.east", "two.east"):
-        await lender.keep(project, "results/1/own", StorageClass.RESULT, 35, 3_600_000)
+        await lender.keep(project, "results/1/own", StorageClass.RESULT, 15, 3_600_000)
     references, space = lender.data.references, lender.data.space
     with pytest.raises(IntertieError, match="that one project may use"):
         await space.reserve(references.new("three.east", "task", "upload"), 11 * MIB)
