@@ -79,7 +79,7 @@ def test_fuzzer_counts_seeds_and_lists_the_features_that_none_has_reached() -> N
 @pytest.mark.timeout(900)
 def test_every_feature_of_data_takes_effect_in_ordinary_seeds() -> None:
     missing = set(DATA_FEATURES)
-    for seed in (970, *range(300)):  # Few seeds have a departure with an earlier checkpoint.
+    for seed in (2613, *range(300)):  # Few seeds have a departure with an earlier checkpoint.
         missing -= simulate(plan_of(seed, has_updates=False)).occurrences.keys()
         if not missing:
             return
