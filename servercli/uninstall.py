@@ -145,7 +145,10 @@ def _check_usage(
     is_agent: bool,
     discard: bool,
 ) -> None:
-    """Refuse if the service runs, or, unless `discard`, if it may have unreported usage."""
+    """Refuse to uninstall a running service, or one that may have unreported usage.
+
+    `discard` accepts the loss of that usage.
+    """
     upstream = "region" if is_agent else "federation"
     try:
         with explain_failures():

@@ -47,7 +47,8 @@ TESTS_FAILED = 1
 PYTEST_SUMMARY = re.compile(r"\d+ (failed|error).* in \d+\.\d+s")
 ERROR_LINE = re.compile(r"^[>E] .*", re.MULTILINE)
 REFUSED_BY_GATE = ("PYTEST_ADDOPTS", "INTERTIE_TEST_BUNDLES")
-"""Variables that can leave tests out, or let them run the code of another commit."""
+"""The release gate refuses these environment variables. They can deselect tests, or make the
+tests use a bundle of another commit."""
 ESCAPES = re.compile(r"\x1b\[[0-9;]*m")
 
 

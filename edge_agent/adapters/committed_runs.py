@@ -60,7 +60,7 @@ class CommittedRuns:
         return self._with_commands(run for run in self.all() if run.is_live and run.started_ns)
 
     def running_commands(self) -> list[StartRun]:
-        """Return the commands of `running`."""
+        """Return the start command of each live run whose process has started."""
         return [command for _, command in self.running()]
 
     def live_commands(self) -> list[StartRun]:

@@ -28,7 +28,7 @@ pytestmark = pytest.mark.heavy
 PAGE = "operate/production.md"
 RECONCILE = "intertie bill reconcile && echo consistent"
 CREATE_TOKEN = "intertie admin token create --role client --project vision --name bo -o name"
-"""It writes to etcd."""
+"""Tokens are stored in etcd, so this command shows whether etcd accepts writes."""
 ETCD_METRICS = (
     "curl -sSf --cacert etcd-server/ca.pem --cert etcd-server/cert.pem --key etcd-server/key.pem "
     "https://$(hostname -f):2379/metrics"

@@ -29,7 +29,7 @@ _CHOICES = re.compile(r"[<\[]([\w-]+(?:\|[\w-]+)+)[>\]]")
 
 
 def path_of(ctx: Any) -> str:  # noqa: ANN401 - as in typer
-    """Return the words that select a context's command, such as `task rerun`."""
+    """Return the name of the current subcommand, such as `task rerun`."""
     return str(ctx.command_path.removeprefix(ctx.find_root().command_path).strip())
 
 

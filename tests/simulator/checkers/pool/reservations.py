@@ -70,7 +70,10 @@ class ReservationChecker(Checker):
         self._ranks: dict[_Placement, RegionRank] = {}
         self._processes: set[_Placement] = set()
         self._with_long_notice: set[_Placement] = set()
-        """A later stop may shorten the notice. It counts from then, so it can still end late."""
+        """Runs that were once given a notice that ends after the reservation's start.
+
+        A time limit can later replace it with a shorter notice, which can also end too late.
+        """
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:
