@@ -353,7 +353,12 @@ class User:
         for name in self.names:
             task = await self.client.get_task(name)
             if not task.is_final and task.state is not TaskState.CANCELLING:
-                await self.client.cancel_task(name, "the test is over")
+                try:
+                    await self.client.cancel_task(name, "the test is over")
+                except IntertieError as failure:
+                    # The task can end by itself between the two calls.
+                    if failure.reason is not Reason.WRONG_STATE:
+                        raise
         await self.client.wait_all(self.names, timeout_s=WAIT_TIMEOUT_S)
 
 
