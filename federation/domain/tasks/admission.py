@@ -177,7 +177,11 @@ class Admission:
             )
         stays = f"a task with a volume stays at its project's home ({home})"
         if set(placement.prefer) - {home}:
-            raise _ambiguous_volume_error(f"{stays}, but `placement.prefer` names another region")
+            raise invalid(
+                "placement.prefer",
+                f"names another region, but {stays}.",
+                remedy="Remove it. If that region has your files, use `placement.only` instead.",
+            )
         if self._router.is_outside_residency(project, spec, home, self._effects.now):
             raise _ambiguous_volume_error(f"{stays}, which its residency does not allow")
         return changed(spec, placement=changed(placement, only=(home,)))

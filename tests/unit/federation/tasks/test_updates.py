@@ -261,3 +261,23 @@ def test_max_parallel_also_holds_back_the_queued_members(harness: CoreHarness) -
     harness.end(first)
     assert len(harness.place_after_backoff()) == 1
     harness.check_invariants()
+
+
+@pytest.mark.parametrize("running", [0, 1, 2])
+@pytest.mark.parametrize(
+    ("old", "new", "position"),
+    [(Priority.OPPORTUNISTIC, Priority.NORMAL, 0), (Priority.NORMAL, Priority.OPPORTUNISTIC, -1)],
+)
+def test_a_running_member_is_raised_first_and_lowered_last(
+    harness: CoreHarness, running: int, old: Priority, new: Priority, position: int
+) -> None:
+    array = harness.submit(make_spec(array=3, priority=old))
+    harness.place()
+    members = harness.members(array)
+    harness.update(members[running], RunState.RUNNING)
+
+    sent = messages(update(harness, array, priority=new), ChangeRun)
+
+    changed_tasks = [change.task for _, change in sent]
+    assert len(changed_tasks) == 3
+    assert changed_tasks[position] == str(members[running].name)

@@ -82,7 +82,7 @@ def test_a_task_that_prefers_another_region_needs_a_choice() -> None:
     harness = CoreHarness()
     harness.connect("eu", classes=(WITH_VOLUME,))
     assert _admit_with_home(harness, prefer=("eu",)).placement.only == ("eu",)
-    with pytest.raises(CallerError, match=r"home \(eu\), but `placement.prefer` names another"):
+    with pytest.raises(CallerError, match=r"placement.prefer: names another .* home \(eu\)"):
         _admit_with_home(harness, prefer=("us",))
 
 
