@@ -5,6 +5,7 @@ from pathlib import Path
 from types import ModuleType
 
 from intertie.base.interfaces import Store
+from intertie.base.logs import logger
 from intertie.base.sqlite_errors import translate_errors
 from intertie.errors import Reason, error
 from serverlib.store.chained import ChainedStore
@@ -15,6 +16,8 @@ from serverlib.store.sql.store import SqliteStore
 
 _SQLITE = "sqlite:///"
 _POSTGRES = ("postgresql://", "postgres://")
+
+_log = logger(__name__)
 
 
 def open_store(url: str, *, shared: bool = False) -> Store:
@@ -51,9 +54,15 @@ def scrub(url: str) -> None:
     Raises:
         StoreUnavailableError: The disk is unavailable.
     """
-    if url.startswith(_SQLITE):
-        with translate_errors(url):
-            SqliteDatabase(Path(url.removeprefix(_SQLITE))).truncate_wal()
+    path = sqlite_path(url)
+    if path is None:
+        return
+    with translate_errors(url):
+        if not SqliteDatabase(path).truncate_wal():
+            _log.warning(
+                "the store is busy, so deleted rows stay in its files until a later checkpoint",
+                path=str(path),
+            )
 
 
 def _open(url: str, *, shared: bool) -> Store:

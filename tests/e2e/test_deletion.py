@@ -13,7 +13,6 @@ from intertie.model.states import TaskState
 from intertie.model.task import Task
 from tests.support.canaries import files_with, wait_until_gone
 from tests.support.cluster import RealCluster, User
-from tests.support.waiting import eventually_sync
 
 SCRIPT = """echo "log $1"; echo "output $1" > "$INTERTIE_OUTPUT_DIR/own"
     cp shared "$INTERTIE_OUTPUT_DIR/shared"; echo "state $1" > "$INTERTIE_CHECKPOINT_DIR/state" """
@@ -81,6 +80,4 @@ async def test_unreachable_region_deletes_its_copy_when_it_returns(
     cluster.crash("federation")
     assert files_with(cluster.layout.process("region"), canary)
     cluster.heal()
-    eventually_sync(
-        lambda: not files_with(cluster.layout.process("region"), canary), what="the deletion"
-    )
+    wait_until_gone(cluster.layout.process("region"), canary)

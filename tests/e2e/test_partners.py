@@ -14,7 +14,7 @@ from intertie.model.spec import CheckpointSpec, DataItem, Gang, Placement, Toler
 from intertie.model.states import RegionState, TaskState
 from intertie.model.task import Task
 from serverlib.store.backup.archive import RESTORED
-from tests.support.canaries import files_with
+from tests.support.canaries import files_that_keep
 from tests.support.cluster import User, connect, last_run
 from tests.support.inside import PIPELINE, submitter
 from tests.support.partners import (
@@ -142,7 +142,7 @@ async def test_a_lab_lends_to_a_partner_and_leaves(labs: TwoLabs, tmp_path: Path
         assert (await user.client.get_region(LENT_REGION)).state is RegionState.LEFT
         assert await pool.list_partners() == []
         assert not list(labs.partners_directory.iterdir())
-        assert not files_with(labs.lender.layout.process("region"), "guest-canary")
+        assert not files_that_keep(labs.lender.layout.process("region"), "guest-canary")
         assert [run.task async for run in pool.list_runs()] == [str(own.name)]
         assert (await owner.wait_running(own)).token == own_run.token
 

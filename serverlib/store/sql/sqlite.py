@@ -2,6 +2,7 @@
 
 import os
 import sqlite3
+import time
 from contextlib import closing, suppress
 from pathlib import Path
 
@@ -20,6 +21,7 @@ _CACHED_STATEMENTS = 256
 _WRITER_CACHE_KIB = 64 * 1024
 _WAL_PAGES = 4000  # checkpoint every 16 MiB, so that hot pages are written back less often
 _WAL_KEPT_BYTES = 64 << 20
+_TRUNCATE_WAIT_MS = 250
 
 
 class SqliteDatabase:
@@ -66,10 +68,19 @@ class SqliteDatabase:
         """Open the writer's connection, in autocommit mode."""
         return self._connect_read_write(bulk.SETUP)
 
-    def truncate_wal(self) -> None:
-        """Empty the write-ahead log, which keeps old pages. Gives up if readers stay in the way."""
-        with closing(self._connect("rw", "busy_timeout=1000")) as connection:
-            connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+    def truncate_wal(self, attempts: int = 20) -> bool:
+        """Write the write-ahead log into the file and empty it. Return whether that succeeded.
+
+        Until then, both files keep old pages. A reader or another checkpoint makes an attempt fail.
+        """
+        with closing(self._connect("rw", f"busy_timeout={_TRUNCATE_WAIT_MS}")) as connection:
+            for _ in range(attempts):
+                [(is_busy, _, _)] = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+                if not is_busy:
+                    return True
+                # An attempt blocks the writer while it waits for readers, so let commits through.
+                time.sleep(_TRUNCATE_WAIT_MS / 1000)
+        return False
 
     def connect_reader(self) -> sqlite3.Connection:
         """Open a read-only connection."""

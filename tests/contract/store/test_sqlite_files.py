@@ -1,5 +1,6 @@
 """The SQLite store's files: permissions, locking, schema versions and invalid files."""
 
+import asyncio
 import os
 import shutil
 import sqlite3
@@ -12,9 +13,10 @@ from sqlalchemy import Connection, text
 from intertie.base.interfaces import Put, ShardCommit
 from intertie.errors import IntertieError, Reason
 from serverlib.store.lock import StateDirLock
-from serverlib.store.open import open_store
+from serverlib.store.open import open_store, scrub
 from serverlib.store.sql.migrations import FIRST_VERSION, MIGRATIONS
 from serverlib.store.sql.sqlite import SqliteDatabase
+from tests.support.canaries import files_that_keep
 
 NEWEST = FIRST_VERSION + len(MIGRATIONS) - 1
 
@@ -27,6 +29,25 @@ async def test_files_are_private(tmp_path: Path) -> None:
     files = {path.name: path.stat().st_mode & 0o777 for path in directory.iterdir()}
     assert files == dict.fromkeys(["lock", "store.db", "store.db-shm", "store.db-wal"], 0o600)
     await store.close()
+
+
+async def test_scrub_outlasts_a_reader(tmp_path: Path) -> None:
+    database = SqliteDatabase(tmp_path / "store.db")
+    url = f"sqlite:///{database.path}"
+    await open_store(url).close()
+    with closing(database.connect_writer()) as writer, closing(database.connect_reader()) as reader:
+        writer.execute("INSERT INTO meta VALUES ('row', 'the canary')")
+        assert database.truncate_wal()
+        reader.execute("BEGIN")
+        reader.execute("SELECT * FROM meta").fetchall()
+        writer.execute("DELETE FROM meta WHERE name = 'row'")
+        assert not database.truncate_wal(attempts=1)
+
+        # The reader stays for several attempts.
+        asyncio.get_running_loop().call_later(1.2, reader.rollback)
+        await asyncio.to_thread(scrub, url)
+
+        assert not files_that_keep(tmp_path, "the canary")
 
 
 async def test_an_existing_directory_keeps_its_mode(tmp_path: Path) -> None:
