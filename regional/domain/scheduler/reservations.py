@@ -201,7 +201,16 @@ class Reservations:
             return True
         fits_now = nodes.has_space(nodes.nodes[node_id], request, job.project)
         shadow = self.shadow(node_id) if fits_now else None
-        return shadow is not None and nodes.has_space(shadow, request, job.project)
+        if shadow is None:
+            return False
+        if nodes.has_space(shadow, request, job.project):
+            return True
+        if request.devices:
+            return False
+        # A waiter may use what the node keeps for its free devices, but this job may not. So both
+        # can fit when this job starts first, although it would not fit after the waiter.
+        claim = Claim(request, job.project)
+        return self.after(node_id, self.by_node[node_id], claim) is not None
 
     def _may_backfill(self, job: Job, reservation: Reservation) -> bool:
         if reservation.is_preempting or not self._policy.backfill:

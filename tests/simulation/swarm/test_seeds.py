@@ -38,6 +38,7 @@ def test_same_seed_produces_the_same_history() -> None:
         3000130,
         4000471,
         7000217,
+        9000450,
         7000485,
     ],
 )
