@@ -8,6 +8,7 @@ from collections.abc import Iterable
 
 from intertie.model.stored_items import ItemKind
 from intertie.model.task import Snapshot
+from regional.domain.rows import UNFENCED
 from regional.domain.runs.run import RegionRank
 from tests.simulator.engine.disk import Rows
 from tests.simulator.engine.history import FilesChanged, ItemLost, ItemName
@@ -60,8 +61,9 @@ class SimulatedFiles:
 
     def on_commit(self, rows: Rows) -> None:
         """Keep what the committed ranks have uploaded or imported."""
-        for _, _, rank in rows:
-            if isinstance(rank, RegionRank) and not rank.native:
+        for kind, _, rank in rows:
+            # An unfenced row is an old copy of its rank, and the real store does not read it.
+            if isinstance(rank, RegionRank) and not rank.native and kind != UNFENCED:
                 self.put(rank.task, rank.key, _items_of_rank(rank))
 
     def on_restore(self) -> None:
