@@ -36,6 +36,8 @@ class Fencing:
         allocation.add_unfenced(run)
         self.pool.mark_changed(run.node)
         self.effects.emit(Write(SHARD, UNFENCED, _row_key(run), run))
+        if run.placement.unkillable:  # Runs that wait for its resources must look elsewhere.
+            self.pool.on_capacity_change()
 
     def on_run_update(self, node_id: str, update: AgentRunUpdate) -> None:
         """Release an unfenced placement that has ended, or note that it cannot be killed."""

@@ -120,6 +120,10 @@ class NodeAllocation:
         """Return all placements that use resources."""
         return [*self.runs.values(), *self.unfenced.values()]
 
+    def unkillable(self) -> list[RegionRank]:
+        """Return the unfenced placements whose kill has failed. They may stay until a reboot."""
+        return [run for run in self.unfenced.values() if run.placement.unkillable]
+
     def _check_devices(self, run: RegionRank) -> None:
         for index in run.held_devices:
             used = sum(r.placement.share for r in self.occupants() if index in r.held_devices)
@@ -209,9 +213,16 @@ class PoolNode:
 
     def available(self) -> NodeResources:
         """Return a snapshot of the unallocated resources."""
+        return self._resources_beside(self.allocation.occupants())
+
+    def capacity(self) -> NodeResources:
+        """Return what waiting can free: all but the owner's use and the unkillable placements."""
+        return self._resources_beside(self.allocation.unkillable())
+
+    def _resources_beside(self, runs: Iterable[RegionRank]) -> NodeResources:
         claims = (
             Claim.of(run) if self.has_devices_of(run) else changed(Claim.of(run), devices=())
-            for run in self.allocation.occupants()
+            for run in runs
         )
         return NodeResources(self.hardware, (*claims, *self.load.owner_claims()))
 
@@ -257,6 +268,7 @@ class NodePool:
         self._classes = NodeClasses()
         self._counted: dict[str, NodeResources] = {}
         self._changed: dict[str, None] = {}
+        self._with_unkillable: set[str] = set()
 
     def load(self, row: NodeRecord) -> None:
         """Load a stored row."""
@@ -354,7 +366,8 @@ class NodePool:
         capacity = self.capacity()
         with capacity.what_if():
             for node in [node for node in capacity.nodes.values() if node.claims]:
-                capacity.put(node.id, NodeResources(node.hardware))
+                unkillable = (claim for claim in node.claims if claim.project)
+                capacity.put(node.id, NodeResources(node.hardware, unkillable))
             return capacity.fits(request)
 
     def reservation_of(self, node_id: str) -> tuple[str, bool]:
@@ -394,7 +407,7 @@ class NodePool:
         return self._available
 
     def capacity(self) -> Placer:
-        """Return the schedulable nodes as if they had no runs. What the owner uses is not free."""
+        """Return the schedulable nodes as if their runs had ended (`PoolNode.capacity`)."""
         self._refresh()
         return self._capacity
 
@@ -415,10 +428,23 @@ class NodePool:
                 self._classes.count(new, 1)
                 self.mix.count_node(new, 1)
                 self._counted[node_id] = new
-            if new is None or old is None or new.hardware is not old.hardware:
-                owner = node.load.owner_claims() if node is not None else ()
-                self._capacity.put(node_id, new and NodeResources(new.hardware, owner))
+            if node is None or new is None:
+                self._capacity.put(node_id, None)
+                self._with_unkillable.discard(node_id)
+            else:
+                has_new_hardware = old is None or new.hardware is not old.hardware
+                self._refresh_capacity(node, has_new_hardware=has_new_hardware)
         self._changed.clear()
+
+    def _refresh_capacity(self, node: PoolNode, *, has_new_hardware: bool) -> None:
+        had_unkillable = node.id in self._with_unkillable
+        has_unkillable = bool(node.allocation.unkillable())
+        if has_new_hardware or had_unkillable or has_unkillable:
+            self._capacity.put(node.id, node.capacity())
+        if has_unkillable:
+            self._with_unkillable.add(node.id)
+        else:
+            self._with_unkillable.discard(node.id)
 
     def allocation(self, node_id: str) -> NodeAllocation:
         """Return the allocation of a node, creating an empty one if necessary."""

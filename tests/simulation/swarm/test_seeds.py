@@ -39,6 +39,8 @@ def test_same_seed_produces_the_same_history() -> None:
         4000471,
         7000217,
         9000450,
+        9001126,
+        53986905,
         7000485,
     ],
 )

@@ -169,6 +169,22 @@ def test_only_a_reboot_releases_an_unkillable_placement(connected: Region) -> No
     assert _free(connected) == 4_000
 
 
+def test_no_run_waits_for_what_an_unkillable_placement_holds(connected: Region) -> None:
+    task, out = connected.assign(move_spec())
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
+    pool = connected.core.pool
+    whole_node = changed(connected.run(task).resources, cpu=4_000)
+    assert pool.capacity().fits(whole_node)
+
+    connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
+    assert not pool.capacity().fits(whole_node)
+    assert not pool.is_blocked_by_owner(whole_node)
+
+    connected.attach("n1", supervisor="k2", boot="b2")
+    assert pool.capacity().fits(whole_node)
+
+
 def test_node_that_has_purged_an_unkillable_run_does_not_release_it(connected: Region) -> None:
     """Seed 326: a stop command crossed the acknowledgement, and a device was allocated twice."""
     (start,) = sent(connected.assign(move_spec())[1], StartRun)
