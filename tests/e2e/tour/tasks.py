@@ -11,13 +11,25 @@ from tests.e2e.tour.failures import TRAINING
 
 async def submit(tour: Tour) -> None:
     """Submit the tasks that run in the background during the following steps."""
+    # A task with one attempt is held if its node is killed, so it must end before those steps.
+    with_one_attempt = [each for each in tour.examples if each.spec.tolerance.max_attempts == 1]
+    for example in with_one_attempt:
+        for name in await _submit_example(tour, example):
+            await tour.ended(name)
     await tour.submit(TRAINING)
     for example in tour.examples:
-        task = await tour.client.create_task(example.spec, base=example.directory)
-        tour.names[example.name] = [str(task.name)]
-        if task.members is not None:
-            members = [t async for t in tour.client.list_members(task)]
-            tour.names[example.name] = sorted(str(t.name) for t in members)
+        if example not in with_one_attempt:
+            await _submit_example(tour, example)
+
+
+async def _submit_example(tour: Tour, example: Example) -> list[str]:
+    """Submit an example, and return the name of its task or those of its members."""
+    task = await tour.client.create_task(example.spec, base=example.directory)
+    names = [str(task.name)]
+    if task.members is not None:
+        names = sorted([str(member.name) async for member in tour.client.list_members(task)])
+    tour.names[example.name] = names
+    return names
 
 
 async def results(tour: Tour) -> None:
