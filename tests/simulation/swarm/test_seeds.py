@@ -41,6 +41,7 @@ def test_same_seed_produces_the_same_history() -> None:
         9000450,
         9001126,
         53986905,
+        170404812,
         7000485,
     ],
 )

@@ -152,7 +152,9 @@ class PreemptionChecker(Checker):
     ) -> bool:
         """Return whether a project held no more than any other throughout a commit."""
         own = _held(project, peers) / min(self._weights[project])
-        kept = [after[run.key] for run in peers if run.node and run.key in after]
+        # A run that was placed again in this commit held nothing in between.
+        placements = {run.placement_id for run in peers if run.node}
+        kept = [run for run in after.values() if run.placement_id in placements]
         others = (rivals | {tenant_of(run.project) for run in peers}) - {project}
         return all(own <= _held(other, kept) / max(self._weights[other]) for other in others)
 
