@@ -111,7 +111,8 @@ from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import LoadedRow, LogEntry, Runtime, commit_unconfirmed_error
 from serverlib.store.backup.schedule import BackupSchedule
 from serverlib.store.charges import open_charge_store
-from serverlib.store.open import open_store, scrub
+from serverlib.store.erase import RowEraser
+from serverlib.store.open import open_store
 from serverlib.store.owner import claim_store
 from serverlib.store.ownership import claim_directory
 from serverlib.store.sweeper import Sweeper
@@ -744,7 +745,7 @@ class Application(BaseApplication):
             policies=policies,
             egress=egress,
             ingress=ingress,
-            scrub=partial(asyncio.to_thread, scrub, self.config.store_url),
+            scrub=RowEraser(self.config.store_url).erase,
             secrets=Secrets(commit_loop, tasks, ingress, keys.secrets, self._clock),
             trust_domain=self.config.trust_domain,
             idle_timeout_s=self.config.timing.session_timeout / 1000,

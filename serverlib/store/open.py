@@ -5,7 +5,6 @@ from pathlib import Path
 from types import ModuleType
 
 from intertie.base.interfaces import Store
-from intertie.base.logs import logger
 from intertie.base.sqlite_errors import translate_errors
 from intertie.errors import Reason, error
 from serverlib.store.chained import ChainedStore
@@ -16,8 +15,6 @@ from serverlib.store.sql.store import SqliteStore
 
 _SQLITE = "sqlite:///"
 _POSTGRES = ("postgresql://", "postgres://")
-
-_log = logger(__name__)
 
 
 def open_store(url: str, *, shared: bool = False) -> Store:
@@ -46,23 +43,6 @@ def is_postgres(url: str) -> bool:
 def sqlite_path(url: str) -> Path | None:
     """Return the file of an SQLite store, or None for another store."""
     return Path(url.removeprefix(_SQLITE)) if url.startswith(_SQLITE) else None
-
-
-def scrub(url: str) -> None:
-    """Remove deleted rows from the files of an open SQLite store. Blocks. Others need nothing here.
-
-    Raises:
-        StoreUnavailableError: The disk is unavailable.
-    """
-    path = sqlite_path(url)
-    if path is None:
-        return
-    with translate_errors(url):
-        if not SqliteDatabase(path).truncate_wal():
-            _log.warning(
-                "the store is busy, so deleted rows stay in its files until a later checkpoint",
-                path=str(path),
-            )
 
 
 def _open(url: str, *, shared: bool) -> Store:

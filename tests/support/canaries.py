@@ -54,7 +54,10 @@ def files_with(root: Path, canary: str, read: Callable[[Path], bytes] = _read) -
 
 
 def files_that_keep(root: Path, canary: str) -> list[Path]:
-    """Return the files under `root` that contain a deleted canary, except as the guide allows."""
+    """Return the files under `root` that contain a canary, except in unused parts of SQLite pages.
+
+    docs/tasks/debugging.md tells users that a deletion can leave a copy there.
+    """
     return files_with(root, canary, _without_page_gaps)
 
 

@@ -12,8 +12,9 @@ from sqlalchemy import Connection, text
 
 from intertie.base.interfaces import Put, ShardCommit
 from intertie.errors import IntertieError, Reason
+from serverlib.store.erase import RowEraser
 from serverlib.store.lock import StateDirLock
-from serverlib.store.open import open_store, scrub
+from serverlib.store.open import open_store
 from serverlib.store.sql.migrations import FIRST_VERSION, MIGRATIONS
 from serverlib.store.sql.sqlite import SqliteDatabase
 from tests.support.canaries import files_that_keep
@@ -31,7 +32,7 @@ async def test_files_are_private(tmp_path: Path) -> None:
     await store.close()
 
 
-async def test_scrub_outlasts_a_reader(tmp_path: Path) -> None:
+async def test_deletions_outlast_a_reader_and_leave_threads_for_other_work(tmp_path: Path) -> None:
     database = SqliteDatabase(tmp_path / "store.db")
     url = f"sqlite:///{database.path}"
     await open_store(url).close()
@@ -43,9 +44,16 @@ async def test_scrub_outlasts_a_reader(tmp_path: Path) -> None:
         writer.execute("DELETE FROM meta WHERE name = 'row'")
         assert not database.truncate_wal(attempts=1)
 
+        eraser = RowEraser(url)
+        # The default executor has at most 32 threads, and uploads need one of them.
+        deletions = [asyncio.create_task(eraser.erase()) for _ in range(40)]
+        await asyncio.sleep(0)
+        assert await asyncio.to_thread(database.path.exists)
+        assert not any(deletion.done() for deletion in deletions)
+
         # The reader stays for several attempts.
         asyncio.get_running_loop().call_later(1.2, reader.rollback)
-        await asyncio.to_thread(scrub, url)
+        await asyncio.gather(*deletions)
 
         assert not files_that_keep(tmp_path, "the canary")
 
