@@ -144,7 +144,7 @@ from regional.domain.nodes.fencing import Fencing
 from regional.domain.nodes.force_fence import ForceFence
 from regional.domain.nodes.leases import LeaseDuration, NodeLeases
 from regional.domain.nodes.monitor import NodeMonitor
-from regional.domain.nodes.named import unknown_nodes_warning, why_no_listed_node
+from regional.domain.nodes.named import unknown_nodes_warning, why_no_node
 from regional.domain.nodes.pilots import Pilots
 from regional.domain.nodes.pool import NodePool, NodeRecord, PoolNode
 from regional.domain.nodes.reconciler import RunReconciler
@@ -437,7 +437,7 @@ class RegionCore:
             outlook,
             self._imports.arriving,
             partial(unknown_nodes_warning, pool),
-            partial(why_no_listed_node, pool),
+            partial(why_no_node, pool),
         )
         self.queue_reporter = QueueReporter(
             site.region,

@@ -1,6 +1,7 @@
-"""Explain what is wrong with the nodes that a task lists (docs/tasks/scheduling.md).
+"""Explain why a task fits no node, above all if it lists nodes (docs/tasks/scheduling.md).
 
-These texts say which nodes exist. So they are only for the region's own people, never for guests.
+The texts about listed nodes say which nodes exist. So they are only for the region's own people,
+never for guests.
 """
 
 from intertie.model.pool import ResourceRequest
@@ -28,8 +29,16 @@ def unknown_nodes_warning(pool: NodePool, request: ResourceRequest) -> str:
     return f"{'; '.join(problems)}. Use the names of `intertie pool node list`."
 
 
-def why_no_listed_node(pool: NodePool, request: ResourceRequest) -> str:
-    """Return why a request that fits no empty node cannot use those that it lists, or ""."""
+def why_no_node(pool: NodePool, request: ResourceRequest) -> str:
+    """Return why a request fits no idle node, if a stuck process or its node lists are the cause.
+
+    Otherwise, return "".
+    """
+    if pool.is_blocked_by_unkillable(request):
+        return (
+            "a process that could not be killed holds the resources, "
+            "until it ends or its node reboots"
+        )
     if request.only_nodes:
         reasons = [each for id_ in request.only_nodes if (each := _obstacle(pool, id_, request))]
         text = "; ".join(reasons[:_MAX_EXPLAINED]) or "these nodes cannot form the gang"

@@ -366,8 +366,19 @@ class NodePool:
         capacity = self.capacity()
         with capacity.what_if():
             for node in [node for node in capacity.nodes.values() if node.claims]:
+                # The owner's claims have no project. All others are of unkillable placements.
                 unkillable = (claim for claim in node.claims if claim.project)
                 capacity.put(node.id, NodeResources(node.hardware, unkillable))
+            return capacity.fits(request)
+
+    def is_blocked_by_unkillable(self, request: ResourceRequest) -> bool:
+        """Return whether a request fits only once the unkillable placements have ended."""
+        capacity = self.capacity()
+        if not self._with_unkillable or capacity.fits(request):
+            return False
+        with capacity.what_if():
+            for node_id in self._with_unkillable:
+                capacity.put(node_id, NodeResources(capacity.nodes[node_id].hardware, ()))
             return capacity.fits(request)
 
     def reservation_of(self, node_id: str) -> tuple[str, bool]:

@@ -121,7 +121,7 @@ class Offers:
     arriving: Callable[[], Iterable[tuple[ResourceRequest, bool]]]
     """Returns each run that is still fetching its checkpoint, and whether it is at home."""
     unknown_nodes_warning: Callable[[ResourceRequest], str] = lambda _: ""
-    why_no_listed_node: Callable[[ResourceRequest], str] = lambda _: ""
+    why_no_node: Callable[[ResourceRequest], str] = lambda _: ""
 
     def __post_init__(self) -> None:
         self._holds: dict[tuple[str, str], _Hold] = {}
@@ -202,7 +202,7 @@ class Offers:
             fits_unbooked_node = is_holder and self.pool.capacity().fits(requested)
             if not fits_unbooked_node and self.pool.is_blocked_by_owner(requested):
                 return self._answer(request, variant, refusal=OWNER_USE)
-            if problem := self.why_no_listed_node(requested):
+            if problem := self.why_no_node(requested):
                 return self._answer(request, -1, refusal=problem)
             if problem := self.outlook(requested, request.queue.project, None).detail:
                 return self._answer(request, variant, refusal=problem)

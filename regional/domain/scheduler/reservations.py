@@ -207,8 +207,8 @@ class Reservations:
             return True
         if request.devices:
             return False
-        # A waiter may use what the node keeps for its free devices, but this job may not. So both
-        # can fit when this job starts first, although it would not fit after the waiter.
+        # A node keeps CPU and memory for its free devices. The waiter may use them, but this job
+        # may not. So also check the order in which this job starts first.
         claim = Claim(request, job.project)
         return self.after(node_id, self.by_node[node_id], claim) is not None
 

@@ -25,7 +25,7 @@ from intertie.model.states import Outcome, Party
 from intertie.model.units import HOUR_MS
 from regional.domain.effects import EffectBuffer
 from regional.domain.federations import FederationSessions
-from regional.domain.nodes.named import why_no_listed_node
+from regional.domain.nodes.named import why_no_node
 from regional.domain.nodes.pool import NodePool
 from regional.domain.runs.run import RegionRank, RunStopper, StopIntent
 from regional.domain.runs.store import RunStore
@@ -97,7 +97,7 @@ class UnschedulableRuns:
             return None
         timed_out = now_ns - self._since_ns.setdefault(group, now_ns) >= self._timeout_ns
         if is_old or not capacity.fits(group.resources):
-            no_node = why_no_listed_node(self.pool, group.resources) or pilots.detail or _NO_NODE
+            no_node = why_no_node(self.pool, group.resources) or pilots.detail or _NO_NODE
             reason = _OLD_GENERATION if is_old else no_node
             request = StopIntent(outcome=Outcome.EVICTED, reason=reason, cause=Party.REGION)
             return request if timed_out else None

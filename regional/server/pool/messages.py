@@ -15,7 +15,7 @@ from intertie.wire.mapping import mapper
 from intertie.wire.pool import capability_to_pb, checkpoint_to_pb, token_to_pb
 from intertie.wire.tasks import OUTPUT_TREE
 from regional.domain.core import RegionCore
-from regional.domain.nodes.named import why_no_listed_node
+from regional.domain.nodes.named import why_no_node
 from regional.domain.nodes.pool import OWNER_USE, PoolNode
 from regional.domain.runs.run import RegionRank
 
@@ -123,7 +123,7 @@ def _why_queued(core: RegionCore, run: RegionRank) -> Wait:
         if core.pool.is_blocked_by_owner(run.resources):
             detail = f"it fits in this pool, but {OWNER_USE}"
         else:
-            detail = why_no_listed_node(core.pool, run.resources) or detail
+            detail = why_no_node(core.pool, run.resources) or detail
     return Wait(reason=reason, detail=detail, since_ms=run.request.queued_ms)
 
 

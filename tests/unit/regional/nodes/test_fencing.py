@@ -9,7 +9,7 @@ from intertie.base.values import changed
 from intertie.formats.run_status import format_status
 from intertie.model.agent_session import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
 from intertie.model.evidence import Evidence
-from intertie.model.federation_session import CancelRun
+from intertie.model.federation_session import CancelRun, Offer, OfferRequest
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from serverlib.runtime.effects import Tick
@@ -179,7 +179,9 @@ def test_no_run_waits_for_what_an_unkillable_placement_holds(connected: Region) 
 
     connected.report_ended("n1", start, exit_code=None, signal=9, evidence=KILL_FAILED)
     assert not pool.capacity().fits(whole_node)
-    assert not pool.is_blocked_by_owner(whole_node)
+    asked = OfferRequest(id="o", resource_requests=(whole_node,), count=1, hold_ms=0)
+    (offer,) = sent(connected.from_federation(asked), Offer)
+    assert "could not be killed" in offer.refusal
 
     connected.attach("n1", supervisor="k2", boot="b2")
     assert pool.capacity().fits(whole_node)
