@@ -70,6 +70,7 @@ def two_regions(scale: float, *, is_bare: bool) -> Iterator[TwoRegions]:
                     {f"weights/{number}": os.urandom(int(WEIGHT_BYTES * scale / SHARDS))}
                 )
             run |= {"python": ["torch" if scale >= 1 else "sympy"], "env": bucket.s3.env}
+            run["public_env"] = list(bucket.s3.env)
             fields["model_weights"] = [{"name": "base", "uri": bucket.s3.uri("weights/")}]
         cluster = make_cluster()
         try:

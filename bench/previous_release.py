@@ -1,11 +1,14 @@
-"""Run a benchmark on the code of release 0.6.1, as a baseline. It needs the git history."""
+"""Run a benchmark on the code of an earlier release, as a baseline. It needs the git history."""
 
 import json
 import os
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
+import tomllib
+import venv
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -19,22 +22,27 @@ _PACKAGES = ("client", "serverlib", "federation", "regional", "edge_agent", "twi
 
 
 def require_release(option: str) -> None:
-    """Exit if git lacks the release. `option` is how to run the benchmark without it."""
+    """Exit if git lacks release 0.6.1. `option` is how to run the benchmark without it."""
     for commit in (RELEASE_COMMIT, TWIN_COMMIT):
-        query = ["git", "cat-file", "-e", f"{commit}^{{commit}}"]
-        found = shutil.which("git") and subprocess.run(
-            query, cwd=ROOT, capture_output=True, check=False
+        require_commit(commit, "0.6", option)
+
+
+def require_commit(commit: str, version: str, option: str) -> None:
+    """Exit if git lacks a commit of a version. `option` is what to use instead."""
+    query = ["git", "cat-file", "-e", f"{commit}^{{commit}}"]
+    found = shutil.which("git") and subprocess.run(
+        query, cwd=ROOT, capture_output=True, check=False
+    )
+    if not found or found.returncode:
+        sys.exit(
+            f"The comparison with {version} needs commit {commit[:9]}, which a shallow clone or an "
+            f"export lacks. Run `git fetch --unshallow`, or use {option}."
         )
-        if not found or found.returncode:
-            sys.exit(
-                f"The comparison with 0.6 needs commit {commit[:9]}, which a shallow clone or an "
-                f"export lacks. Run `git fetch --unshallow`, or use {option}."
-            )
 
 
 @contextmanager
 def release_tree(*modules: str) -> Iterator[Path]:
-    """Unpack the release, and copy the named modules of today's `bench` into it."""
+    """Unpack release 0.6.1, and copy the named modules of today's `bench` into it."""
     with tempfile.TemporaryDirectory(prefix="intertie-bench-") as directory:
         archive = _git("archive", RELEASE_COMMIT, *_PACKAGES, "bench", "tests", "tools")
         subprocess.run(["tar", "-x"], cwd=directory, input=archive, check=True)
@@ -43,6 +51,32 @@ def release_tree(*modules: str) -> Iterator[Path]:
         for module in (*modules, "previous_release"):
             shutil.copy(ROOT / "bench" / f"{module}.py", Path(directory, "bench"))
         yield Path(directory)
+
+
+@contextmanager
+def installed_commit(commit: str, own_files: Sequence[str]) -> Iterator[tuple[Path, Path]]:
+    """Unpack a commit, add today's files by glob, and yield the tree and a Python that imports it.
+
+    PYTHONPATH would not do for real services, because an agent does not pass it to its helpers.
+    """
+    with tempfile.TemporaryDirectory(prefix="intertie-bench-") as directory:
+        tree = Path(directory)
+        tree.chmod(0o755)  # The helpers run as other users.
+        subprocess.run(["tar", "-x"], cwd=tree, input=_git("archive", commit), check=True)
+        for pattern in own_files:
+            for path in ROOT.glob(pattern):
+                shutil.copy(path, tree / path.relative_to(ROOT))
+        (tree / ".tools").symlink_to(ROOT / ".tools")
+        venv.create(tree / ".venv", symlinks=True)
+        (site,) = tree.glob(".venv/lib/*/site-packages")
+        # Python reads no .pth files in these directories, so only the dependencies are shared.
+        paths = (tree, tree / "client", sysconfig.get_path("purelib"))
+        (site / "release.pth").write_text("\n".join(map(str, paths)))
+        project = tomllib.loads((tree / "client/pyproject.toml").read_text())["project"]
+        (site / "intertie.dist-info").mkdir()
+        metadata = f"Name: intertie\nVersion: {project['version']}\n"
+        (site / "intertie.dist-info/METADATA").write_text(metadata)
+        yield tree, tree / ".venv/bin/python"
 
 
 def _git(*arguments: str) -> bytes:

@@ -331,11 +331,12 @@ class Application:
     def _watch_runs(self, bulkhead: Bulkhead) -> None:
         node, runs = self.node, self.runs
         supervisor, post = self.supervisor, self._commit_loop.post
+        observers = self._work.restore_observers
         for watcher in (
             MemoryWatchdog(
                 node.capability.devices, node.monitor, runs.running_commands, supervisor, post
             ),
-            SetupHandover(self.directories, runs.running, supervisor, bulkhead),
+            SetupHandover(self.directories, runs.running, supervisor, bulkhead, observers),
             SharedFileMonitor(runs.running_commands, supervisor, self.directories, post, bulkhead),
         ):
             self._stops.spawn(watcher.run())

@@ -114,9 +114,11 @@ class DataPlane:
             self._review.droppable,
             self._review.announce_drop,
             self._is_home,
-            lambda reference: self.losses_of(federation_of(reference.project)).drop(reference),
+            self._drop_for_space,
         )
-        self._older = OlderSnapshots(commit_loop, self.tasks, self._review.review)
+        self._older = OlderSnapshots(
+            commit_loop, self.tasks, self._review.review, self._drop_for_space
+        )
         self.direct = direct
         self.references.on_dropped.append(lambda lease: direct.discard_uploads(lease.key))
         self._puller = Puller(self.space, direct, self._report_rate)
@@ -157,6 +159,9 @@ class DataPlane:
 
     async def _claimed_payloads(self, federation: str, digests: Sequence[str]) -> Collection[str]:
         return await self._memberships.require(federation).peers.claimed_payloads(digests)
+
+    async def _drop_for_space(self, reference: Reference) -> bool:
+        return await self.losses_of(federation_of(reference.project)).drop(reference)
 
     def losses_of(self, federation: str) -> LossReports:
         """Return the outbox for the lost data of a federation."""

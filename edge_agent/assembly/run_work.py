@@ -32,7 +32,7 @@ from edge_agent.diagnosis.failures import FailureDiagnoser
 from edge_agent.diagnosis.hangs import HangDetector
 from edge_agent.diagnosis.stacks import StackDumper
 from edge_agent.domain.events import Event, ExternalEffect, RunKey
-from edge_agent.drivers.container import results_directory, work_directory
+from edge_agent.drivers.container import work_directory
 from edge_agent.drivers.devices import numa_cpus
 from edge_agent.drivers.process import ProcessDriver
 from edge_agent.drivers.start_spec import StartSpecBuilder, TaskSettings
@@ -42,6 +42,7 @@ from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.trees import RunTrees
 from edge_agent.site_network.monitor import SiteMonitor
 from edge_agent.snapshots.pinned_disks import PinnedDisks
+from edge_agent.snapshots.restore_observers import RestoreObservers
 from edge_agent.software.conda import cuda_version
 from edge_agent.software.driver_check import DriverCheckStep
 from edge_agent.software.images import ImageStep
@@ -52,9 +53,11 @@ from edge_agent.staging.checkpoints import CheckpointUploader
 from edge_agent.staging.collector import Collector
 from edge_agent.staging.crashes import CrashRecords
 from edge_agent.staging.layer_output import BuildLogs
+from edge_agent.staging.layer_pins import PinnedLayerStep
 from edge_agent.staging.log_shipper import LogShipper
 from edge_agent.staging.overlap import StagingSteps
 from edge_agent.staging.preparer import Preparer
+from edge_agent.staging.result_store import ResultStore
 from edge_agent.staging.stager import Stager
 from intertie.base.interfaces import Clock
 from intertie.base.programs import SYSTEM_PATH
@@ -72,6 +75,7 @@ class RunWork:
     run_api: RunApiSockets
     disk: DiskMonitor
     logs: LogShipper
+    restore_observers: RestoreObservers
 
 
 class RunWorkBuilder:
@@ -109,6 +113,7 @@ class RunWorkBuilder:
         self._secrets = RunSecrets(partial(fetch_secrets, connection))
         self._transfers = Transfers(node.sandbox, self._secrets, node.settings.transfer_stall_ms)
         self._pinned = PinnedDisks(runs.has)
+        self._observers = RestoreObservers()
         self._blobs = connection.blobs(rng, lambda: node.sandbox.site)
         stops.base.callback(self._blobs.close)
 
@@ -166,7 +171,7 @@ class RunWorkBuilder:
             self._runs.live_commands,
         )
         stops.work.push_async_callback(preparer.stop)
-        return RunWork(dispatcher, preparer, links, run_api, disk, logs)
+        return RunWork(dispatcher, preparer, links, run_api, disk, logs, self._observers)
 
     def _serve_logs(self) -> LogShipper:
         session, bulkhead = self._session, self._bulkhead
@@ -277,14 +282,16 @@ class RunWorkBuilder:
                 PythonStep(
                     settings.python, sandbox, cache, host_path, cuda_version(node.capability)
                 ),
-                LayerStep(
-                    settings.python,
-                    sandbox,
-                    cache,
-                    tasks.devices.values(),
-                    write_files,
-                    self._site.explain_staging,
-                    BuildLogs(settings.log_bytes),
+                PinnedLayerStep(
+                    LayerStep(
+                        settings.python,
+                        sandbox,
+                        cache,
+                        tasks.devices.values(),
+                        write_files,
+                        self._site.explain_staging,
+                        BuildLogs(settings.log_bytes),
+                    )
                 ),
                 PipStep(settings.python, sandbox),
                 DriverCheckStep(
@@ -311,6 +318,7 @@ class RunWorkBuilder:
             work_directory,
             self._site.explain_staging,
             self._pinned,
+            self._observers,
             node.region_volumes.account_of,
         )
 
@@ -327,7 +335,7 @@ class RunWorkBuilder:
             partial(await_ranks, self._connection),
             self._post,
             self._pinned,
-            driver.warn,
+            self._observers,
         )
 
     def _collector(
@@ -342,9 +350,9 @@ class RunWorkBuilder:
             self._blobs,
             logs,
             checkpoints,
-            self._transfers,
+            ResultStore(self._blobs, self._transfers, secrets),
             secrets,
-            results_directory,
+            work_directory,
             diagnoser.diagnose,
             user_caches.keep,
             self._bulkhead,

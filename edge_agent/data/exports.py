@@ -2,12 +2,15 @@
 
 import asyncio
 import glob
+from itertools import takewhile
 
-from edge_agent.data.jobs import Object, PutObjects
+from edge_agent.data.jobs import ExportWriter, Object, PutObjects
 from edge_agent.data.transfers import Transfers
 from edge_agent.run_files.outputs import Outputs, select_outputs
+from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_FILES
+from intertie.model.names import TaskName, created_ms_of_id
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_size
@@ -18,6 +21,8 @@ MAX_OBJECTS = 4 * MAX_FILES
 """A file is uploaded once for each pattern that selects it."""
 STALL_FACTOR = 5
 """Uploads retry this many times longer than downloads, because a failure wastes the whole run."""
+_CLOCK_MARGIN_MS = 3_600_000
+"""How far the clock of an S3 server may be behind that of the federation."""
 
 
 async def export_outputs(transfers: Transfers, tree: TreeReader, start: StartRun) -> list[str]:
@@ -29,13 +34,30 @@ async def export_outputs(transfers: Transfers, tree: TreeReader, start: StartRun
         OSError: The directory cannot be read.
     """
     objects, skipped = await asyncio.to_thread(_list_objects, tree, start)
-    job = PutObjects(objects=tuple(objects), root=str(tree.root), uid=tree.uid)
+    writer = _writer(start)
+    job = PutObjects(objects=tuple(objects), root=str(tree.root), uid=tree.uid, writer=writer)
     await transfers.run(start, "outputs.uri", job, stall_factor=STALL_FACTOR)
     size = format_size(sum(each.size for each in objects))
     messages = [f"uploaded {len(objects)} file(s), {size}, to S3"]
     if skipped:
         messages.append(f"S3 cannot hold these links or empty directories: {abbreviated(skipped)}")
     return messages
+
+
+def _writer(start: StartRun) -> ExportWriter:
+    task_id = TaskName.parse(start.task).id
+    writer = ExportWriter(name=f"{task_id}/{start.rank}", token=start.token)
+    is_first = start.token.epoch.n == 1 and start.token.sub <= 1
+    # Each start of a workspace or a replica does other work, so none replaces an earlier one.
+    if is_first or start.workspace is not None or start.service is not None:
+        return writer
+    directories = set()
+    for output in start.exports:
+        uri = expand_uri("outputs", output.uri, start.execution.env)
+        names = takewhile(lambda name: not glob.has_magic(name), output.path.split("/"))
+        directories.add(_object_uri(uri, output.path, "/".join(names)))
+    since_ms = created_ms_of_id(task_id) - _CLOCK_MARGIN_MS
+    return changed(writer, directories=tuple(sorted(directories)), since_ms=since_ms)
 
 
 def _list_objects(tree: TreeReader, start: StartRun) -> tuple[list[Object], list[str]]:

@@ -8,6 +8,7 @@ The agent adds bytes from earlier versions and from the site cache. The transfer
 the rest and verifies each new file. It can write here, so the agent follows no links.
 """
 
+import hashlib
 import os
 from collections.abc import Iterator
 from contextlib import suppress
@@ -16,7 +17,7 @@ from pathlib import Path
 import msgspec
 
 from edge_agent.data.input_parts import InputPart
-from edge_agent.data.jobs import SourceVersion
+from edge_agent.data.jobs import SINGLE_FILE, SourceVersion
 from edge_agent.data.listing import FILES, ListedFile, read_listing, write_listing
 from edge_agent.supervisor.machine.walk import for_each
 from intertie.base.values import Value, changed
@@ -29,10 +30,11 @@ _OPEN_FLAGS = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
 class InputSeal(Value, frozen=True, kw_only=True):
-    """A complete input. `source` is its `RemoteSource.key`."""
+    """A complete input. `source` is its `RemoteSource.key`, and with `entry` its cache key."""
 
     version: SourceVersion
     source: str
+    entry: str = ""
 
 
 class InputTree:
@@ -97,7 +99,15 @@ class InputTree:
                         raise error(Reason.DIGEST_MISMATCH, "A cached file has changed.")
                 yield data
 
-    def seal(self, source: str, version: SourceVersion) -> SourceVersion:
+    def digest_of_file(self) -> str:
+        """Return the SHA-256 digest of an input that is one file."""
+        with ParentCache(self.root) as parents:
+            parent, name = parents.open(f"{FILES}/{SINGLE_FILE}")
+            fd = os.open(name, os.O_RDONLY | _OPEN_FLAGS, dir_fd=parent)
+        with os.fdopen(fd, "rb") as local:
+            return hashlib.file_digest(local, "sha256").hexdigest()
+
+    def seal(self, source: str, entry: str, version: SourceVersion) -> SourceVersion:
         """Record the complete input, and return its version with the measured size."""
         if any(file.size is None for file in read_listing(self.root)):
             with ParentCache(self.root) as parents:
@@ -108,7 +118,7 @@ class InputTree:
         if (self.root / FILES).is_symlink():
             raise invalid("uri", "the download has left a symbolic link")
         make_searchable(self.root)
-        seal = InputSeal(version=version, source=source)
+        seal = InputSeal(version=version, source=source, entry=entry)
         (self.root / _SEAL).unlink(missing_ok=True)
         (self.root / _SEAL).write_bytes(msgspec.json.encode(seal))
         return version

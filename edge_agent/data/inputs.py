@@ -240,7 +240,10 @@ class InputStep:
             _link(run, inputs.path_of(item), f"{target}/{name}")
         else:
             target = self._attach(run, item, Path(run.directories.scratch))[0].target
-        return BucketMount(target=target, prefix=prefix, region=found.region, as_of=found.id)
+        as_of = run.pins[field] = run.command.pins.get(field) or found.id
+        if not as_of.isprintable():
+            raise invalid(field, "its pinned time is not a date")
+        return BucketMount(target=target, prefix=prefix, region=found.region, as_of=as_of)
 
     def _attach(self, run: StagingContext, item: DataItem, source: Path) -> list[Mount]:
         path = inputs.path_of(item)

@@ -15,10 +15,12 @@ class Resolve(Value, frozen=True, kw_only=True, tag=True):
     """Find the current version and the size of a URI, and check that its files may be read.
 
     With a `target`, also write the listing into that directory (`edge_agent.data.listing`).
+    With a `pin`, find that version instead, if the source still has it.
     """
 
     uri: str
     target: str = ""
+    pin: str = ""
 
 
 class CheckMount(Value, frozen=True, kw_only=True, tag=True):
@@ -57,6 +59,21 @@ class GetObjects(Value, frozen=True, kw_only=True, tag=True):
     target: str
 
 
+class ExportWriter(Value, frozen=True, kw_only=True):
+    """The run that exports outputs. It deletes what its earlier runs have left in `directories`.
+
+    Attributes:
+        name: The task's ID and the rank.
+        directories: Their URIs.
+        since_ms: A UTC time before the task's first run.
+    """
+
+    name: str
+    token: Token
+    directories: tuple[str, ...] = ()
+    since_ms: int = 0
+
+
 class PutObjects(Value, frozen=True, kw_only=True, tag=True):
     """Upload objects from the tree at `root`. Then try to delete the URIs in `delete`."""
 
@@ -66,6 +83,7 @@ class PutObjects(Value, frozen=True, kw_only=True, tag=True):
     """The owner of the tree, as whom the helper runs."""
     skip_existing: bool = False
     delete: tuple[str, ...] = ()
+    writer: ExportWriter | None = None
 
 
 class PruneSnapshots(Value, frozen=True, kw_only=True, tag=True):
@@ -101,6 +119,8 @@ class SourceVersion(Value, frozen=True, kw_only=True):
     """The result of `Resolve`. `id` is empty if the server gives no way to detect a change."""
 
     id: str = ""
+    pin: str = ""
+    """Identifies the content at every site. A URL has it only after its download."""
     size: int = 0
     is_file: bool = False
     is_checked: bool = True

@@ -1,7 +1,8 @@
 """Put the inputs from buckets, hubs and URLs into the node's cache (docs/tasks/datasets.md).
 
 Each file comes from the nearest place that has it: another version on this node, the region's site
-cache, or the origin. The origin decides the version, and whether the run may read it.
+cache, or the origin. The origin decides whether the run may read it. It also decides the version,
+unless an earlier rank or attempt has pinned one (ADR 17).
 """
 
 import asyncio
@@ -31,6 +32,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, invalid
 from intertie.model import inputs
 from intertie.model.checkpoint_rates import measured_rate
+from intertie.model.pins import changed_input_error
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.site_network import HUBS, MIRROR_KINDS
 from intertie.model.uris import parse_https, parse_hub
@@ -94,6 +96,11 @@ class _Request:
     scratch: Path
     version: SourceVersion | None = None
 
+    @property
+    def pin(self) -> str:
+        """The version that the run must get, or "" for the present one."""
+        return self.run.command.pins.get(self.field, "")
+
 
 class RemoteInputs:
     """Fetches the remote inputs of a node's runs.
@@ -135,8 +142,12 @@ class RemoteInputs:
         try:
             if source.is_pinned:
                 await self._check_access(request)
-                return await self._get(request, source.credentials)
-            return await self._get_current(request)
+                tree = await self._get(request, source.credentials)
+            elif (found := await self._get_changeable(request)) is None:
+                return scratch  # A preparation uses no path.
+            else:
+                tree = found
+            return await self._path_if_pin_is_met(request, tree)
         finally:
             if not run.command.is_preparation and (
                 rate := self._rates.pop((run.command.task, field), 0)
@@ -157,27 +168,62 @@ class RemoteInputs:
             if exc.reason is not Reason.UNREACHABLE:
                 raise
 
-    async def _get_current(self, request: _Request) -> Path:
+    async def _get_changeable(self, request: _Request) -> InputTree | None:
+        """Return the pinned version, or else the present one. None if that cannot be prepared."""
         version = await self._resolve(request)
+        command = request.run.command
+        is_url = request.uri.startswith(inputs.HTTPS)
         if not version.is_checked:  # The caches may supply only what these credentials have read.
             own = request.source.credentials
             request.source = replace(request.source, key=own, family=own)
+        if request.pin and version.pin != request.pin:
+            if (kept := await self._find_pinned(request)) is not None:
+                request.version = None
+                return kept
+            if not is_url:  # Only its download shows whether a URL has changed.
+                raise changed_input_error(command.task, request.field)
         try:
             if version.id:
                 return await self._get(request, version.id)
         except IntertieError as exc:
-            if exc.reason is not Reason.SOURCE_CHANGED or not request.uri.startswith(inputs.HTTPS):
+            if exc.reason is not Reason.SOURCE_CHANGED or not is_url:
                 raise
         # Mirrors and generated files report another version with each request. Take one response,
-        # as curl does, and do not share it with other runs.
-        if request.run.command.is_preparation:
-            return request.scratch  # A preparation uses no path, and no run could use its download.
+        # as curl does, and do not share it with other tasks.
+        if command.is_preparation:
+            return None  # No run could use its download.
         request.version = changed(version, id="")
-        return await self._get(request, f"{request.run.command.task} {request.run.command.token}")
+        return await self._get(request, f"{command.task} {command.token}")
+
+    async def _find_pinned(self, request: _Request) -> InputTree | None:
+        """Return the pinned version if this node still has it."""
+        source = request.source
+        for root in self._cache.list_family(request.run.command.task, [source.family]):
+            seal = await asyncio.to_thread(InputTree(root, None).read_seal)
+            if seal is None or (seal.source, seal.version.pin) != (source.key, request.pin):
+                continue
+            if found := await self._cache.find(request.run, _spec_of(request, seal.entry)):
+                return InputTree(found[0], None)
+        return None
+
+    async def _path_if_pin_is_met(self, request: _Request, tree: InputTree) -> Path:
+        """Return the file or directory of a complete input, and add its pin to the run's."""
+        seal = await asyncio.to_thread(tree.read_seal)
+        if seal is None:
+            raise OSError(errno.EIO, "an entry of its cache cannot be read")
+        if not request.source.is_pinned:
+            pin = (request.version and request.version.pin) or seal.version.pin
+            if not pin and request.uri.startswith(inputs.HTTPS):  # A seal need not have a pin.
+                pin = await asyncio.to_thread(tree.digest_of_file)
+            if request.pin not in ("", pin):
+                raise changed_input_error(request.run.command.task, request.field)
+            request.run.pins[request.field] = pin
+        files = tree.root / FILES
+        return files / SINGLE_FILE if seal.version.is_file else files
 
     async def _resolve(self, request: _Request, stall_factor: int = 1) -> SourceVersion:
         request.run.progress(StagingProgress(ProgressStep.RESOLVING, request.field))
-        job = Resolve(uri=request.uri, target=str(request.scratch))
+        job = Resolve(uri=request.uri, target=str(request.scratch), pin=request.pin)
         request.version = await self._transfers.run(
             request.run.command,
             request.field,
@@ -187,20 +233,11 @@ class RemoteInputs:
         )
         return request.version
 
-    async def _get(self, request: _Request, version_id: str) -> Path:
-        spec = DirectorySpec(
-            request.field,
-            [request.source.key, version_id],
-            family=[request.source.family],
-            is_resumable=request.version is None or bool(request.version.id),
-        )
-        root = await self._cache.get(request.run, spec, partial(self._build, request))
-        seal = await asyncio.to_thread(InputTree(root, None).read_seal)
-        if seal is None:
-            raise OSError(errno.EIO, "an entry of its cache cannot be read")
-        return root / FILES / SINGLE_FILE if seal.version.is_file else root / FILES
+    async def _get(self, request: _Request, entry: str) -> InputTree:
+        build = partial(self._build, request, entry)
+        return InputTree(await self._cache.get(request.run, _spec_of(request, entry), build), None)
 
-    async def _build(self, request: _Request, root: Path) -> None:
+    async def _build(self, request: _Request, entry: str, root: Path) -> None:
         command = request.run.command
         tree = InputTree(root, self._transfers.uid)
         name = SiteInputName(
@@ -234,7 +271,10 @@ class RemoteInputs:
                 self._rates[command.task, request.field] = rate
                 if len(self._rates) > _MAX_UNREPORTED_RATES:
                     del self._rates[next(iter(self._rates))]
-            sealed = await asyncio.to_thread(tree.seal, request.source.key, version)
+            if request.uri.startswith(inputs.HTTPS) and not request.source.is_pinned:
+                # Its validators differ between mirrors, and can be missing.
+                version = changed(version, pin=await asyncio.to_thread(tree.digest_of_file))
+            sealed = await asyncio.to_thread(tree.seal, request.source.key, entry, version)
         finally:
             if is_shared:
                 task = asyncio.create_task(site.publish(sealed, is_pinned=request.source.is_pinned))
@@ -270,6 +310,15 @@ class RemoteInputs:
             max_bytes=sys.maxsize,
             cache_bytes=limit,
         )
+
+
+def _spec_of(request: _Request, entry: str) -> DirectorySpec:
+    return DirectorySpec(
+        request.field,
+        [request.source.key, entry],
+        family=[request.source.family],
+        is_resumable=request.version is None or bool(request.version.id),
+    )
 
 
 def _digest(*texts: str) -> str:

@@ -151,6 +151,7 @@ class CommandHandler:
                 run,
                 restore_bytes_per_s=event.restore_bytes_per_s,
                 fetch_rates=event.fetch_rates,
+                pins=event.pins,
                 software=event.software,
             )
             self._lifecycle.update(run)
@@ -216,7 +217,13 @@ class CommandHandler:
         if run is None or run.phase is not Phase.RUNNING:
             return
         after = with_condition(run, event.kind, bool(event.detail), event.detail)
-        if after != run:
+        if event.kind is ConditionKind.RESTORE_UNUSED:
+            # Its files mix two attempts at the same work, so more time on it would be wasted.
+            stop = Stop(
+                outcome=Outcome.FAILED, reason=event.detail, notice_ms=0, limit=Evidence.OUTPUT
+            )
+            self._stop(after, stop)
+        elif after != run:
             self._store.put(after)
             self._outbox.flush(after, resend=True)
 

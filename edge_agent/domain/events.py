@@ -177,6 +177,7 @@ class Staged(Value, frozen=True, kw_only=True):
     resumed_step: int
     restore_bytes_per_s: int = 0
     fetch_rates: Mapping[str, int] = field(default_factory=dict)
+    pins: Mapping[str, str] = field(default_factory=dict)
     software: InstalledSoftware | None = None
 
 

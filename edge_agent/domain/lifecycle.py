@@ -220,10 +220,11 @@ class RunLifecycle:
         if run.key in self._collecting:
             return
         self._collecting.add(run.key)
-        forced = not end.evidence.keys().isdisjoint(
+        forced = not end.succeeded and not end.evidence.keys().isdisjoint(
             {Evidence.OOM, Evidence.DISK, Evidence.LOST, Evidence.UNKILLABLE}
         )
         exit_ = RunEnding(at_ms=end.at_ms, code=end.exit_code, signal=end.signal, forced=forced)
+        exit_ = changed(exit_, has_leftovers=Evidence.LEFTOVERS in end.evidence)
         command, snapshot = self._store.commands[run.key], self._checkpoints.next_request(run)
         request = Collect(run.key, command, run.slot, snapshot, exit_, _has_results(run))
         request = changed(request, is_moving=bool(run.term_at_ns), log_bytes=end.log_bytes)

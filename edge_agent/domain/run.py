@@ -22,8 +22,11 @@ from intertie.model.task import OutputTree, StoredFile
 from intertie.model.token import Token
 
 MAX_MESSAGE_CHARS = 2_000
-_HARMLESS = frozenset({Evidence.LEFTOVERS})
-"""Evidence that does not indicate a failure: processes that outlived the main one were killed."""
+_HARMLESS = frozenset({Evidence.LEFTOVERS, Evidence.THREADS, Evidence.UNKILLABLE})
+"""With these, the region lets exit code 0 succeed, so the node must collect the whole result.
+
+A process that never dies also has LOST. With UNKILLABLE alone, it has only died late.
+"""
 
 
 class Phase(StrEnum):
@@ -135,6 +138,7 @@ class NodeRun(Value, frozen=True, kw_only=True):
     restore_bytes_per_s: int = 0
     fetch_rates: Mapping[str, int] = field(default_factory=dict)
     image_digest: str = ""
+    pins: Mapping[str, str] = field(default_factory=dict)
     software: InstalledSoftware | None = None
     stop: Stop | None = None
     end: End | None = None
@@ -260,6 +264,7 @@ def run_update(run: NodeRun) -> AgentRunUpdate:
             restore_bytes_per_s=run.restore_bytes_per_s,
             fetch_rates=run.fetch_rates,
             image_digest=run.image_digest,
+            pins=run.pins,
             software=run.software,
             diagnosis=run.stall,
             conditions=run.conditions,
@@ -281,6 +286,7 @@ def run_update(run: NodeRun) -> AgentRunUpdate:
         message=end.message,
         resumed_step=run.resumed_step,
         image_digest=run.image_digest,
+        pins=run.pins,
         software=run.software,
         outputs=end.outputs,
         unmatched_outputs=end.unmatched_outputs,

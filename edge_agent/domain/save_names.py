@@ -17,4 +17,9 @@ _NO_SAVE = re.compile(r"(^|/)(\.|__pycache__/|site-packages/|wandb/)|\.(py|log|t
 def is_save(entry: FileRef, *, is_zip: bool = False) -> bool:
     """Return whether an entry of a snapshot is a ZIP file, or is named like a save."""
     name = entry.path.removeprefix(prefix_of(entry.path))
-    return entry.is_file and bool(is_zip or _SAVE.search(name)) and not _NO_SAVE.search(name)
+    return entry.is_file and bool(is_zip or _SAVE.search(name)) and not is_incidental(entry.path)
+
+
+def is_incidental(path: str) -> bool:
+    """Return whether a path of a snapshot is named like code, a log, or a file of a tool."""
+    return bool(_NO_SAVE.search(path.removeprefix(prefix_of(path))))

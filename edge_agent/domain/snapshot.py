@@ -45,6 +45,7 @@ class RunEnding(Value, frozen=True, kw_only=True):
     """How the run ended. `stopped_ms` is when it got SIGTERM, if it did.
 
     `forced` is true if a process was killed for its memory use, or at the end of the grace period.
+    `has_leftovers` is true if processes outlived the command, and were killed.
     """
 
     at_ms: float
@@ -52,6 +53,7 @@ class RunEnding(Value, frozen=True, kw_only=True):
     signal: int = 0
     stopped_ms: float | None = None
     forced: bool = False
+    has_leftovers: bool = False
 
     @property
     def is_success(self) -> bool:

@@ -140,17 +140,6 @@ def work_directory(
     return replace(work, mounts=mounts, overlays=overlays)
 
 
-def results_directory(
-    command: StartRun, directories: RunDirectories, uid: int | None
-) -> WorkDirectory | None:
-    """Return the `work_directory` of an ended run, unless it has nothing in it. Blocks."""
-    work = work_directory(command, directories, uid)
-    if work.in_image is None:
-        return work if has_entries(directories.work) else None
-    root = work.tree.root  # The run may have replaced it with a link.
-    return work if root.is_dir() and root.resolve() == root else None
-
-
 def with_private_master(command: StartRun) -> StartRun:
     """Move the rendezvous into the gang's private network, if it has one."""
     gang = gang_of(command)

@@ -13,11 +13,13 @@ from edge_agent.run_files.directories import INSIDE, RunDirectories
 from edge_agent.run_files.shared import path_in_run, shared_entries
 from edge_agent.run_files.steps import Image, Prepared
 from edge_agent.sandbox.image import ImageError, find_shell
+from edge_agent.sandbox.shell import with_inline_pipe_checks, with_pipe_checks
 from edge_agent.sharing.settings import SETUP_ENDED
 from edge_agent.snapshots.disk_rules import restores_after_setup
 from edge_agent.software.conda import RUN_SCRIPTS
 from edge_agent.software.driver_check import SETUP_CHECK_SCRIPT, SETUP_CHECK_VARIABLE
 from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV
+from edge_agent.supervisor.container.layers import Layers
 from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE
 from intertie.base.programs import SYSTEM_PATH
@@ -29,7 +31,7 @@ from intertie.model.pool import Device
 from intertie.model.service_routes import host_port, replica_id
 from intertie.model.spec import RunSpec
 from intertie.model.validate.run import RESERVED_ENV
-from intertie.model.variables import expand_arguments, expand_variables
+from intertie.model.variables import expand_arguments, expand_variables, is_shell
 
 FIRST_PORT = 10_000
 PORTS = 20_000
@@ -86,16 +88,25 @@ def task_argv(
     Raises:
         ImageError: Neither the task nor the image names a program.
     """
+    shell = shell_of(image)
+    is_bash = shell.endswith("/bash")
+    entrypoint = entrypoint_of(execution, image)
     command = execution.command
     if execution.shell:
-        command = (shell_of(image), "-e", "-c", *command)
-    if image is not None and not (command or execution.entrypoint):
-        command = image.command
-    argv = (*entrypoint_of(execution, image), *command)
+        scripts = (with_pipe_checks(script, is_bash) for script in command)
+        argv = (*entrypoint, shell, "-e", "-c", *scripts)
+    elif image is not None and not (command or execution.entrypoint):
+        argv = (*entrypoint, *image.command)
+    elif command and is_shell(command[0]):
+        argv = (*entrypoint, *with_inline_pipe_checks(command, _rootfs_of(image)))
+    else:
+        argv = with_inline_pipe_checks((*entrypoint, *command), _rootfs_of(image))
     if not argv:
         raise ImageError("the image has no command; set run.command")
-    setup = _SETUP.replace(SETUP_VENV, venv) + handover + 'shift; exec "$@"'
-    return (shell_of(image), "-c", setup, shell_of(image), execution.setup, *argv) if venv else argv
+    if not venv:
+        return argv
+    wrapper = _SETUP.replace(SETUP_VENV, venv) + handover + 'shift; exec "$@"'
+    return (shell, "-c", wrapper, shell, with_pipe_checks(execution.setup, is_bash), *argv)
 
 
 def with_activation(
@@ -126,7 +137,11 @@ def _command_warning(execution: RunSpec, image: Image | None) -> str:
 
 def shell_of(image: Image | None) -> str:
     """Return the path of bash in an image or on the node, or else that of sh."""
-    return find_shell(image.rootfs if image is not None else ("/",))
+    return find_shell(_rootfs_of(image))
+
+
+def _rootfs_of(image: Image | None) -> Layers:
+    return image.rootfs if image is not None else ("/",)
 
 
 def search_path(prepared: Prepared, task_path: Sequence[str], fallback: str) -> str:

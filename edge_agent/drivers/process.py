@@ -115,14 +115,6 @@ class ProcessDriver(TaskDriver):
             self._frozen.remove(key)
             await self._thaw(fields)
 
-    async def warn(self, key: RunKey, text: str) -> None:
-        """Add a line to the stderr of a running run. Raises NODE_UNREACHABLE.
-
-        The supervisor of 0.6.0 refuses this.
-        """
-        fields = translate.run_fields(key, key.token.epoch.n)
-        await self._supervisor.call(protocol.WARN, {**fields, "text": text})
-
     async def _freeze(self, fields: protocol.Body) -> FreezerState | None:
         try:
             async with asyncio.timeout(_FREEZE_TIMEOUT_S):

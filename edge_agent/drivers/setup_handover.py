@@ -9,12 +9,15 @@ import asyncio
 import os
 import shlex
 import signal
+import stat
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.run import NodeRun
+from edge_agent.domain.save_names import is_incidental
 from edge_agent.domain.snapshot import quoted
 from edge_agent.drivers import translate
 from edge_agent.drivers.container import work_directory
@@ -23,15 +26,19 @@ from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.shared import shared_entries, sharing_status
 from edge_agent.snapshots.disk_rules import restores_after_setup
 from edge_agent.snapshots.disk_swap import DiskSwap
+from edge_agent.snapshots.restore_observers import RestoreObservers
 from edge_agent.snapshots.snapshot_capture import in_thread_to_end
+from edge_agent.snapshots.snapshot_restore import Restored
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.supervisor.container.sockets import init_pid
 from edge_agent.supervisor.machine import procfs
+from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.tree.reader import RefusedError
 
 _POLL_S = 0.25
+_DELETED = " (deleted)"
 
 
 class SetupHandover:
@@ -43,7 +50,9 @@ class SetupHandover:
         running: Callable[[], Sequence[tuple[NodeRun, StartRun]]],
         supervisor: SupervisorSession,
         bulkhead: Bulkhead,
+        observers: RestoreObservers,
     ) -> None:
+        self._observers = observers
         self._directories = directories
         self._running = running
         self._supervisor = supervisor
@@ -93,24 +102,8 @@ class SetupHandover:
         script = ""
         try:
             if not Path(directories.started).exists():
-                work = work_directory(
-                    command, directories, self._directories.uid(run.slot, command)
-                )
-                init = init_pid(directories.sandbox) if work.overlays else None
-                before = _deleted_files(paused)
-                swap = DiskSwap(command, work, init)
-                if rebuilt := swap.rebuilt_binaries():
-                    script += _print(
-                        f"warning: the snapshot has replaced {quoted(rebuilt)} of run.setup with "
-                        "an earlier build, which may be for other hardware; to keep the new "
-                        "build, list it in checkpoint.ignore"
-                    )
-                swap.apply()
-                for name in sorted(_deleted_files(paused) - before):
-                    script += _print(
-                        f"warning: a process of run.setup has {name!a} open, which the snapshot "
-                        "has replaced; start it in run.command, or use checkpoint.ignore"
-                    )
+                warnings = self._restore(run, command, paused)
+                script = "".join(_print(f"warning: {warning}") for warning in warnings)
         except (OSError, RefusedError, IntertieError) as exc:
             script = _print(f"the snapshot was not restored, and is kept: {exc}") + "exit 1\n"
         partial = Path(f"{directories.restore_plan}.reply")
@@ -122,15 +115,60 @@ class SetupHandover:
             procfs.send(process, signal.SIGCONT)
         Path(directories.restore_plan).unlink()
 
+    def _restore(self, run: NodeRun, command: StartRun, paused: Sequence[procfs.Proc]) -> list[str]:
+        """Put the snapshot in place, and return warnings for the task's stderr."""
+        directories = self._directories.for_run(run.key)
+        work = work_directory(command, directories, self._directories.uid(run.slot, command))
+        swap = DiskSwap(command, work, init_pid(directories.sandbox) if work.overlays else None)
+        before = _deleted_outputs(paused)
+        warnings = []
+        rebuilt = swap.rebuilt_binaries()
+        if command.checkpoint is not None and command.checkpoint.is_inherited:
+            swap.apply(keep=set(rebuilt))  # The snapshot's builds may be of other source code.
+        else:
+            swap.apply()
+            if rebuilt:
+                warnings.append(
+                    f"the snapshot has replaced {quoted(rebuilt)} of run.setup with an earlier "
+                    "build, which may be for other hardware; to keep the new build, list it in "
+                    "checkpoint.ignore"
+                )
+        self._observers.start(command, work)
+        for file in sorted(_deleted_outputs(paused) - before):
+            warning = (
+                f"a process of run.setup has {file.name!a} open, which the snapshot has replaced; "
+                "start it in run.command, or use checkpoint.ignore"
+            )
+            warnings.append(warning)
+            if not (file.is_stream or is_incidental(file.name)):
+                restored = Restored.read(directories)
+                changed(restored, gaps=(*restored.gaps, warning)).write(directories)
+        return warnings
+
+
+class _OpenFile(NamedTuple):
+    """A file that a process can write to. If that is its stdout or stderr, it is only a log."""
+
+    name: str
+    is_stream: bool
+
 
 def _print(message: str) -> str:
     return f"printf '%s\\n' {shlex.quote(message)} >&2\n"
 
 
-def _deleted_files(processes: Sequence[procfs.Proc]) -> set[str]:
-    """Return the names of the deleted files that processes have open."""
-    names = set[str]()
+def _deleted_outputs(processes: Sequence[procfs.Proc]) -> set[_OpenFile]:
+    """Return the deleted files that processes have open for writing."""
+    files = set[_OpenFile]()
     for process in processes:
         with suppress(OSError), procfs.inspecting(process.pid):
-            names.update(link.readlink().name for link in Path(f"/proc/{process.pid}/fd").iterdir())
-    return {name.removesuffix(" (deleted)") for name in names if name.endswith(" (deleted)")}
+            links = Path(f"/proc/{process.pid}/fd").iterdir()
+            # The mode of such a link shows how the file was opened (proc(5)).
+            names = {e.name: e.readlink().name for e in links if e.lstat().st_mode & stat.S_IWUSR}
+            streams = {names.get("1"), names.get("2")}
+            files.update(
+                _OpenFile(name.removesuffix(_DELETED), name in streams)
+                for name in names.values()
+                if name.endswith(_DELETED)
+            )
+    return files

@@ -63,6 +63,11 @@ def fail_if_full(headroom_bytes: int = 0) -> AbstractContextManager[None]:
     return _extended_scope(pb.BlobScope(fail_if_full=True, headroom_bytes=headroom_bytes))
 
 
+def replacing_snapshots() -> AbstractContextManager[None]:
+    """Let the region drop the task's snapshots, if nothing else makes space for an upload."""
+    return _extended_scope(pb.BlobScope(replaces_snapshots=True))
+
+
 @contextmanager
 def _extended_scope(scope: pb.BlobScope) -> Iterator[None]:
     scope.MergeFrom(current_scope.get() or pb.BlobScope())

@@ -3,10 +3,12 @@
 import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.cpu_allowance import CpuAllowance
+from edge_agent.run_files.reservations import reserve_tree
 from edge_agent.run_files.tool_credentials import tool_credentials_among
 from intertie.base.values import changed
 from intertie.functions.protocol import RESULTS_FILE
@@ -33,18 +35,22 @@ _MAX_RESOLVED_LINKS = 100
 class Outputs:
     """What to upload and report. An error fails a run that would otherwise succeed."""
 
-    saved: list[FileRef] = field(default_factory=list)
-    """The entries that snapshots cover."""
-    unsaved: list[FileRef] = field(default_factory=list)
+    entries: list[FileRef] = field(default_factory=list)
+    side_directories: tuple[str, ...] = ()
+    """The prefixes of the entries that are beside the top level, such as `_checkpoint/`."""
     trees: tuple[OutputTree, ...] = ()
     unmatched: tuple[int, ...] = ()
     """For a rank of a gang: the indexes of the declared outputs that it did not write."""
     errors: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    holds_task: bool = False
+    """Whether the errors are about storing the result, so that the task waits for its user."""
+    withheld: str = ""
+    """What a result lacks to protect a secret. Its user may accept that."""
 
 
 def read_outputs(tree: TreeReader, start: StartRun, exported: Sequence[str]) -> Outputs:
-    """Return the declared outputs of a run, or its whole output directory if it declares none.
+    """Return the declared outputs of a run.
 
     Files that match a pattern in `exported` are already stored elsewhere, and are left out.
 
@@ -60,21 +66,22 @@ def read_outputs(tree: TreeReader, start: StartRun, exported: Sequence[str]) -> 
         kept = [pattern for pattern in start.outputs if pattern not in exported]
         matcher = OutputPatterns(kept, MAX_MATCH_STEPS)
         selected = [entry for entry in selected if matcher.matching(entry.path)]
-    selected = without_credentials(tree, start, selected, result)
-    if (size := tree_size(selected)) > start.disk:  # Sparse files count in full.
-        raise RefusedError(f"the files have {size} bytes, and resources.disk allows {start.disk}")
+    result.entries = without_credentials(tree, start, selected, result)
+    check_limits(result.entries, start)
     unmatched = unmatched_patterns(start.outputs, paths)
     if start.nodes > 1:
         result.unmatched = unmatched  # Any rank may write an output, so the region decides.
     elif unmatched:
         result.errors.append(missing_outputs([start.outputs[index] for index in unmatched]))
-    if len(selected) > MAX_FILES:
-        raise RefusedError(f"the list of {len(selected)} files is too long")
-    ignored = OutputPatterns(start.checkpoint_ignore, MAX_MATCH_STEPS)
-    for entry in selected:
-        is_ignored = ignored.matching(entry.hardlink or entry.path)  # Hard links stay in one tree.
-        (result.unsaved if is_ignored else result.saved).append(entry)
     return result
+
+
+def check_limits(entries: Sequence[FileRef], start: StartRun) -> None:
+    """Raise RefusedError if a rank's outputs have too many files or bytes."""
+    if (size := tree_size(entries)) > start.disk:  # Sparse files count in full.
+        raise RefusedError(f"the files have {size} bytes, and resources.disk allows {start.disk}")
+    if len(entries) > MAX_FILES:
+        raise RefusedError(f"there are more than {MAX_FILES} files")
 
 
 def without_credentials(
@@ -96,27 +103,35 @@ def without_credentials(
     return [entry for entry in entries if (entry.hardlink or entry.path) not in withheld]
 
 
-async def upload_outputs(
-    reader: TreeReader, outputs: Outputs, blobs: RegionBlobs, *, is_undeclared: bool
-) -> None:
-    """Upload the result of `read_outputs`, and set its `trees`.
+async def upload_outputs(reader: TreeReader, outputs: Outputs, blobs: RegionBlobs) -> None:
+    """Upload the `entries` of some outputs, and set their `trees`.
 
     Raises:
+        NeverFitsError: the region's store is too small for them.
         RefusedError: a file has changed since it was listed.
         IntertieError: the region rejected a blob.
         OSError: a file cannot be read.
     """
-    for entries in filter(None, (outputs.saved, outputs.unsaved)):
-        plan = await asyncio.to_thread(plan_tree, map(Listed, entries))
-        send = await blobs.reserve(plan.new_bytes, replace=False)
+    if not outputs.entries:
+        return
+    whole = await asyncio.to_thread(plan_tree, map(Listed, outputs.entries))
+    hash_tree = partial(Packer(reader).pack, whole)
+    send = await reserve_tree(blobs, whole.new_bytes, hash_tree, must_fit=True)
+    # The second tree shows a reader which directories are ours, whatever names the task has used.
+    side = [entry for entry in outputs.entries if entry.path.startswith(outputs.side_directories)]
+    top = [
+        entry for entry in outputs.entries if not entry.path.startswith(outputs.side_directories)
+    ]
+    for entries in filter(None, (top, side)):
+        plan = await asyncio.to_thread(plan_tree, map(Listed, entries)) if side else whole
         # Users compare the checksums with those of their copies.
         packed = await Packer(reader, send, with_checksums=True).pack(plan)
         await blobs.upload([packed.manifest])
         tree = OutputTree(
             sha256=packed.manifest.sha256,
             size=tree_size(entries),
-            is_saved=entries is outputs.saved,
-            is_undeclared=is_undeclared,
+            is_saved=entries is top,
+            is_undeclared=entries is side,
             is_call_results=all(entry.path == RESULTS_FILE for entry in entries),
         )
         outputs.trees += (tree,)
@@ -150,7 +165,9 @@ def _select(
             )
         else:
             broken.append(repr(link.path))
-    if listing.skipped:
+    if listing.lost:
+        result.errors.append(f"files cannot be kept: {abbreviated(listing.lost)}")
+    elif listing.skipped:
         result.warnings.append(f"not kept: {abbreviated(listing.skipped)}")
     if broken:
         result.warnings.append(f"links kept without their targets: {abbreviated(broken)}")

@@ -1,13 +1,12 @@
-"""Find the results that an ended run left in its work directory (docs/tasks/files.md).
+"""Find the files that a run has written to its work directory (docs/tasks/files.md).
 
-They are hard-linked into the output directory. That needs no space, can be repeated after a crash,
-and lets one piece of code check, upload and export all outputs. All calls block.
+Declared outputs are hard-linked into the output directory. That needs no space, can be repeated
+after a crash, and lets one piece of code check, upload and export them. All calls block.
 """
 
 import glob
 import os
 import time
-from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
@@ -18,27 +17,23 @@ from edge_agent.run_files.cpu_allowance import CpuAllowance
 from edge_agent.run_files.directories import RunDirectories, has_entries
 from edge_agent.supervisor.container.layers import Layers, status_of
 from edge_agent.supervisor.container.spec import WRITABLE_LAYER
-from edge_agent.supervisor.masking import Masker
 from intertie.model.agent_session import StartRun
-from intertie.model.manifest import UPLOAD_PREFIX, WORK_PREFIX, tree_size
+from intertie.model.manifest import UPLOAD_PREFIX, WORK_PREFIX
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
-from intertie.model.units import format_size
 from intertie.tree.paths import ParentCache, local_name, open_parent
-from intertie.tree.reader import Select, TreeReader, link_destination
-
-MAX_UNDECLARED_BYTES = 5 << 30
-MAX_UNDECLARED_FILES = 10_000
-
-_WHOLE_DIRECTORY = frozenset({"*", "**", "**/*"})
-_GENERATED = frozenset({"__pycache__", ".git"})
-SYSTEM_DIRECTORIES = frozenset(
-    {"bin", "dev", "etc", "home", "lib", "lib64", "proc", "root", "run", "sbin", "sys", "tmp"}
-    | {"intertie", "usr", "var"}
+from intertie.tree.reader import (
+    Listing,
+    RefusedError,
+    Select,
+    TreeReader,
+    leads_outside,
+    link_destination,
 )
-"""Neither results nor part of the disk, if an image's working directory is `/`."""
-_READ_BYTES = 1 << 20
+
+WHOLE_DIRECTORY = frozenset({"*", "**", "**/*"})
+"""The patterns that select from the work directory only if the output directory is empty."""
 _TICK_S, _MAX_TICKS = 0.001, 2_000
 
 
@@ -110,49 +105,23 @@ class WorkDirectory:
 
     def declared(self, patterns: Sequence[str]) -> list[FileRef]:
         """List the new files that `outputs` selects, and the targets of its links."""
+        if not self._has_files():
+            return []
         if not self._replaces_output_directory():
-            patterns = [pattern for pattern in patterns if pattern not in _WHOLE_DIRECTORY]
+            patterns = [pattern for pattern in patterns if pattern not in WHOLE_DIRECTORY]
         if not patterns:
             return []
         entries = self._matching(patterns)
-        links = (link_destination(entry) for entry in entries if entry.symlink)
-        if targets := [glob.escape(path) for path in links if not _is_outside(path)]:
+        links = (entry for entry in entries if entry.symlink and not leads_outside(entry))
+        if targets := [glob.escape(link_destination(link)) for link in links]:
             entries += self._matching(targets)
         return entries
 
-    def link_undeclared(self, secrets: Collection[str], disk_bytes: int) -> list[str]:
-        """Add new files to an empty output directory, and return warnings that name the others.
-
-        Raises as `link_declared`.
-
-        Args:
-            secrets: The values that no kept file may contain.
-            disk_bytes: The run's `resources.disk`, which also limits the size of sparse files.
-        """
-        kept, warnings = self.undeclared(disk_bytes)
-        leaking = {entry.path for entry in kept if secrets and self._contains(entry, secrets)}
-        self._link(entry for entry in kept if entry.path not in leaking)
-        return [*warnings, *_warning(leaking, "they contain the value of a secret")]
-
-    def undeclared(self, disk_bytes: int) -> tuple[list[FileRef], list[str]]:
-        """List the new files for an empty output directory, with a warning that names the others.
-
-        Each top-level entry is kept as a whole or not at all, the smallest first.
-        """
-        if not self._replaces_output_directory():
-            return [], []
-        groups, too_many = self._new_by_top_level()
-        kept, over_limit = list[FileRef](), list(too_many)
-        left_bytes = max_bytes = min(MAX_UNDECLARED_BYTES, disk_bytes)
-        for name, entries in sorted(groups.items(), key=lambda group: tree_size(group[1])):
-            size = tree_size(entries)
-            if size > left_bytes or len(kept) + len(entries) > MAX_UNDECLARED_FILES:
-                over_limit.append(name)
-            else:
-                kept += entries
-                left_bytes -= size
-        limit = f"{format_size(max_bytes)} and {MAX_UNDECLARED_FILES} files"
-        return kept, _warning(over_limit, f"the limit is {limit}")
+    def _has_files(self) -> bool:
+        root = self.tree.root
+        if self.in_image is None:
+            return has_entries(self.directories.work)
+        return root.is_dir() and root.resolve() == root  # The run may have replaced it with a link.
 
     def _replaces_output_directory(self) -> bool:
         """Whether the run left its output directory empty. The answer survives a crash."""
@@ -172,48 +141,20 @@ class WorkDirectory:
                 return bool(dotted) and hidden.selects(path, or_parent=is_directory)
             return visible.selects(path, or_parent=is_directory)
 
-        return [entry for entry in self._scan(select) if select(entry.path, False)]
+        listing = self.scan_new(select)
+        if listing.lost:
+            raise RefusedError(abbreviated(listing.lost))
+        return [entry for entry in listing.entries if select(entry.path, False)]
 
-    def _new_by_top_level(self) -> tuple[dict[str, list[FileRef]], set[str]]:
-        """Return the new files by their first name, and the names that have too many."""
-        counts, too_many = Counter[str](), set[str]()
-        is_image_root = self.tree.alias == "/"
-
-        def select(path: str, _is_directory: bool) -> bool:
-            top = path.partition("/")[0]
-            if (
-                top.startswith(".")
-                or top in too_many
-                or (is_image_root and top in SYSTEM_DIRECTORIES)
-            ):
-                return False
-            return path.rpartition("/")[2] not in _GENERATED
-
-        def count(path: str) -> None:
-            top = path.partition("/")[0]
-            counts[top] += 1
-            if counts[top] > MAX_UNDECLARED_FILES:
-                too_many.add(top)
-
-        groups = defaultdict[str, list[FileRef]](list)
-        for entry in self._scan(select, count):
-            top = entry.path.partition("/")[0]
-            leads_outside = entry.symlink and _is_outside(link_destination(entry))
-            if not (entry.directory or leads_outside or top in too_many):
-                groups[top].append(entry)
-        return groups, too_many
-
-    def _scan(
-        self, select: Select, on_file: Callable[[str], None] = lambda _: None
-    ) -> Sequence[FileRef]:
-        """List the selected entries that the run has created or changed."""
+    def scan_new(self, select: Select) -> Listing:
+        """List the selected entries that the run has created or changed. Raises as `scan`."""
         staged_ns = 0
         with suppress(FileNotFoundError):
             staged_ns = Path(self.directories.staged).stat().st_ctime_ns
         with CpuAllowance() as cpu, ExitStack() as stack:
             tree = self._open_tree(stack)
             if tree is None:
-                return ()
+                return Listing()
             parents = stack.enter_context(ParentCache(tree.root))
 
             def is_new(path: str) -> bool:
@@ -225,17 +166,14 @@ class WorkDirectory:
                 return not old or (old.st_size, old.st_mtime) != (status.st_size, status.st_mtime)
 
             def select_new(path: str, is_directory: bool) -> bool:
-                if (self.in_image is None and path in self.mounts) or not select(
-                    path, is_directory
-                ):
+                is_input = self.in_image is None and path in self.mounts
+                if is_input or not select(path, is_directory):
                     return False
-                if not is_directory and is_new(path):
-                    on_file(path)
-                    return True
-                return is_directory
+                return is_directory or is_new(path)
 
-            entries = tree.scan(select_new, pace=cpu.pace).entries
-            return [entry for entry in entries if not entry.directory or is_new(entry.path)]
+            listing = tree.scan(select_new, pace=cpu.pace)
+            new = (entry for entry in listing.entries if not entry.directory or is_new(entry.path))
+            return replace(listing, entries=tuple(new))
 
     def _open_tree(self, stack: ExitStack) -> TreeReader | None:
         """A running task can replace the parents of a directory in its image with links."""
@@ -248,13 +186,6 @@ class WorkDirectory:
             return None
         root = Path(f"/proc/self/fd/{parent}", name)
         return replace(self.tree, root=root) if root.is_dir() and not root.is_symlink() else None
-
-    def _contains(self, entry: FileRef, secrets: Collection[str]) -> bool:
-        if not entry.is_file:
-            return False
-        masker = Masker(secrets)
-        ranges = ((entry, offset, _READ_BYTES) for offset in range(0, entry.size, _READ_BYTES))
-        return masker.occurs_in(self.tree.read_ranges(ranges))
 
     def _link(self, entries: Iterable[FileRef]) -> None:
         out, uid = Path(self.directories.out), self.tree.uid
@@ -284,14 +215,3 @@ def _status(parents: ParentCache, path: str) -> os.stat_result | None:
         return os.lstat(name, dir_fd=parent)
     except OSError:
         return None
-
-
-def _is_outside(path: str) -> bool:
-    return path.partition("/")[0] in ("", ".", "..")
-
-
-def _warning(paths: Collection[str], why: str) -> list[str]:
-    if not paths:
-        return []
-    names = abbreviated([repr(path) for path in sorted(paths)])
-    return [f"not outputs: {names} ({why}); get them with `intertie task checkpoint`"]

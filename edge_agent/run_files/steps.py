@@ -117,6 +117,9 @@ class StagingContext:
     file or a command line. The stager masks them in the messages of errors that a step raises."""
     fetch_rates: dict[str, int] = dataclass_field(default_factory=dict)
     """The steps add the `measured_rate` of each download from a server, by the input's field."""
+    pins: dict[str, str] = dataclass_field(default_factory=dict)
+    """The steps add the version that they have staged for each field that can change. They must
+    stage those of `command.pins`, or fail."""
 
 
 class DriverMismatchError(Exception):

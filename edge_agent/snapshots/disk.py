@@ -99,7 +99,9 @@ class TaskDisk:
 
     def outputs_among(self, paths: Iterable[str]) -> tuple[str, ...]:
         """Return the paths that become outputs if the run ends now."""
-        declared = self._command.outputs or ("*",)
+        declared = self._command.outputs
+        if not declared:
+            return tuple(sorted(paths))
         patterns = [OUTPUTS_PREFIX + each for each in declared]
         has_output = has_entries(self.directories.out)
         patterns += [WORK_PREFIX + each for each in declared if each.strip("*/") or not has_output]

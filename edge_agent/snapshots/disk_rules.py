@@ -7,16 +7,22 @@ from contextlib import suppress
 from pathlib import Path
 
 from edge_agent.run_files.directories import RunDirectories
-from edge_agent.run_files.results import SYSTEM_DIRECTORIES, WorkDirectory
+from edge_agent.run_files.results import WHOLE_DIRECTORY, WorkDirectory
 from intertie.model import inputs
 from intertie.model.agent_session import StartRun
-from intertie.model.manifest import UPLOAD_PREFIX, WORK_PREFIX
+from intertie.model.manifest import OUTPUTS_PREFIX, UPLOAD_PREFIX, WORK_PREFIX
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.secrets import CREDENTIAL_PATHS
 from intertie.model.spec import FileRef
+from intertie.model.texts import with_parents
 
 _HOME_SETTINGS = frozenset({*CREDENTIAL_PATHS, ".cache", ".config", ".docker"})
 """The work directory is also HOME. Snapshots reach other operators, and must not carry its keys."""
+_SYSTEM_DIRECTORIES = frozenset(
+    {"bin", "dev", "etc", "home", "lib", "lib64", "proc", "root", "run", "sbin", "sys", "tmp"}
+    | {"intertie", "usr", "var"}
+)
+"""No part of the disk, if an image's working directory is `/`."""
 
 
 def exceptions(command: StartRun, work: WorkDirectory) -> Callable[[str, str], bool]:
@@ -27,17 +33,24 @@ def exceptions(command: StartRun, work: WorkDirectory) -> Callable[[str, str], b
     attached = (inputs.path_of(item) for item in items if item.mode != inputs.COPY)
     caches = (os.path.normpath(path.removeprefix("~/")) for path in command.execution.caches)
     of_upload = (*_HOME_SETTINGS, *work.mounts, *attached, *caches)
-    of_work = _HOME_SETTINGS | SYSTEM_DIRECTORIES if work.in_image == "" else _HOME_SETTINGS
+    of_work = _HOME_SETTINGS | _SYSTEM_DIRECTORIES if work.in_image == "" else _HOME_SETTINGS
     paths = {f"{work.upload_prefix}{path}/" for path in of_upload} - work.overlays.keys()
     paths |= {f"{WORK_PREFIX}{path}/" for path in of_work}
     if work.in_image is None:
         paths.add(UPLOAD_PREFIX)
     excepted = tuple(paths)
+    # A result comes from one run, so a resumed run must get back all outputs.
+    outputs = [OUTPUTS_PREFIX + each for each in command.outputs or ["*"]]
+    outputs += [WORK_PREFIX + each for each in command.outputs if each not in WHOLE_DIRECTORY]
+    declared = OutputPatterns(outputs, MAX_MATCH_STEPS)
+    above_declared = with_parents(outputs)
 
     def is_exception(prefix: str, path: str) -> bool:
         if f"{prefix}{path}/".startswith(excepted):
             return True
-        return bool(patterns) and ignored.selects(path)
+        if not (patterns and ignored.selects(path)):
+            return False
+        return not (declared.selects(prefix + path) or prefix + path in above_declared)
 
     return is_exception
 

@@ -7,7 +7,7 @@ import errno
 import os
 import re
 import stat
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -56,14 +56,15 @@ class DiskSwap:
         self._mount_points = self._disk.mount_points()
         self._copies: dict[int, str] = {}
 
-    def apply(self) -> None:
-        """Replace everything but the exceptions. Also raises as `TaskDisk.walk`."""
+    def apply(self, keep: Collection[str] = ()) -> None:
+        """Replace everything but the exceptions and `keep`. Also raises as `TaskDisk.walk`."""
         if self._work.in_image is not None:
             self._create_work_directory()
         fresh = {found.entry.path: found.entry for found in self._disk.walk([])}
         plan = self._settled_plan(set(fresh))
+        plan = changed(plan, files=tuple(f for f in plan.files if f.path not in keep))
         wanted = with_parents(entry.path for entry in plan.files)
-        kept = set(plan.kept)
+        kept = {*plan.kept, *keep}
         for path in sorted(fresh.keys() - wanted - self._shared, reverse=True):
             if not (is_within(path, kept) or self._is_in_lower_layer(path)):
                 # A directory stays if it has exceptions in it.

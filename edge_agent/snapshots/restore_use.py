@@ -2,13 +2,13 @@
 
 A restored file starts with an access time from before the run. The first read or mapping advances
 it, also with `relatime` (mount(8)), and the agent's own reads do not. Where that time is unknown,
-as with `noatime`, there is no warning.
+as with `noatime`, nothing is noticed.
 """
 
 import os
 import re
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
 from edge_agent.domain.frameworks import without_numbers
@@ -22,8 +22,11 @@ from intertie.tree.paths import open_parent
 
 MAX_WATCHED = 10_000
 _MAX_DESCRIPTORS = 64
+_NEVER_NS = 1 << 63
 _CODE = re.compile(r"(^|/)(__pycache__|site-packages|\.git)/|\.(py|sh)$")
 """A program reads these also if it starts from the beginning."""
+_NEW_AT_EACH_START = re.compile(r"\d{8}|\d{4}-\d\d-\d\d|version_\d")
+"""A time, or the directory that Lightning makes for each start."""
 
 
 def files_to_watch(written: Sequence[FileRef]) -> tuple[str, ...]:
@@ -43,6 +46,11 @@ def files_to_watch(written: Sequence[FileRef]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(entry.path for entry in (saves[0], *files)))
 
 
+def may_be_read(disk: SnapshotReader, path: str, started_ns: int) -> bool:
+    """Return False if the program has certainly not read a restored file. Raises OSError."""
+    return not has_access_times(disk.root.parent) or _status(disk, path).st_atime_ns >= started_ns
+
+
 class RestoreObserver:
     """Follows the restored files of one run until the program reads one, or saves. Call `close`.
 
@@ -50,11 +58,11 @@ class RestoreObserver:
         disk: The run's disk.
         paths: The result of `files_to_watch`.
         started_ns: A file time between the restore and the start of the program.
-        has_quota: Whether a deleted file that is open would count against the run's disk.
+        spare_bytes: The most that deleted files may take on the run's disk, until the next check.
     """
 
     def __init__(
-        self, disk: SnapshotReader, paths: Sequence[str], started_ns: int, *, has_quota: bool
+        self, disk: SnapshotReader, paths: Sequence[str], started_ns: int, spare_bytes: float
     ) -> None:
         self._disk = disk
         self._started_ns = started_ns
@@ -64,15 +72,17 @@ class RestoreObserver:
         # A save often replaces the one before, whose access time only a descriptor then shows.
         self._descriptors: dict[str, int] = {}
         self._deleted_unread: set[str] = set()
-        for path in () if has_quota else self._paths[:_MAX_DESCRIPTORS]:
+        for path in self._paths[:_MAX_DESCRIPTORS]:
             with suppress(OSError):
-                self._descriptors[path] = self._open(path)
+                if (size := _status(disk, path).st_size) <= spare_bytes:
+                    spare_bytes -= size
+                    self._descriptors[path] = _open(disk, path)
 
-    def check(self, written: Mapping[str, ChangedFile], *, may_warn: bool) -> str:
-        """Take the `files` of a scan. Return a warning at most once, and otherwise ""."""
+    def check(self, written: Mapping[str, ChangedFile], *, has_saved: bool) -> str:
+        """Take the `files` of a scan. Return at most once why the restore is unused, or ""."""
         with self._lock:
             try:
-                return self._check(written, may_warn=may_warn)
+                return self._check(written, has_saved=has_saved)
             except OSError:  # A file has gone, and may have been read before.
                 self.close()
                 return ""
@@ -84,47 +94,73 @@ class RestoreObserver:
             while self._descriptors:
                 os.close(self._descriptors.popitem()[1])
 
-    def _check(self, written: Mapping[str, ChangedFile], *, may_warn: bool) -> str:
+    def _check(self, written: Mapping[str, ChangedFile], *, has_saved: bool) -> str:
+        new = (file.entry for file in written.values() if self._is_new_save(file.entry))
+        saves = {entry.path: entry.mtime_ns for entry in new}
+        saved_ns = max(saves.values(), default=_NEVER_NS)
         for path, fd in list(self._descriptors.items()):
             status = os.fstat(fd)
-            if status.st_atime_ns >= self._started_ns:
+            if self._was_loaded(path, status, saved_ns):
                 self.close()
                 return ""
-            if not status.st_nlink:
+            if not status.st_nlink and status.st_atime_ns < self._started_ns:
                 self._deleted_unread.add(path)
                 os.close(self._descriptors.pop(path))
-        if not (self._paths and may_warn):
-            return ""
-        saves = [path for path, file in written.items() if self._is_new_save(file.entry)]
-        if not saves:
+        if not (self._paths and has_saved and saves):
             return ""
         known = self._deleted_unread.union(self._descriptors)
-        has_read = any(self._was_read(path) for path in self._paths if path not in known)
+        unknown = (path for path in self._paths if path not in known)
+        has_read = any(self._was_loaded(p, _status(self._disk, p), saved_ns) for p in unknown)
+        has_resumed = has_read or self._continues_series(saves)
         self.close()
-        if has_read:
+        if has_resumed:
             return ""
         return (
-            f"the program has saved {quoted(saves[:1])} without reading any restored file, so it "
-            "has probably started from the beginning; make it load its last save, as with "
-            "`resume_from_checkpoint` of the Hugging Face Trainer or `ckpt_path` of Lightning"
+            f"the program has saved {quoted([min(saves)])} without reading any restored file, so "
+            "it has not resumed; make it load its last save, or if it resumes in another way, set "
+            "checkpoint.always_restore"
         )
+
+    def _was_loaded(self, path: str, status: os.stat_result, saved_ns: int) -> bool:
+        """Return whether a restored file was read in time for the program to resume from it.
+
+        Another file than a save does not count after the last save, as when rows are compressed.
+        """
+        if status.st_atime_ns < self._started_ns:
+            return False
+        return status.st_atime_ns <= saved_ns or _series(path) == self._last_save
+
+    def _continues_series(self, saves: Collection[str]) -> bool:
+        """Return whether the program skips the files that exist, as in `part-7` after `part-6`.
+
+        One that starts from the beginning writes a restored file again, or a lower number.
+        """
+        names = set(map(without_numbers, saves))
+        restored = {path for path in self._paths if without_numbers(path) in names}
+        if restored <= self._deleted_unread or not restored.isdisjoint(saves):
+            return False
+        if len(names) > 1 or any(map(_NEW_AT_EACH_START.search, saves)):
+            return False
+        return min(map(_numbers, saves)) > min(map(_numbers, restored))
 
     def _is_new_save(self, entry: FileRef) -> bool:
         """A program may write other files, such as its settings, before it loads its last save."""
         is_new = entry.size > 0 and entry.mtime_ns >= self._started_ns
         return is_new and _series(entry.path) == self._last_save
 
-    def _was_read(self, path: str) -> bool:
-        fd = self._open(path)
-        try:
-            return os.fstat(fd).st_atime_ns >= self._started_ns
-        finally:
-            os.close(fd)
 
-    def _open(self, path: str) -> int:
-        on_disk = self._disk.on_disk(FileRef(path=path)).path
-        with open_parent(self._disk.root, on_disk) as (parent, name):
-            return os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
+def _open(disk: SnapshotReader, path: str) -> int:
+    with open_parent(disk.root, disk.on_disk(FileRef(path=path)).path) as (parent, name):
+        return os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
+
+
+def _status(disk: SnapshotReader, path: str) -> os.stat_result:
+    with open_parent(disk.root, disk.on_disk(FileRef(path=path)).path) as (parent, name):
+        return os.lstat(name, dir_fd=parent)
+
+
+def _numbers(path: str) -> list[int]:
+    return [int(digits) for digits in re.findall(r"\d+", path)]
 
 
 def _series(path: str) -> str:

@@ -3,10 +3,12 @@
 import heapq
 import os
 from collections.abc import Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import msgspec
 
+from edge_agent.domain.save_names import is_incidental, is_save
 from edge_agent.domain.snapshot import quoted
 from edge_agent.domain.snapshot_paths import moved, prefix_of
 from edge_agent.run_files.directories import RunDirectories
@@ -39,9 +41,12 @@ class Restored(Value, frozen=True, kw_only=True):
     """The restored files whose end is missing."""
     warnings: tuple[str, ...] = ()
     doubts: tuple[str, ...] = ()
-    """See `DiskNotes`."""
+    gaps: tuple[str, ...] = ()
+    """See `DiskNotes` for both. A gap keeps the task from succeeding."""
     watched: tuple[str, ...] = ()
-    """See `files_to_watch`. It is emptied when `warnings` has the result."""
+    """See `files_to_watch`. It is emptied when `unused` has the result."""
+    unused: str = ""
+    """Why the program does not seem to have resumed, if so."""
     home_bytes: int = 0
     """The disk usage of a workspace's home, as the supervisor counts it."""
     bytes_per_s: int = 0
@@ -76,6 +81,17 @@ class RestorePlan(Value, frozen=True, kw_only=True):
     kept: tuple[str, ...] = ()
     uploaded: tuple[str, ...] = ()
     unless_fresh: tuple[str, ...] = ()
+
+
+@dataclass(slots=True)
+class _Findings:
+    """How a restored disk differs from the saved one. Only `gaps` can make a result wrong."""
+
+    warnings: list[str] = field(default_factory=list)
+    gaps: list[str] = field(default_factory=list)
+
+    def add(self, text: str, *, is_gap: bool) -> None:
+        (self.gaps if is_gap else self.warnings).append(text)
 
 
 def store(path: str, record: Restored | RestorePlan) -> None:
@@ -128,20 +144,22 @@ def plan_restore(
     old_upload = set(ranks[0].disk.upload)
     written = [[f for f in rank.files if fingerprint(f) not in old_upload] for rank in ranks]
     own_disk = ranks[0].files if owned else ()
-    warnings = _gang_warnings(start, snapshot, ranks[0]) if start.rank == 0 else []
+    found = _Findings(gaps=[gap for rank in ranks[:owned] for gap in rank.disk.gaps])
+    if start.rank == 0:
+        _check_sharing(start, snapshot, ranks[0], written[0], found)
     shared = [[f for f in tree if _is_on_rank_0(start, work, f)] for tree in written]
     if start.rank:
         elsewhere = {entry.path for tree in shared for entry in tree if not entry.directory}
         written = [[f for f in tree if f.path not in elsewhere] for tree in written]
         own_disk = tuple(f for f in own_disk if f.path not in elsewhere)
-    own = _own_files(start, written[:owned], warnings)
+    own = _own_files(start, written[:owned], found)
     if collects_shared(start, ranks[0]):
-        own = _with_shared(own, shared, warnings)
+        own = _with_shared(own, shared, found)
     files = merge_trees([[entry for entry in own_disk if entry.directory], own, own_disk])
     kept = set[str]()
     if start.checkpoint is not None and start.checkpoint.is_inherited:
         files, kept, replaced = _with_new_upload(files, upload, old_upload)
-        warnings += replaced
+        found.warnings += replaced
     deleted = [path for path in ranks[0].disk.deleted if owned and not is_within(path, kept)]
     _check_inputs(work, [*deleted, *(entry.path for entry in files)])
     is_exception = exceptions(start, work)
@@ -165,14 +183,14 @@ def plan_restore(
         unless_fresh=tuple(entry.path for entry in files if entry.path not in known),
     )
     doubts = tuple(doubt for rank in ranks[:owned] for doubt in rank.disk.doubts)
-    warnings += [f"in an earlier run, {doubt}" for doubt in doubts]
-    restored = Restored(cut=cut, warnings=tuple(warnings), doubts=doubts)
+    warnings = (*found.warnings, *(f"in an earlier run, {doubt}" for doubt in doubts))
+    restored = Restored(cut=cut, warnings=warnings, doubts=doubts, gaps=tuple(found.gaps))
     return plan, changed(restored, watched=_watched(start, plan))
 
 
 def _watched(start: StartRun, plan: RestorePlan) -> tuple[str, ...]:
     """Other ranks may get their state from rank 0, whose disk also has the shared directories."""
-    if start.rank:
+    if start.rank or start.always_restore:
         return ()
     uploaded = set(plan.uploaded)
     return files_to_watch([entry for entry in plan.files if entry.path not in uploaded])
@@ -194,7 +212,7 @@ def _cut_among(files: Sequence[FileRef], ranks: Sequence[Manifest]) -> set[str]:
     return {entry.path for entry in files if identity(entry) in cut}
 
 
-def _own_files(start: StartRun, trees: list[list[FileRef]], warnings: list[str]) -> list[FileRef]:
+def _own_files(start: StartRun, trees: list[list[FileRef]], found: _Findings) -> list[FileRef]:
     """Return what a rank wrote, and the outputs of each removed rank in a directory of its own."""
     own = list(trees[0]) if trees else []
     patterns = [f"{OUTPUTS_PREFIX}*", *(WORK_PREFIX + pattern for pattern in start.outputs)]
@@ -203,13 +221,12 @@ def _own_files(start: StartRun, trees: list[list[FileRef]], warnings: list[str])
         rank = start.rank + number * start.nodes
         files = [f for f in tree if not (f.directory or is_shared(start, f.path))]
         same = set(map(fingerprint, own))
-        if lost := [
-            f.path for f in files if not (outputs.selects(f.path) or fingerprint(f) in same)
-        ]:
-            warnings.append(
-                f"the gang has shrunk, and {quoted(lost)} of rank {rank} was not restored; "
-                "see gang.shared"
-            )
+        if lost := [f for f in files if not (outputs.selects(f.path) or fingerprint(f) in same)]:
+            # Without `outputs`, all that a rank has written is a part of the result.
+            needed = [f for f in lost if is_save(f) or not (start.outputs or is_incidental(f.path))]
+            names = quoted([entry.path for entry in needed or lost])
+            text = f"the gang has shrunk, and {names} of rank {rank} was not restored"
+            found.add(f"{text}; see gang.shared", is_gap=bool(needed))
         name = f"rank-{rank}"
         taken = with_parents(entry.path for entry in own)
         while OUTPUTS_PREFIX + name in taken:
@@ -221,12 +238,24 @@ def _own_files(start: StartRun, trees: list[list[FileRef]], warnings: list[str])
                 prefix = prefix_of(entry.path)
                 kept[prefix].append(moved(entry, prefix, directory))
         if any(kept.values()):
-            own += merge_trees(list(kept.values()))
-            warnings.append(
-                f"the outputs of rank {rank} are now in {OUTPUT_DIRECTORY}/{name}; if `outputs` "
-                "does not select that, `intertie task checkpoint` has them"
-            )
+            entries = merge_trees(list(kept.values()))
+            own += entries
+            text = f"the outputs of rank {rank} are now in {OUTPUT_DIRECTORY}/{name}"
+            if _drops_declared(start, entries, directory):
+                found.gaps.append(f"{text}, which `outputs` does not select")
+            else:
+                found.warnings.append(text)
     return own
+
+
+def _drops_declared(start: StartRun, entries: Sequence[FileRef], directory: str) -> bool:
+    """Return whether a file was a declared output until it was moved into `directory`."""
+    declared = OutputPatterns(start.outputs, 2 * MAX_MATCH_STEPS)
+    return any(
+        declared.selects(entry.path.removeprefix(directory))
+        and not declared.selects(entry.path.removeprefix(OUTPUTS_PREFIX))
+        for entry in entries
+    )
 
 
 def collects_shared(start: StartRun, saved: Manifest) -> bool:
@@ -240,33 +269,44 @@ def _is_on_rank_0(start: StartRun, work: WorkDirectory, entry: FileRef) -> bool:
 
 
 def _with_shared(
-    own: Sequence[FileRef], shared: Sequence[Sequence[FileRef]], warnings: list[str]
+    own: Sequence[FileRef], shared: Sequence[Sequence[FileRef]], found: _Findings
 ) -> list[FileRef]:
     files = merge_trees([own, *shared])
     kept = set(map(fingerprint, files))
-    lost = {f.path for tree in shared for f in tree if f.is_file and fingerprint(f) not in kept}
+    lost = [f for tree in shared for f in tree if f.is_file and fingerprint(f) not in kept]
     if lost:
-        warnings.append(f"{quoted(lost)} differed between ranks; the lowest rank's is now shared")
+        needed = [entry for entry in lost if not is_incidental(entry.path)]
+        names = quoted({entry.path for entry in needed or lost})
+        text = f"{names} differed between ranks; the lowest rank's is now shared"
+        found.add(text, is_gap=bool(needed))
     return files
 
 
-def _gang_warnings(start: StartRun, snapshot: Snapshot, saved: Manifest) -> list[str]:
-    """Say where a rank's files may not be what its program expects."""
+def _check_sharing(
+    start: StartRun, snapshot: Snapshot, saved: Manifest, files: list[FileRef], found: _Findings
+) -> None:
+    """Say where the other ranks may miss `files` of rank 0. One shared save is enough for them."""
     if start.sharing is None:
-        return []
-    warnings = []
+        return
+    changes = []
     if len(snapshot.manifests) > 1 and saved.disk.shared is None:
-        warnings.append("the snapshot is of a merged gang, but now only gang.shared is shared")
+        changes.append("the snapshot is of a merged gang, but now only gang.shared is shared")
     is_work_shared = "." in start.sharing.directories
     for entry in sorted(set(saved.disk.shared or ()) - set(start.sharing.directories)):
         is_in_work = snapshot_prefix(entry).startswith(WORK_PREFIX)
         if not (is_work_shared and is_in_work):
-            warnings.append(f"{entry!r} is no longer shared, so only rank 0 got its files")
-    if start.checkpoint and start.checkpoint.has_uneven_saves and not start.sharing.is_explicit:
-        warnings.append(f"{UNEVEN_SAVES}, and each got only its own; see gang.shared")
+            changes.append(f"{entry!r} is no longer shared, so only rank 0 got its files")
     if start.nodes > len(snapshot.manifests):
-        warnings.append("the gang has grown, and its new ranks have only the files in gang.shared")
-    return warnings
+        changes.append("the gang has grown, and its new ranks have only the files in gang.shared")
+    saves = [entry.path for entry in files if is_save(entry)]
+    is_unshared = bool(saves) and not any(is_shared(start, path) for path in saves)
+    for change in changes:
+        found.add(change, is_gap=is_unshared)
+    if start.checkpoint and start.checkpoint.has_uneven_saves and not start.sharing.is_explicit:
+        # The federation has held its own task before this run, and the user has let it continue.
+        is_accepted = start.is_guest and not start.checkpoint.is_inherited
+        text = f"{UNEVEN_SAVES}, and each got only its own; see gang.shared"
+        found.add(text, is_gap=not is_accepted)
 
 
 def _with_new_upload(

@@ -10,15 +10,16 @@ from functools import partial
 import msgspec
 
 from edge_agent.data.transfers import Transfers
-from edge_agent.run_files.blobs import RegionBlobs, SendChunk, fail_if_full
+from edge_agent.run_files.blobs import RegionBlobs, SendChunk
 from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.progress import TransferMeter, report_uploading
+from edge_agent.run_files.reservations import reserve_tree
 from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.run_files.workers import MAX_TRANSFERS
 from edge_agent.snapshots.bucket import prune_job, snapshot_location, upload_snapshot
 from edge_agent.snapshots.disk_scan import DiskScan
 from intertie.base.background import cancel_and_wait, in_order
-from intertie.errors import IntertieError, Reason
+from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.checkpoint_rates import measured_rate
 from intertie.model.chunks import CHUNK_BYTES
@@ -193,22 +194,12 @@ class SnapshotUploader:
     async def _reserve(
         self, plan: TreePlan, files: SnapshotReader, size: int, *, replace: bool
     ) -> SendChunk:
-        """Reserve `size` bytes, or only what the region lacks if it has too little space.
-
-        After a resume or a restart, all files count as new. Hashing them first shows which are not.
-        """
-        if not self._stored_memo:
-            try:
-                with fail_if_full():
-                    return await self._blobs.reserve(size, replace=replace)
-            except IntertieError as exc:
-                if exc.reason is not Reason.QUOTA_EXCEEDED:
-                    raise
-            tree = await self._pack(Packer(files), dataclasses.replace(plan, memo=dict(plan.memo)))
-            missing = await self._blobs.missing(list(tree.blobs))
-            size = tree.manifest.size + sum(tree.blobs[sha256] for sha256 in missing)
-            replace = False  # The lease now has the blobs that need not be sent.
-        return await self._blobs.reserve(size, replace=replace)
+        """After a resume or a restart, all files count as new, but the region may have them."""
+        if self._stored_memo:
+            return await self._blobs.reserve(size, replace=replace)
+        trial = dataclasses.replace(plan, memo=dict(plan.memo))
+        hash_tree = partial(self._pack, Packer(files), trial)
+        return await reserve_tree(self._blobs, size, hash_tree, replace=replace)
 
     async def _send(self, send: SendChunk | None, count: _UploadCount, blob: Bytes) -> None:
         is_new = not self._cache.has(self._owner, blob.sha256)

@@ -14,6 +14,7 @@ from typing import Any
 from edge_agent.run_files.directories import INSIDE
 from edge_agent.software.conda_file import read_conda_file
 from edge_agent.software.outage import origins_in
+from edge_agent.software.package_pins import pip_constraints, with_commits
 from edge_agent.software.requirements import ARCHIVES, VARIABLE_REFERENCE, PipRequirements
 from intertie.base.values import Value, changed, field
 from intertie.errors import invalid
@@ -80,6 +81,7 @@ def plan_build(
     files: Collection[str],
     read: Callable[[str], str],
     variables: Mapping[str, str],
+    pin: str = "",
 ) -> BuildInputs:
     """Plan a build.
 
@@ -88,6 +90,7 @@ def plan_build(
         files: The paths of the task's files.
         read: Returns the text of one of them.
         variables: The task's variables that contain no secret.
+        pin: The versions to install (`package_pins`).
 
     Raises:
         CallerError: A file is invalid, or has an option that uv cannot follow.
@@ -121,9 +124,9 @@ def plan_build(
     pip.add_text("requirements", inline)
 
     written["sources.txt"] = "\n".join(pip.source_lines)
-    for kind, lines in (("requirements", pip.lines), ("constraints", pip.constraints)):
-        if lines and (targets or pip.lines):
-            written[f"{kind}.txt"] = "\n".join(lines)
+    if targets or pip.lines:
+        for kind, text in _requirement_files(pip, pin).items():
+            written[f"{kind}.txt"] = text
             targets.append(f"--{kind}={BUILD_HOME}/{kind}.txt")
     mode = [f"--project={plan.project}"] if plan.project else ["--no-config", _ALL_INDEXES]
     install = (*_INSTALL, *mode, *map(_with_absolute_links, pip.options))
@@ -142,6 +145,15 @@ def plan_build(
     )
     metadata = filter(_is_metadata, files) if plan.is_local else ()
     return BuildInputs(plan=plan, key_files=frozenset({*texts, *metadata}), written=written)
+
+
+def _requirement_files(pip: PipRequirements, pin: str) -> dict[str, str]:
+    """Return the texts of the files for uv that are not empty, by the name of their option."""
+    files = {
+        "requirements": with_commits(pip.lines, pin),
+        "constraints": [*with_commits(pip.constraints, pin), *pip_constraints(pin)],
+    }
+    return {kind: "\n".join(lines) for kind, lines in files.items() if lines}
 
 
 def _plan_conda(python: PythonSpec, text: str, pip: PipRequirements) -> tuple[BuildPlan, str]:

@@ -40,6 +40,7 @@ from edge_agent.software.build_output import BuildProgress, remedies_for, warnin
 from edge_agent.software.build_plan import BUILD_HOME, BuildPlan, as_pip_arguments
 from edge_agent.software.index import PYPI_SERVERS, index_servers
 from edge_agent.software.limits import build_size_limit, error_output, with_size_limit
+from edge_agent.software.package_pins import conda_constraints
 from edge_agent.software.planner import PlanRequest, PlanResult
 from intertie.base.programs import SYSTEM_PATH, program
 from intertie.base.system_trust import system_ca_file
@@ -140,6 +141,8 @@ class _Job:
     rebuild: Sequence[str]
     progress: BuildProgress
     activation: conda.Activation | None
+    refreshes: bool = False
+    """Whether uv asks the index again. A pinned version may be newer than its cached answer."""
 
     @property
     def cache(self) -> str:
@@ -175,8 +178,22 @@ class PythonBuilder:
             raise OSError(result.errno, os.strerror(result.errno or errno.EIO))
         return result.plan, result
 
+    async def find(self, build: PythonBuild, identity: list[str]) -> Path | None:
+        """Return an environment if it is cached."""
+        found = await self._cache.find(build.run, self._spec(build, identity))
+        return found[0] if found else None
+
     async def get(self, build: PythonBuild, identity: list[str], base: Path | None = None) -> Path:
         """Find or build an environment, or only the project layer for the one in `base`."""
+        spec = self._spec(build, identity)
+        family = tuple(spec.family)
+        try:
+            return await self._cache.get(build.run, spec, partial(self._fill, build, family, base))
+        finally:
+            if self._cache_users.get(family) is build:
+                del self._cache_users[family]
+
+    def _spec(self, build: PythonBuild, identity: list[str]) -> DirectorySpec:
         command = build.run.command
         # What a build without a network has written must not reach a build with one.
         has_network = not self._is_offline(build)
@@ -184,12 +201,7 @@ class PythonBuilder:
         family = ("packages", *user, build.request.python.cache_key, str(has_network))
         # Without a sandbox, Python itself adds bytecode to the environment.
         is_checked = not self._sandbox.unavailable
-        spec = DirectorySpec("run.python", identity, family, command.task, is_checked=is_checked)
-        try:
-            return await self._cache.get(build.run, spec, partial(self._fill, build, family, base))
-        finally:
-            if self._cache_users.get(family) is build:
-                del self._cache_users[family]
+        return DirectorySpec("run.python", identity, family, command.task, is_checked=is_checked)
 
     @asynccontextmanager
     async def _package_cache(
@@ -317,6 +329,9 @@ class PythonBuilder:
             "MAMBA_USE_LOCKFILES": "false",
             "MAMBA_SSL_VERIFY": self._environment(build, has_ca=True)["SSL_CERT_FILE"],
         }
+        if constraints := conda_constraints(build.request.pin):
+            env["MAMBA_PINNED_PACKAGES"] = ",".join(constraints)
+            create.append("--repodata-ttl=0")  # The pinned versions may be newer than its cache.
         job.progress.begin("downloading and installing conda packages")
         result = await self._run(job, create, env)
         if result.code:
@@ -366,7 +381,10 @@ class PythonBuilder:
                 return changed(report, activation=job.activation)
             message = _uv_message(error_output(result))
             if not outage.is_network_error(message):
-                break
+                if job.refreshes or not build.request.pin:
+                    break
+                job = replace(job, refreshes=True)
+                continue
             if await self._is_source_down(build, message):
                 text = f"run.python: uv failed: {_shortened(message)}"
                 raise error(Reason.UNREACHABLE, text, remedy=self._sandbox.settings.egress_remedy)
@@ -460,7 +478,8 @@ class PythonBuilder:
         if job.rebuild:
             local = ("--prefix", LAYER, "-r", f"{BUILD_HOME}/local.txt")
             return [([*plan.rebuild, *local, *options], env)]
-        commands = [([*arguments, *options], env) for arguments in plan.commands]
+        refresh = ["--refresh"] if job.refreshes else []
+        commands = [([*arguments, *options, *refresh], env) for arguments in plan.commands]
         if plan.export:
             # uv calls a lock outdated if one of its indexes is not configured. So the operator's
             # index goes before PyPI here, and does not replace it.

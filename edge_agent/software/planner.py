@@ -33,6 +33,7 @@ class PlanRequest(Value, frozen=True, kw_only=True):
         work: The run's work directory.
         excluded: The paths of the task's data in it, which a build does not get.
         variables: The task's variables that contain no secret.
+        pin: The versions to install, or empty for the newest.
         source: If set, a new directory that receives the task's files.
         home: With `source`, a new directory that receives the files for uv.
         uid: The owner of these directories, or None for this user.
@@ -42,6 +43,7 @@ class PlanRequest(Value, frozen=True, kw_only=True):
     work: str
     excluded: tuple[str, ...]
     variables: Mapping[str, str]
+    pin: str = ""
     source: str = ""
     home: str = ""
     uid: int | None = None
@@ -65,7 +67,7 @@ def _plan(request: PlanRequest) -> PlanResult:
     files = _list_files(work, {work / local_name(path) for path in request.excluded})
     if python.file and python.file not in files:
         raise invalid("run.python.file", f"{python.file} is not in the work directory")
-    inputs = plan_build(python, files, partial(_read, work), request.variables)
+    inputs = plan_build(python, files, partial(_read, work), request.variables, request.pin)
     plan = inputs.plan
     if len(repr(plan)) > _MAX_PLAN_BYTES:
         raise invalid("run.python", "names too many indexes, hosts, options or variables")

@@ -19,6 +19,7 @@ from edge_agent.run_files.directories import INSIDE
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.run_files.steps import Image, Mount, Prepared, StagingContext
 from edge_agent.sandbox.image import resolve
+from edge_agent.sandbox.package_metadata import environment_packages
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.build_output import format_warnings
 from edge_agent.software.builder import (
@@ -34,11 +35,13 @@ from edge_agent.software.builder import (
 )
 from edge_agent.software.conda import channel_server
 from edge_agent.software.limits import error_output
+from edge_agent.software.package_pins import check_pin, format_pin, with_pin_remedy
 from edge_agent.software.planner import PlanRequest
 from intertie.base.values import changed
-from intertie.errors import invalid
+from intertie.errors import CallerError, invalid
 from intertie.model.agent_session import StartRun
 from intertie.model.inputs import VARIABLE
+from intertie.model.pins import MAX_PIN_CHARS, PYTHON_FIELD, is_locked
 from intertie.model.spec import PythonSpec
 from intertie.model.units import format_millis
 from intertie.model.variables import expand_variables
@@ -93,8 +96,7 @@ class PythonStep:
         try:
             # The limit includes the wait for another run that builds the same environment.
             async with asyncio.timeout(limit_ms / 1000):
-                build, identity = await self._describe(run, python, prepared.image)
-                base, layer = await self._find_or_build(build, identity)
+                build, base, layer = await self._get_pinned(run, python, prepared.image)
         except TimeoutError:
             raise invalid("run.python", problem) from None
         report = BuildReport.read(layer)
@@ -117,6 +119,30 @@ class PythonStep:
         found = (*build.plan.warnings, *BuildReport.read(base).warnings, *report.warnings)
         warnings = prepared.warnings + format_warnings(found)
         return changed(prepared, mounts=tuple(mounts), env=env, path=tuple(path), warnings=warnings)
+
+    async def _get_pinned(
+        self, run: StagingContext, python: PythonSpec, image: Image | None
+    ) -> tuple[PythonBuild, Path, Path]:
+        """Like `_find_or_build`, with the packages of the task's earlier ranks and attempts."""
+        pin = run.command.pins.get(PYTHON_FIELD, "")
+        build, identity = await self._describe(run, python, image)
+        if pin:
+            cached = await self._builder.find(build, identity)
+            if cached is None or await _pin_of(run, cached) != pin:
+                build, identity = await self._describe(run, python, image, pin)
+        try:
+            base, layer = await self._find_or_build(build, identity)
+        except CallerError as exc:
+            if not build.request.pin:
+                raise
+            raise with_pin_remedy(exc, run.command.task) from None
+        installed = await _pin_of(run, base)
+        check_pin(run.command.task, PYTHON_FIELD, pin, installed)
+        if not is_locked(python):
+            if len(installed) > MAX_PIN_CHARS:
+                raise invalid(PYTHON_FIELD, "has too many packages to pin", remedy="Use uv.lock.")
+            run.pins[PYTHON_FIELD] = installed
+        return build, base, layer
 
     async def _find_or_build(self, build: PythonBuild, identity: list[str]) -> tuple[Path, Path]:
         """Return the cache entries of the environment and of its project layer. They may be one."""
@@ -159,7 +185,7 @@ class PythonStep:
             raise invalid("run.python", f"cannot add built files to the work directory: {detail}")
 
     async def _describe(
-        self, run: StagingContext, python: PythonSpec, image: Image | None
+        self, run: StagingContext, python: PythonSpec, image: Image | None, pin: str = ""
     ) -> tuple[PythonBuild, list[str]]:
         """Plan the build, and list everything that determines its dependencies."""
         if image and not await asyncio.to_thread(_has_glibc, image):
@@ -174,6 +200,7 @@ class PythonStep:
             excluded=tuple(path for name, path in env.items() if name.startswith(VARIABLE)),
             # The planner writes these values to a file, where no secret may be.
             variables=dict(expand_variables(env, {}).items() & known.items()),
+            pin=pin,
             uid=run.uid if self._sandbox.unavailable else self._sandbox.helper_uid,
         )
         plan, result = await self._builder.plan(run, request)
@@ -199,6 +226,8 @@ class PythonStep:
         ]
         if python.is_conda:
             identity.append(channel_server(self._sandbox.variables()))
+        if pin:
+            identity.append(pin)
         return build, identity
 
     def _host_python(self) -> str:
@@ -253,6 +282,11 @@ def build_time_limit(settings: PythonSettings, run_timeout_ms: int) -> tuple[int
         return own_ms, f"the build took longer than {allowance} plus run.timeout; raise run.timeout"
     limit = format_millis(settings.timeout_ms)
     return settings.timeout_ms, f"the build exceeded this node's limit of {limit}"
+
+
+async def _pin_of(run: StagingContext, entry: Path) -> str:
+    packages = environment_packages((str(entry),), VENV.removeprefix(ROOT), run.secrets.values())
+    return await asyncio.to_thread(format_pin, packages)
 
 
 def _has_glibc(image: Image) -> bool:

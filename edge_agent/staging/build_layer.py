@@ -25,6 +25,7 @@ from edge_agent.run_files.steps import Image, Prepared, StagingContext
 from edge_agent.run_files.tree_scan import kernel_limit, scan_tree
 from edge_agent.sandbox.image import find_shell, resolve
 from edge_agent.sandbox.runtime import Sandbox
+from edge_agent.sandbox.shell import with_pipe_checks
 from edge_agent.software import builder, layer_plan
 from edge_agent.software.conda import RUN_SCRIPTS
 from edge_agent.software.driver_check import packages_below
@@ -146,7 +147,9 @@ class LayerStep:
         variables = layer_plan.task_variables(execution, spec.script, run.secrets, base)
         files = layer_plan.named_files(execution, spec.files, run.upload)
         identity = (
-            *(project_of(run.command.task), run.command.principal, spec.script, spec.cache_key),
+            *(project_of(run.command.task), run.command.principal, spec.cache_key),
+            # With its checks, because a layer that was built without them may be incomplete.
+            with_pipe_checks(spec.script, is_bash=True),
             *(image.digest, str(image.has_owners), platform.machine()),
             # Each build of an environment has its own path, and may have other versions.
             *(mount.source for mount in environment),
@@ -238,7 +241,8 @@ class LayerStep:
     ) -> None:
         run = build.run
         shell = await asyncio.to_thread(find_shell, build.image.rootfs)
-        argv = (shell, "-c", _wrapper(build), shell, build.spec.script)
+        script = with_pipe_checks(build.spec.script, is_bash=shell.endswith("/bash"))
+        argv = (shell, "-c", _wrapper(build), shell, script)
         cwd = await self._create_layer(build, layer)
         for name in sorted(layer_plan.withheld_variables(run.command.execution, build.spec.script)):
             output.warn(f"{name} has a secret, so it is not set; name ${name} in the script")

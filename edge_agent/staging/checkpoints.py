@@ -17,6 +17,7 @@ import msgspec
 
 from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import (
+    ConditionChanged,
     EventSink,
     RunKey,
     SavedCheckpoint,
@@ -34,6 +35,7 @@ from edge_agent.domain.snapshot import (
     SnapshotStep,
     quoted,
 )
+from edge_agent.domain.snapshot_paths import prefix_of
 from edge_agent.domain.torn import SaveVerdict, TornSnapshots
 from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.chunk_cache import ChunkCache
@@ -55,7 +57,8 @@ from edge_agent.snapshots.disk_rules import started_ns
 from edge_agent.snapshots.disk_scan import MAX_FOLLOWED, DiskScan, DiskScanner
 from edge_agent.snapshots.pinned_disks import PinnedDisks
 from edge_agent.snapshots.pins import PinnedFiles, Spool
-from edge_agent.snapshots.restore_use import RestoreObserver
+from edge_agent.snapshots.restore_observers import RestoreObservers
+from edge_agent.snapshots.restore_use import RestoreObserver, may_be_read
 from edge_agent.snapshots.snapshot_capture import DiskCapture, Freeze, in_thread_to_end
 from edge_agent.snapshots.snapshot_restore import Restored
 from edge_agent.snapshots.snapshot_upload import SnapshotUploader
@@ -66,8 +69,9 @@ from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
-from intertie.model.manifest import OUTPUTS_PREFIX
+from intertie.model.manifest import OUTPUTS_PREFIX, DiskNotes
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
+from intertie.model.run_conditions import ConditionKind
 from intertie.model.spec import FileRef
 from intertie.model.task import KeepSnapshots
 from intertie.model.texts import abbreviated
@@ -90,15 +94,13 @@ _MIN_REPORTED_MS = 30_000
 _EARLY_SNAPSHOTS = 3
 _MAX_LEFT_OUT = 8
 _CUT_OFF = "it could not reach the shared directory, so a save may lack its part"
-_MAX_DOUBTS = 3
+_MAX_NOTES = 3
 _SOON_MS = 300_000
 _HOME_RETRIES_S = (0, 5, 15, 45, 120)
 _ERRORS = (RefusedError, IntertieError, OSError)
 
 AwaitRanks = Callable[[RunKey, SnapshotStep, bool], Awaitable[int]]
 """See `edge_agent.adapters.region.saves.await_ranks`."""
-Warn = Callable[[RunKey, str], Awaitable[None]]
-"""See `ProcessDriver.warn`."""
 _FinalResult = tuple[SavedCheckpoint | None, list[str]]
 
 _log = logger(__name__)
@@ -130,10 +132,10 @@ class CheckpointUploader:
         await_ranks: AwaitRanks,
         post: EventSink,
         pinned: PinnedDisks,
-        warn: Warn,
+        observers: RestoreObservers,
     ) -> None:
         self._pinned = pinned
-        self._warn = warn
+        self._observers = observers
         self._bulkhead = bulkhead
         self._directories = directories
         self._transfers = transfers
@@ -164,7 +166,7 @@ class CheckpointUploader:
                 self._await_ranks,
                 self._post,
                 self._pinned,
-                self._warn,
+                self._observers,
             )
         return self._runs[request.key]
 
@@ -180,6 +182,7 @@ class CheckpointUploader:
     def release(self, key: RunKey) -> None:
         """Stop observing a run."""
         self._pinned.release(key)
+        self._observers.release(key)
         if snapshotter := self._runs.pop(key, None):
             snapshotter.close()
 
@@ -197,6 +200,7 @@ class Snapshotter:
         kept: The snapshots below `checkpoint.uri` that the federation still needs, if it has said.
         has_lost_disk: Whether `upload_final` has failed.
         cut_outputs: See `SavedCheckpoint`. They are also known if its upload has failed.
+        unused_restore: After `upload_final`, why the program does not seem to have resumed, or "".
     """
 
     def __init__(
@@ -210,10 +214,10 @@ class Snapshotter:
         await_ranks: AwaitRanks,
         post: EventSink,
         pinned: PinnedDisks,
-        warn: Warn,
+        observers: RestoreObservers,
     ) -> None:
         self._pinned = pinned
-        self._warn = warn
+        self._observers = observers
         self._key = request.key
         self._command = command = request.command
         self._disk = disk
@@ -232,6 +236,7 @@ class Snapshotter:
         )
         self._torn = TornSnapshots(self.policy, command.checkpoint_interval_ms, command.checkpoint)
         self.cut_outputs: tuple[str, ...] = ()
+        self.unused_restore = ""
         self.kept: KeepSnapshots | None = None
         self.has_lost_disk = False
         self._delete_error = ""
@@ -258,12 +263,7 @@ class Snapshotter:
         return self._disk.has_checkpoint()
 
     def close(self) -> None:
-        """Stop watching, and release the restored files."""
-        self._stop_watching()
-        if self._restore_use is not None:
-            self._restore_use.close()
-
-    def _stop_watching(self) -> None:
+        """Stop watching."""
         if self._watching is not None:
             self._watching.cancel()
 
@@ -283,10 +283,7 @@ class Snapshotter:
             and (since_ns := started_ns(self._command, directories)) is not None
         ):
             restored = Restored.read(directories)
-            has_quota = ProjectQuota.of(directories.checkpoint) is not None
-            self._restore_use = RestoreObserver(
-                self._disk.reader, restored.watched, since_ns, has_quota=has_quota
-            )
+            self._restore_use = self._observers.get(self._command, self._disk)
             self._scanner = DiskScanner(self._disk, since_ns, self._clock, set(restored.cut))
             self._capture = DiskCapture(
                 self._key,
@@ -319,17 +316,17 @@ class Snapshotter:
         return scan
 
     def _check_restore_use(self, scan: DiskScan, *, has_ended: bool) -> str:
-        """Return a new warning about unused files, and keep it for the run's result. Blocks."""
+        """Return once why the restored files are unused, and keep that for the result. Blocks."""
         if self._restore_use is None or self._disk.is_home:
             return ""
-        may_warn = has_ended or bool(self.policy.completed_ms)
-        warning = self._restore_use.check(scan.files, may_warn=may_warn)
-        if warning:
-            restored = Restored.read(self._disk.directories)
-            restored = changed(restored, watched=(), warnings=(*restored.warnings, warning))
+        has_saved = has_ended or bool(self.policy.completed_ms)
+        unused = self._restore_use.check(scan.files, has_saved=has_saved)
+        if unused:
+            self.unused_restore = unused
+            restored = changed(Restored.read(self._disk.directories), watched=(), unused=unused)
             with suppress(OSError):  # A full disk must not cost the last snapshot.
                 restored.write(self._disk.directories)
-        return warning
+        return unused
 
     async def _watch(self) -> None:
         """Follow the program between snapshots, and store its first saves without waiting."""
@@ -340,7 +337,7 @@ class Snapshotter:
                 async with self._scanning:
                     try:
                         if scan := await asyncio.to_thread(self._poll):
-                            await self._warn_of_unused_restore(scan)
+                            await self._report_unused_restore(scan)
                     except TooManyFilesError as exc:
                         self._post(SnapshotBlocked(key=self._key, reason=self._with_remedy(exc)))
                     except _ERRORS:
@@ -351,9 +348,10 @@ class Snapshotter:
                     self._is_requested = True
                     self._post(SnapshotWanted(self._key))
 
-    async def _warn_of_unused_restore(self, scan: DiskScan) -> None:
-        if warning := await in_thread_to_end(self._check_restore_use, scan, has_ended=False):
-            await self._warn(self._key, warning)
+    async def _report_unused_restore(self, scan: DiskScan) -> None:
+        if unused := await in_thread_to_end(self._check_restore_use, scan, has_ended=False):
+            kind = ConditionKind.RESTORE_UNUSED
+            self._post(ConditionChanged(key=self._key, kind=kind, detail=unused))
 
     # -- while the task runs -----------------------------------------------------------------------
 
@@ -547,11 +545,13 @@ class Snapshotter:
         is_evicted: bool = False,
     ) -> _FinalResult:
         """Upload the disk that an ended run left. Also returns warnings for the user."""
-        self._stop_watching()
+        self.close()
         self.policy.on_end(end)
         await self._pinned.wait_for_upload(self._command)
         self._uploader.fills_cache = not is_moving  # It would only slow the owner and the move.
         self._uploader.waits_for_cache = not is_evicted
+        restored = await asyncio.to_thread(Restored.read, self._disk.directories)
+        self.unused_restore = self.unused_restore or restored.unused
         # Collecting then adds to the output directory, so a restarted agent must not look again.
         record = Path(self._disk.directories.final_snapshot)
         with suppress(OSError, msgspec.DecodeError):
@@ -600,9 +600,9 @@ class Snapshotter:
             is_restorable = scanner is not None and self._disk.has_checkpoint()
             self._check_restore_use(scan, has_ended=True)
             restored = Restored.read(self._disk.directories)
-            warnings = [] if self._disk.is_home else list(restored.warnings)
-            if end.is_success and restored.cut:
-                warnings += self._note_cut_outputs(scan)
+            warnings = [] if self._disk.is_home else [*restored.warnings, *restored.gaps]
+            if end.is_success and not self._disk.is_home and (restored.cut or end.has_leftovers):
+                self._note_cut_outputs(scan)
             return self._follow(scan), is_restorable, warnings
 
         scan, is_restorable, warnings = await asyncio.to_thread(look)
@@ -617,7 +617,7 @@ class Snapshotter:
             return None, warnings
         sharing = sharing_status(self._disk.directories)
         if is_evicted and sharing.is_cut_off:
-            scan.notes = changed(scan.notes, doubts=(_CUT_OFF,))
+            scan.notes = changed(scan.notes, gaps=(f"in an earlier run, {_CUT_OFF}",))
         is_unfinished = is_evicted or sharing.has_unfinished_rank
         if is_unfinished and end.is_success and shared_entries(self._command) and self.policy.cut:
             # Rank 0 may have finished before another rank ended within a save on this disk.
@@ -640,20 +640,23 @@ class Snapshotter:
         is_offered = saved.manifest == request.offered and not (in_gang or self._disk.is_home)
         return None if is_offered and not saved.is_partial else saved, warnings
 
-    def _note_cut_outputs(self, scan: DiskScan) -> list[str]:
-        """Find what has become of the files that were restored cut, and return warnings.
+    def _note_cut_outputs(self, scan: DiskScan) -> None:
+        """Find the files that were restored cut, or whose writer was killed at the command's end.
 
         The program may have copied or moved one, so every truncated output counts. A retry must
-        then lack the original too, or the program would copy it again.
+        then lack the original too, or the program would copy it again. One that it has read counts
+        as well, because an output such as an archive can contain it.
         """
         cut = scan.still_cut | {path for path, file in scan.files.items() if file.is_truncated}
-        self.cut_outputs = self._disk.outputs_among(cut)
+        if self._command.checkpoint is not None and self._command.checkpoint.is_inherited:
+            cut = set(filter(prefix_of, cut))  # The user has chosen this checkpoint directory.
+        since_ns = started_ns(self._command, self._disk.directories) or 0
+        restored = cut & scan.still_cut
+        read = (path for path in restored if may_be_read(self._disk.reader, path, since_ns))
+        self.cut_outputs = tuple(sorted({*self._disk.outputs_among(cut), *read}))
         has_copies = not scan.still_cut.issuperset(self.cut_outputs)
         removed = tuple(sorted(cut)) if has_copies else self.cut_outputs
         scan.notes = changed(scan.notes, removed=removed)
-        if others := cut.difference(self.cut_outputs):
-            return [f"{quoted(others)} is still cut off, so check any result that was made from it"]
-        return []
 
     def _scan_what_fits(self, scanner: DiskScanner) -> DiskScan:
         """A data set with too many files must not cost the saves beside it. Blocks."""
@@ -745,7 +748,7 @@ class Snapshotter:
         announces: bool = False,
     ) -> SavedCheckpoint:
         started_ns = self._clock.now().boot_ns
-        scan.notes = changed(scan.notes, doubts=await asyncio.to_thread(self._doubts, scan))
+        scan.notes = await asyncio.to_thread(self._with_history, scan)
         entries = (listed.entry for listed in scan.listing())
         is_shared = await asyncio.to_thread(has_shared_save, self._command, entries, files)
         saved = changed(saved, has_shared_save=is_shared)
@@ -771,17 +774,24 @@ class Snapshotter:
         saved = changed(saved, manifest=tree.manifest.sha256)
         self._post(SnapshotAnnounced(key=self._key, saved=saved, is_pinned=is_pinned))
 
-    def _doubts(self, scan: DiskScan) -> tuple[str, ...]:
-        """Return `DiskNotes.doubts`. Later saves build on doubtful ones, so they stay. Blocks."""
+    def _with_history(self, scan: DiskScan) -> DiskNotes:
+        """Later saves build on doubtful and incomplete ones, so those notes stay. Blocks."""
         directories = self._disk.directories
-        found = (*scan.notes.doubts, sharing_status(directories).warning)
-        doubts = dict.fromkeys(filter(None, (*Restored.read(directories).doubts, *found)))
-        return tuple(doubts)[:_MAX_DOUBTS]
+        restored = Restored.read(directories)
+        doubts = [*restored.doubts, sharing_status(directories).warning]
+        gaps = [*restored.gaps, *scan.notes.gaps]
+        if scan.problems and not self._disk.is_home:
+            gaps.append(f"an earlier run has not saved all files: {abbreviated(scan.problems)}")
+        return changed(scan.notes, doubts=_first_notes(doubts), gaps=_first_notes(gaps))
 
     def _with_remedy(self, error: Exception) -> str:
         if isinstance(error, RefusedError) and not self._disk.is_home:
             return f"{error} (checkpoint.ignore leaves files out)"
         return str(error) or type(error).__name__
+
+
+def _first_notes(notes: list[str]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(filter(None, notes)))[:_MAX_NOTES]
 
 
 def _is_cut_file(scan: DiskScan, path: str) -> bool:

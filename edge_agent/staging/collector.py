@@ -1,18 +1,14 @@
 """Upload the outputs, logs and final snapshot of an ended run to the region.
 
 Uploads wait while the region is unreachable. An error in the outputs is reported with the run's
-end, and does not prevent the upload of the logs. In a full region, logs and outputs wait for space,
-except the undeclared outputs of a run that has not succeeded. The disk waits only if it is a home,
-or the task is about to resume from it.
+end, and does not prevent the upload of the logs. In a full region, logs and results wait for space.
+The disk waits only if it is a home, or the task is about to resume from it.
 """
 
 import asyncio
-import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
 
-from edge_agent.data.exports import export_outputs
-from edge_agent.data.transfers import Transfers
 from edge_agent.domain.events import (
     Collect,
     Collected,
@@ -24,40 +20,40 @@ from edge_agent.domain.events import (
 from edge_agent.domain.run import needs_pip
 from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.blobs import RegionBlobs, fail_if_full
-from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories, has_entries
+from edge_agent.run_files.directories import Directories, RunDirectories, has_entries
 from edge_agent.run_files.image_users import run_tree
 from edge_agent.run_files.log_blocks import LogBlockReader
 from edge_agent.run_files.lost_models import MODEL_SUFFIXES, temporary_models
 from edge_agent.run_files.outputs import (
     Outputs,
-    read_outputs,
     select_outputs,
     upload_outputs,
     without_credentials,
 )
-from edge_agent.run_files.results import WorkDirectory
+from edge_agent.run_files.reservations import NeverFitsError
+from edge_agent.run_files.results import FindWork
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.run_files.shared import sharing_status
 from edge_agent.sharing.settings import SharingStatus
+from edge_agent.snapshots.snapshot_restore import Restored
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.checkpoints import CheckpointUploader
 from edge_agent.staging.installed import installed_software
 from edge_agent.staging.log_shipper import LogShipper
+from edge_agent.staging.result_store import ResultStore, headroom_for_outputs, result_scope
 from edge_agent.supervisor.logs import LogReader
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.errors import IntertieError, Reason
+from intertie.errors import IntertieError
 from intertie.model.agent_session import StartRun
 from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.run_record import InstalledSoftware
-from intertie.model.spec import FileRef
 from intertie.model.task_logs import STREAMS
 from intertie.model.texts import abbreviated
 from intertie.rules.failure.signature import TAIL_BYTES, digest_of_tail
-from intertie.tree.packer import Listed, plan_tree
-from intertie.tree.reader import RefusedError, TreeReader
+from intertie.tree.reader import RefusedError
 
 _log = logger(__name__)
 
@@ -74,9 +70,9 @@ class Collector:
         blobs: RegionBlobs,
         logs: LogShipper,
         checkpoints: CheckpointUploader,
-        transfers: Transfers,
+        results: ResultStore,
         secrets: RunSecrets,
-        find_work: Callable[[StartRun, RunDirectories, int | None], WorkDirectory | None],
+        find_work: FindWork,
         diagnose: Callable[[Collect], Awaitable[Diagnosis]],
         keep_caches: Callable[[Collect], Awaitable[list[str]]],
         bulkhead: Bulkhead,
@@ -88,7 +84,7 @@ class Collector:
         self._keep_caches = keep_caches
         self._secrets = secrets
         self._find_work = find_work
-        self._transfers = transfers
+        self._results = results
         self._directories = directories
         self._blobs = blobs
         self._shipper = logs
@@ -115,15 +111,13 @@ class Collector:
 
     async def _collect(self, request: Collect, shipping: Awaitable[None]) -> Collected:
         key, directories = request.key, self._directories.for_run(request.key)
-        tree = run_tree(
-            directories.out, self._directories.uid(request.slot, request.command), INSIDE.out
-        )
+        uid = self._directories.uid(request.slot, request.command)
         result, outputs = Collected(key=key), Outputs()
         internal_errors: list[str] = []
         warnings: list[str] = []
         # The snapshot is uploaded and offered first, because the node may not have long to live.
         with self._bulkhead.catch(key, "snapshot", internal_errors.append):
-            saved, problems = await self._final_snapshot(request, directories, tree)
+            saved, problems = await self._final_snapshot(request, directories, uid)
             if request.command.workspace is not None:
                 kind = ConditionKind.HOME_INCOMPLETE if problems else ConditionKind.HOME_SAVED
                 result = changed(
@@ -131,32 +125,18 @@ class Collector:
                 )
             else:
                 warnings = [f"disk: {problem}" for problem in problems]
+                if self._leaves_older_checkpoint(request, saved):
+                    result = _with_condition(result, ConditionKind.CHECKPOINT_OUTDATED, "")
             result = changed(result, saved=saved)
             if saved is not None:
                 self._post(SnapshotTaken(key=key, saved=saved, is_final=True))
         with self._bulkhead.catch(key, "outputs", internal_errors.append):
+            outputs = await self._store_outputs(request, directories, uid, result.saved)
+            restored = await asyncio.to_thread(Restored.read, directories)
+            result = self._with_doubts(request, result, outputs, restored)
             if request.command.nodes > 1:
                 sharing = await asyncio.to_thread(sharing_status, directories)
-                warnings += _sharing_warnings(request, sharing)
-                result = _with_lock_condition(result, request.command, sharing)
-            found = await self._link_results(request, directories, tree.uid)
-            if cut := (result.saved or self._checkpoints.for_run(request.snapshot)).cut_outputs:
-                condition = RunCondition(kind=ConditionKind.CUT_OUTPUTS, detail=quoted(cut))
-                result = changed(result, conditions=(*result.conditions, condition))
-                # Only the federation holds tasks, so a native one fails.
-                texts = found.warnings if request.command.is_guest else found.errors
-                texts.append(f"an interruption has cut off {quoted(cut)}")
-            if request.command.outputs or not os.path.lexists(directories.no_outputs):
-                outputs = await self._export(tree, request)
-            else:
-                with nullcontext() if request.succeeded else fail_if_full():
-                    outputs = await self._outputs(tree, request.command, is_undeclared=True)
-            if request.succeeded:
-                warnings += await asyncio.to_thread(
-                    _lost_models, request, directories, tree.uid, outputs
-                )
-            outputs.errors += found.errors
-            outputs.warnings += found.warnings
+                result = _with_sharing_problems(request, result, outputs, sharing)
         with self._bulkhead.catch(key, "logs", internal_errors.append):
             await _wait_for_log(key, shipping, outputs.warnings)
             result = changed(result, tail=await asyncio.to_thread(_tail_digest, directories))
@@ -196,17 +176,16 @@ class Collector:
         return None
 
     async def _final_snapshot(
-        self, request: Collect, directories: RunDirectories, out: TreeReader
+        self, request: Collect, directories: RunDirectories, uid: int | None
     ) -> tuple[SavedCheckpoint | None, list[str]]:
         """Collecting the results changes the disk, so it goes first, and leaves space for them."""
         start, snapshotter = request.command, self._checkpoints.for_run(request.snapshot)
-        resumes = request.is_evicted and await asyncio.to_thread(snapshotter.has_checkpoint)
-        must_wait = resumes or start.workspace is not None
+        must_wait = await self._resumes(request) or start.workspace is not None
         headroom = 0
         if not must_wait:
             # A bug here must not cost the snapshot. Collecting the results meets it again.
             with self._bulkhead.catch(request.key, "outputs", lambda _: None):
-                headroom = await asyncio.to_thread(self._result_bytes, request, directories, out)
+                headroom = await asyncio.to_thread(self._headroom, request, directories, uid)
         with nullcontext() if must_wait else fail_if_full(headroom):
             saved, problems = await snapshotter.upload_final(
                 request.snapshot,
@@ -216,39 +195,38 @@ class Collector:
             )
             is_alone = start.nodes == 1 and not (start.checkpoint_uri or start.workspace)
             is_lost = is_alone and snapshotter.has_lost_disk
-            if is_lost and (
-                saved := await self._checkpoint_directory(request, directories, out.uid)
-            ):
+            if is_lost and (saved := await self._checkpoint_directory(request, directories, uid)):
                 problems.append(
                     "only $INTERTIE_CHECKPOINT_DIR was kept (intertie task checkpoint --last-disk)"
                 )
         return saved, problems
 
-    def _result_bytes(self, request: Collect, directories: RunDirectories, out: TreeReader) -> int:
+    def _leaves_older_checkpoint(self, request: Collect, saved: SavedCheckpoint | None) -> bool:
+        """After any other end, a run that resumes repeats the work that its checkpoint lacks."""
+        has_lost_disk = self._checkpoints.for_run(request.snapshot).has_lost_disk
+        return request.succeeded and (has_lost_disk or (saved is not None and saved.is_partial))
+
+    async def _resumes(self, request: Collect) -> bool:
+        snapshotter = self._checkpoints.for_run(request.snapshot)
+        return request.is_evicted and await asyncio.to_thread(snapshotter.has_checkpoint)
+
+    def _headroom(self, request: Collect, directories: RunDirectories, uid: int | None) -> int:
         """Return the space for the logs and the outputs that wait for it. Blocks."""
-        start = request.command
-        entries: list[FileRef] = []
-        with suppress(IntertieError, RefusedError, OSError):  # Collecting them reports it.
-            entries += select_outputs(out, start.outputs, Outputs())
-            work = self._find_work(start, directories, out.uid)
-            if work and start.outputs:
-                entries += work.declared(start.outputs)
-            elif work and request.succeeded and start.service is None:
-                entries += work.undeclared(start.disk)[0]
-        logs = self._shipper.unsent_bytes(RunKey(start.task, start.token))
-        return logs + min(plan_tree(map(Listed, entries)).new_bytes, start.disk)
+        work = self._find_work(request.command, directories, uid)
+        scope = result_scope(request, resumes=False, has_lost_disk=False)
+        return self._shipper.unsent_bytes(request.key) + headroom_for_outputs(request, work, scope)
 
     async def _checkpoint_directory(
         self, request: Collect, directories: RunDirectories, uid: int | None
     ) -> SavedCheckpoint | None:
         """A huge work directory must not cost the last save. No run restores this part."""
         reader, files = run_tree(directories.checkpoint, uid), Outputs()
-        with suppress(IntertieError, RefusedError, OSError):
+        with suppress(IntertieError, NeverFitsError, RefusedError, OSError):
             entries = await asyncio.to_thread(select_outputs, reader, (), files)
-            files.saved = await asyncio.to_thread(
+            files.entries = await asyncio.to_thread(
                 without_credentials, reader, request.command, entries, files
             )
-            await upload_outputs(reader, files, self._blobs, is_undeclared=True)
+            await upload_outputs(reader, files, self._blobs)
         if not files.trees:
             return None
         (tree,) = files.trees
@@ -262,67 +240,54 @@ class Collector:
             is_partial=True,
         )
 
-    async def _link_results(
-        self, request: Collect, directories: RunDirectories, uid: int | None
-    ) -> Outputs:
-        """Add results in the work directory to the output directory. Return only messages."""
-        start = request.command
-        warnings: list[str] = []
-        try:
-            work = await asyncio.to_thread(self._find_work, start, directories, uid)
-            if work is None:
-                return Outputs()
-            if start.outputs:
-                await asyncio.to_thread(work.link_declared, start.outputs)
-            # What a replica leaves is not a result.
-            elif start.service is None and await asyncio.to_thread(
-                has_entries, str(work.tree.root)
-            ):
-                secrets = list((await self._secrets.get(start)).values())
-                warnings = await asyncio.to_thread(work.link_undeclared, secrets, start.disk)
-        except (IntertieError, RefusedError, OSError) as error:
-            message = f"files in the work directory are not outputs: {error}"
-            return Outputs(errors=[message] if start.outputs else [], warnings=[message])
-        return Outputs(warnings=warnings)
-
-    async def _export(self, tree: TreeReader, request: Collect) -> Outputs:
-        """Only a successful run writes to S3. The region keeps whatever does not get there."""
-        start = request.command
-        if not (start.exports and request.succeeded):
-            return await self._outputs(tree, start)
-        try:
-            messages = await export_outputs(self._transfers, tree, start)
-        except (IntertieError, RefusedError, OSError) as error:
-            outputs = await self._outputs(tree, start)
-            outputs.errors.insert(0, f"{error} The region keeps the outputs instead")
-            return outputs
-        outputs = await self._outputs(tree, start, [output.path for output in start.exports])
-        outputs.warnings[:0] = messages
-        return outputs
-
-    async def _outputs(
+    async def _store_outputs(
         self,
-        tree: TreeReader,
-        start: StartRun,
-        exported: Sequence[str] = (),
-        *,
-        is_undeclared: bool = False,
+        request: Collect,
+        directories: RunDirectories,
+        uid: int | None,
+        saved: SavedCheckpoint | None,
     ) -> Outputs:
-        try:
-            outputs = await asyncio.to_thread(read_outputs, tree, start, exported)
-            await upload_outputs(tree, outputs, self._blobs, is_undeclared=is_undeclared)
-        except (IntertieError, RefusedError, OSError) as error:
-            if not tree.root.exists() and not start.outputs:
-                return Outputs()
-            # Also a warning, because the errors of a run that has failed anyway are not shown.
-            message = f"the outputs cannot be kept: {error}"
-            if isinstance(error, IntertieError) and error.reason is Reason.QUOTA_EXCEEDED:
-                # A cancellation has ended the wait for space, so the task has not succeeded.
-                return Outputs(errors=[message], warnings=[message])
-            outputs = Outputs(errors=[message], warnings=[message])
-        if is_undeclared:
-            outputs.errors.clear()  # The task asked for nothing, so the warning is enough.
+        work = await asyncio.to_thread(self._find_work, request.command, directories, uid)
+        snapshotter = self._checkpoints.for_run(request.snapshot)
+        if snapshotter.unused_restore:
+            # A clean run will replace it, so its files must not be exported or wait for space.
+            request = changed(request, succeeded=False, is_evicted=True)
+        resumes = await self._resumes(request)
+        scope = result_scope(request, resumes=resumes, has_lost_disk=snapshotter.has_lost_disk)
+        lacks_snapshot = snapshotter.has_lost_disk and saved is None
+        outputs = await self._results.store(request, work, scope, lacks_snapshot=lacks_snapshot)
+        if request.succeeded:
+            outputs.warnings += await asyncio.to_thread(
+                _lost_models, request, directories, uid, outputs
+            )
         return outputs
+
+    def _with_doubts(
+        self, request: Collect, result: Collected, outputs: Outputs, restored: Restored
+    ) -> Collected:
+        """Add a condition for each reason why the outputs may not be the task's result."""
+        snapshotter = self._checkpoints.for_run(request.snapshot)
+        if outputs.holds_task and request.succeeded:
+            detail = "; ".join(outputs.errors)
+            result = _with_condition(result, ConditionKind.RESULT_NOT_STORED, detail)
+        elif outputs.withheld and request.succeeded:
+            result = _with_condition(result, ConditionKind.RESULT_NOT_STORED, outputs.withheld)
+        if outputs.withheld:
+            outputs.warnings.append(outputs.withheld)
+        if cut := (result.saved or snapshotter).cut_outputs:
+            result = _with_condition(result, ConditionKind.CUT_OUTPUTS, quoted(cut))
+            # Only the federation holds tasks, so a native one fails.
+            texts = outputs.warnings if request.command.is_guest else outputs.errors
+            texts.append(f"the end of {quoted(cut)} is cut off")
+        if restored.gaps and request.succeeded and not request.command.always_restore:
+            gaps = "; ".join(restored.gaps)
+            result = _with_condition(result, ConditionKind.RESTORE_INCOMPLETE, gaps)
+            if not request.command.is_guest:
+                outputs.errors.append(f"{gaps}; to accept that, set checkpoint.always_restore")
+        if unused := snapshotter.unused_restore:
+            result = _with_condition(result, ConditionKind.RESTORE_UNUSED, unused)
+            outputs.errors.append(unused)
+        return result
 
 
 async def _wait_for_log(key: RunKey, shipping: Awaitable[None], warnings: list[str]) -> None:
@@ -333,31 +298,34 @@ async def _wait_for_log(key: RunKey, shipping: Awaitable[None], warnings: list[s
         warnings.append(f"the end of the log was not kept: {exc}")
 
 
-def _with_lock_condition(result: Collected, command: StartRun, status: SharingStatus) -> Collected:
+def _with_condition(result: Collected, kind: ConditionKind, detail: str) -> Collected:
+    return changed(result, conditions=(*result.conditions, RunCondition(kind=kind, detail=detail)))
+
+
+def _with_sharing_problems(
+    request: Collect, result: Collected, outputs: Outputs, status: SharingStatus
+) -> Collected:
     """A short run ends before `SharedFileMonitor` has looked at it."""
-    if command.rank == 0 or not status.warning:
-        return result
-    condition = RunCondition(kind=ConditionKind.SHARED_LOCK, detail=status.warning)
-    return changed(result, conditions=(*result.conditions, condition))
-
-
-def _sharing_warnings(request: Collect, status: SharingStatus) -> list[str]:
     sharing = request.command.sharing
-    warnings = [status.warning] if status.warning else []
     # Such a rank's exit code does not count, so nothing else would show its failed write.
     if status.is_cut_off and sharing and sharing.ends_with_rank0 and not request.is_evicted:
-        warnings.append(
+        outputs.errors.append(
             "it used a shared directory after rank 0 had ended, so its last writes may be missing; "
             "let rank 0 wait for them"
         )
-    return warnings
+    if not status.warning:
+        return result
+    outputs.warnings.append(status.warning)
+    if request.command.rank == 0:
+        return result
+    return _with_condition(result, ConditionKind.SHARED_LOCK, status.warning)
 
 
 def _lost_models(
     request: Collect, directories: RunDirectories, uid: int | None, outputs: Outputs
 ) -> list[str]:
     """A run that has kept a model or a checkpoint probably left only a temporary copy. Blocks."""
-    has_model = any(each.path.endswith(MODEL_SUFFIXES) for each in outputs.saved + outputs.unsaved)
+    has_model = any(each.path.endswith(MODEL_SUFFIXES) for each in outputs.entries)
     if has_model or request.command.exports or has_entries(directories.checkpoint):
         return []
     names = abbreviated(

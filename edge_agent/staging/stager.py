@@ -46,6 +46,7 @@ from edge_agent.snapshots.disk_rules import record_upload, restores_after_setup
 from edge_agent.snapshots.disk_swap import DiskSwap
 from edge_agent.snapshots.home_restore import restore_home
 from edge_agent.snapshots.pinned_disks import PinnedDisks
+from edge_agent.snapshots.restore_observers import RestoreObservers
 from edge_agent.snapshots.snapshot_capture import in_thread_to_end
 from edge_agent.snapshots.snapshot_restore import (
     Restored,
@@ -106,10 +107,12 @@ class Stager:
         find_work: FindWork,
         find_outage: Callable[[set[str], IntertieError], Awaitable[str]],
         pinned: PinnedDisks,
+        observers: RestoreObservers,
         find_account: Callable[[StartRun], Awaitable[HostAccount | None]],
     ) -> None:
         self._find_account = find_account
         self._pinned = pinned
+        self._observers = observers
         self._find_outage = find_outage
         self._find_work = find_work
         self._limit_ms = limit_ms
@@ -237,7 +240,11 @@ class Stager:
         await asyncio.to_thread(mark_staged, directories)
         software = await asyncio.to_thread(installed_software, start, directories, secrets.values())
         staged = Staged(
-            key=request.key, resumed_step=0, software=software, fetch_rates=context.fetch_rates
+            key=request.key,
+            resumed_step=0,
+            software=software,
+            fetch_rates=context.fetch_rates,
+            pins=context.pins,
         )
         if start.checkpoint is None:
             return staged
@@ -272,12 +279,12 @@ class Stager:
         if not Path(run.directories.restore_plan).exists():  # A home is written in place.
             mark_time(run.directories.started)
         elif not restores_after_setup(run.command):
+            work = self._find_work(run.command, run.directories, run.uid)
             try:
-                DiskSwap(
-                    run.command, self._find_work(run.command, run.directories, run.uid)
-                ).apply()
+                DiskSwap(run.command, work).apply()
             except RefusedError as exc:
                 raise error(Reason.TOO_LARGE, f"checkpoint: {exc}.") from None
+            self._observers.start(run.command, work)
 
     async def _restore(
         self, run: StagingContext, ref: CheckpointRef, upload: Sequence[FileRef]

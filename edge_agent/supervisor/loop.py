@@ -53,7 +53,7 @@ from edge_agent.supervisor.protocol import Body, Hello, ProtocolError
 from edge_agent.supervisor.report import RUNNING, STARTING
 from edge_agent.supervisor.requests import READS, parse_change, parse_start, read_key
 from edge_agent.supervisor.server import SocketServer
-from edge_agent.supervisor.spec import StartSpec, read_text
+from edge_agent.supervisor.spec import StartSpec
 
 HANDLED_SIGNALS = (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT)
 IGNORED_SIGNALS = (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGHUP)
@@ -191,20 +191,12 @@ class EventLoop:
         elif op == protocol.THAW:
             self._frozen.thaw(read_key(body))
             self._server.reply(tag, {})
-        elif op == protocol.WARN:
-            self._warn(read_key(body), read_text(body, "text"))
-            self._server.reply(tag, {})
         elif op == "start":
             event, spec = parse_start(body, tag, os.urandom(procfs.MARK_BYTES).hex())
             self._specs.setdefault(event.admission.key, spec)
             self._events.append(event)
         else:
             self._events.append(parse_change(op, body, tag))
-
-    def _warn(self, key: PlacementKey, text: str) -> None:
-        run = self._table.runs.get(key)
-        if run is not None and run.state == RUNNING:
-            self._children.write_stderr(key, f"warning: {text}\n")
 
     def _freeze(self, key: PlacementKey, max_ms: object) -> Body:
         run = self._table.runs.get(key)

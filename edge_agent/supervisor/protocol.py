@@ -18,8 +18,6 @@ VERSION_NEWEST: Final = 4
 FREEZE: Final = "freeze"
 """A request: start to freeze a run. The result is a `FreezerState`, or empty if it cannot be."""
 THAW: Final = "thaw"
-WARN: Final = "warn"
-"""A request: add `text` as a warning to the stderr of a run, unless it has ended."""
 SHARED_TMP: Final = ("/tmp", "/var/tmp")  # noqa: S108 - mount points, not temporary files
 
 SOCKET_NAME: Final = "supervisor.sock"
@@ -42,7 +40,6 @@ OPS: Final = (
     "processes",
     FREEZE,
     THAW,
-    WARN,
 )
 NOTES: Final = ("started", "ended", "unkillable")
 

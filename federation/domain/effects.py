@@ -51,6 +51,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
     deadline_ms: int = 0
     last_seen: LastSeenRun | None = None
     image_digests: Mapping[int, str] = field(default_factory=dict)
+    pins: tuple[str, ...] = ()
     queue: QueueInfo = QueueInfo()
     payer: str = ""
     names_user: bool = False
@@ -96,6 +97,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             deadline_ms=self.deadline_ms,
             last_seen=self.last_seen,
             image_digests=self.image_digests,
+            pins=self.pins,
             queue=self.queue,
             preparation=self.preparation,
             at_home=run.at_home,

@@ -139,9 +139,11 @@ class DataReview:
         changed_tasks = self._data.changed_tasks
         for task in [each for each in changed_tasks if federation_of_task(each) == federation]:
             changed_tasks.discard(task)
-            older = _older(await self._data.owned(task))
+            owned = await self._data.owned(task)
+            older = _older(owned)
+            due = [each for each in owned if each in older or each.name.endswith(SAVED)]
             with suppress(IntertieError):  # The task's next snapshot tries again.
-                await self.review([each for each in older if not each.name.startswith(READER)])
+                await self.review([each for each in due if not each.name.startswith(READER)])
             for reference in older:
                 count += await self._references.drop(reference, _is_droppable)
         return count

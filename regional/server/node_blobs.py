@@ -159,6 +159,7 @@ class _RunCaller(_NodeCaller):
         self._rank = rank
         self._is_reader = is_reader
         self._fail_if_full = scope.fail_if_full
+        self._replaces_snapshots = scope.replaces_snapshots
 
     async def _own(self, digests: Sequence[str]) -> set[str]:
         references, named = self._nodes.references, uploaded_digests(self._rank.spec)
@@ -178,7 +179,9 @@ class _RunCaller(_NodeCaller):
             await self._nodes.data.sync(self._rank.task, self._lease.run)
             await self._nodes.references.drop(self._lease)
         await self._check_size(size)
-        older = partial(self._nodes.older_snapshots.of_run, self._rank)
+        snapshots = self._nodes.older_snapshots
+        find_older = snapshots.of_finished_run if self._replaces_snapshots else snapshots.of_run
+        older = partial(find_older, self._rank)
         with self._waiting_for_space():
             await self._nodes.space.reserve(self._lease, size, older=older)
 
@@ -240,6 +243,8 @@ class _RunCaller(_NodeCaller):
             yield
         except IntertieError as exc:
             rank = self._rank
+            # The outputs of its earlier runs may have become spare since their last review.
+            self._nodes.data.changed_tasks.add(rank.task)
             outcome = rank.stop.outcome if rank.stop else None
             is_unwanted = rank.is_cancelled or outcome in (Outcome.CANCELLED, Outcome.SUPERSEDED)
             if rank.spec.workspace:  # It is stopped in the same way, and must not lose its home.

@@ -1,4 +1,4 @@
-"""Let the older of a task's two snapshots give its space to the next one."""
+"""Let the older of a task's two snapshots give its space to the next one, or both to its result."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -21,9 +21,19 @@ _CHECK_VALID_S = 60.0
 
 
 class OlderSnapshots:
-    """Finds such snapshots for `StoreSpace.reserve`. `review` marks superseded data as spare."""
+    """Finds such snapshots for `StoreSpace.reserve`.
 
-    def __init__(self, commit_loop: CommitLoop, data: TaskData, review: Review) -> None:
+    `review` marks superseded data as spare. `drop` drops a reference, and reports the loss.
+    """
+
+    def __init__(
+        self,
+        commit_loop: CommitLoop,
+        data: TaskData,
+        review: Review,
+        drop: Callable[[Reference], Awaitable[bool]],
+    ) -> None:
+        self._drop = drop
         self._commit_loop = commit_loop
         self._data = data
         self._references = data.references
@@ -48,6 +58,22 @@ class OlderSnapshots:
 
         newer, older = (each.manifests for each in checkpoint.snapshots)
         return await self._find(await self._resumable(rank), newer, older, commit)
+
+    async def of_finished_run(self, rank: RegionRank) -> OlderSnapshot | None:
+        """Return all snapshots of a task whose program has succeeded, and so needs none."""
+        await self._data.sync(rank.task, rank.token.epoch.n)
+        references = await self._resumable(rank)
+        digests = set[str]()
+        for reference in references:
+            digests.update(await self._references.blobs_of(reference))
+
+        async def is_replaceable() -> bool:
+            return True
+
+        async def drop() -> bool:
+            return any([await self._drop(reference) for reference in references])
+
+        return OlderSnapshot(references, digests, is_replaceable, drop) if references else None
 
     async def of_copy(self, copy: Reference, newer: Manifests) -> OlderSnapshot | None:
         """Return the snapshot that a copy has besides `newer`."""

@@ -14,6 +14,7 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from intertie.base.codec import decoder
@@ -41,7 +42,7 @@ INPUT = "/input/"
 LOG = "/log/"
 """Is in the name for the log of a rank."""
 SAVED = "/saved"
-"""Ends the name for the outputs of an interrupted run that its next run starts with."""
+"""Ends the name for the outputs of a run that has not succeeded. A later run supersedes them."""
 FIRST_REVIEW_MS = 60_000
 _PAGE = 500
 _UPLOAD_WAIT_S = 20.0
@@ -80,12 +81,82 @@ async def stored_ranks(
     return [rank for rank in ranks if rank.task == task and n in (0, rank.token.epoch.n)]
 
 
+class RunReferences(NamedTuple):
+    """The references that a run needs, with their trees.
+
+    Attributes:
+        result: Has the `logs`, and the outputs of the ranks that have succeeded.
+        logs: The sizes of their blobs, by digest.
+        unfinished_outputs: Has the outputs of the other ranks.
+    """
+
+    last_disk: Reference | None
+    snapshots: Reference
+    result: Reference
+    logs: Mapping[str, int]
+    unfinished_outputs: Reference
+
+
+def references_of_run(
+    ranks: Sequence[RegionRank], now_ms: int, retention_ms: int, last_disk_ms: int
+) -> RunReferences:
+    """Decide in which class, and until when, the region keeps each part of a run's data."""
+    head, n = ranks[0], ranks[0].token.epoch.n
+    has_ended = not any(rank.is_live for rank in ranks)
+    since_ms = max(rank.result.ended_ms for rank in ranks) if has_ended else now_ms
+    result = Reference(
+        project=head.project,
+        owner=id_of(head.task),
+        name=f"{RESULTS}{n}/own",
+        storage_class=StorageClass.RESULT,
+        # A time in the past could undo a renewal between the review and the expiry.
+        expires_ms=max(since_ms + retention_ms, now_ms + 1),
+        run=n,
+    )
+    has_succeeded = all(rank.result.outcome is Outcome.SUCCEEDED for rank in ranks)
+    resumable = result
+    if not (has_succeeded or (has_ended and head.native)):
+        review_ms = now_ms + FIRST_REVIEW_MS
+        resumable = changed(result, storage_class=StorageClass.SNAPSHOT, review_ms=review_ms)
+    last_disk = None
+    if disk := last_disk_of(ranks):
+        last_disk = changed(
+            result,
+            name=f"{LAST_DISK}{n}",
+            storage_class=StorageClass.LAST_DISK,
+            expires_ms=disk.committed_ms + last_disk_ms,
+            trees=(disk.snapshots[0].manifests,),
+        )
+    snapshots = changed(resumable, name=f"{OF_RUN}{n}", trees=_snapshots_of(ranks))
+    if has_succeeded and not (head.native or head.spec.workspace):
+        # It expires later than other last disks, and so is dropped after them.
+        snapshots = changed(snapshots, storage_class=StorageClass.LAST_DISK)
+    final, unfinished = list[StoredFile | OutputTree](), list[OutputTree]()
+    for rank in ranks:
+        is_interrupted = rank.result.outcome is not Outcome.SUCCEEDED
+        final += rank.result.logs
+        for tree in rank.result.outputs:
+            (unfinished if tree.is_saved and is_interrupted else final).append(tree)
+    final_trees, logs = stored_roots(final)
+    unfinished_trees, _ = stored_roots(unfinished)
+    return RunReferences(
+        last_disk=last_disk,
+        snapshots=snapshots,
+        result=changed(result, trees=_singly(final_trees)),
+        logs=logs,
+        unfinished_outputs=changed(
+            resumable, name=f"{RESULTS}{n}{SAVED}", trees=_singly(unfinished_trees)
+        ),
+    )
+
+
 class TaskData:
     """The references of the region's own runs. Call `load` first.
 
     Attributes:
         inherited: For a task whose copy here has the snapshot of another, the full names of both.
-        changed_tasks: The full names of tasks with newer snapshots. `DataReview` empties it.
+        changed_tasks: The full names of tasks that have newer snapshots, or wait for space.
+            `DataReview` empties it.
     """
 
     def __init__(
@@ -237,67 +308,25 @@ class TaskData:
                     await self.references.drop(lease)
 
     async def _put_run(self, ranks: Sequence[RegionRank]) -> None:
-        head, n = ranks[0], ranks[0].token.epoch.n
-        result = self.references.new(
-            head.project,
-            id_of(head.task),
-            f"{RESULTS}{n}/own",
-            StorageClass.RESULT,
-            self.retention_ms,
-        )
-        result = changed(result, run=n)
-        now_ms = self.references.clock.now().utc_ms
-        has_ended = not any(rank.is_live for rank in ranks)
-        if has_ended:
-            ended_ms = max(rank.result.ended_ms for rank in ranks)
-            # A time in the past could undo a renewal between the review and the expiry.
-            result = changed(result, expires_ms=max(ended_ms + self.retention_ms, now_ms + 1))
-        has_succeeded = all(rank.result.outcome is Outcome.SUCCEEDED for rank in ranks)
-        resumable = result
-        if not (has_succeeded or (has_ended and head.native)):
-            review_ms = now_ms + FIRST_REVIEW_MS
-            resumable = changed(result, storage_class=StorageClass.SNAPSHOT, review_ms=review_ms)
-        if disk := last_disk_of(ranks):
-            kept = changed(
-                result,
-                name=f"{LAST_DISK}{n}",
-                storage_class=StorageClass.LAST_DISK,
-                expires_ms=disk.committed_ms + self.last_disk_ms,
-            )
-            await self._put(head, kept, (disk.snapshots[0].manifests,), {})
-        of_run = changed(resumable, name=f"{OF_RUN}{n}")
-        if has_succeeded and not (head.native or head.spec.workspace):
-            # It expires later than other last disks, and so is dropped after them.
-            of_run = changed(of_run, storage_class=StorageClass.LAST_DISK)
-        if not (snapshots := _snapshots_of(ranks)):
-            await self.references.drop(of_run)  # It may have the offers that became the last disk.
-        elif await self._put(head, of_run, snapshots, {}):
+        head, now_ms = ranks[0], self.references.clock.now().utc_ms
+        wanted = references_of_run(ranks, now_ms, self.retention_ms, self.last_disk_ms)
+        if wanted.last_disk is not None:
+            await self._put(head, wanted.last_disk, {})
+        if not wanted.snapshots.trees:
+            # It may have the offers that became the last disk.
+            await self.references.drop(wanted.snapshots)
+        elif await self._put(head, wanted.snapshots, {}):
             self.changed_tasks.add(head.task)
-        final, saved = list[StoredFile | OutputTree](), list[OutputTree]()
-        for rank in ranks:
-            is_interrupted = rank.result.outcome is not Outcome.SUCCEEDED
-            final += rank.result.logs
-            for tree in rank.result.outputs:
-                (saved if tree.is_saved and is_interrupted else final).append(tree)
-        for reference, files in (
-            (result, final),
-            (changed(resumable, name=f"{RESULTS}{n}{SAVED}"), saved),
-        ):
-            trees, blobs = stored_roots(files)
-            await self._put(head, reference, tuple((tree,) for tree in trees), blobs)
+        await self._put(head, wanted.result, wanted.logs)
+        await self._put(head, wanted.unfinished_outputs, {})
 
-    async def _put(
-        self,
-        rank: RegionRank,
-        reference: Reference,
-        groups: tuple[tuple[str, ...], ...],
-        blobs: Mapping[str, int],
-    ) -> bool:
-        """Store a reference with those of some trees that the task has. Return if it has changed.
+    async def _put(self, rank: RegionRank, reference: Reference, blobs: Mapping[str, int]) -> bool:
+        """Store a reference with those of its trees that the task has. Return if it has changed.
 
         A node or an assignment can name any digest, so a tree counts only if the task already holds
         all of its blobs.
         """
+        groups = reference.trees
         if not (groups or blobs):
             return False
         references, project = self.references, reference.project
@@ -327,6 +356,11 @@ class TaskData:
             return False
         await references.put(changed(reference, trees=trees), sizes)
         return True
+
+
+def _singly(trees: Sequence[str]) -> tuple[tuple[str, ...], ...]:
+    """Put each tree into a group of its own, so that it is kept also if another is incomplete."""
+    return tuple((tree,) for tree in trees)
 
 
 def _snapshots_of(ranks: Sequence[RegionRank]) -> tuple[tuple[str, ...], ...]:

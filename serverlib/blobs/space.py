@@ -20,6 +20,7 @@ from collections.abc import (
     Collection,
     Coroutine,
     Iterable,
+    Mapping,
     Sequence,
 )
 from contextlib import aclosing, suppress
@@ -48,7 +49,7 @@ PROJECT_SHARE = 0.8
 PARTNERS_SHARE = 0.5
 """The part that all partners together may fill so. One of them gets `PROJECT_SHARE` of that."""
 _EXPENDABLE = (StorageClass.CACHE, StorageClass.SPARE)
-_DROP_ORDER = (*_EXPENDABLE, StorageClass.COPY, StorageClass.LAST_DISK)
+DROP_ORDER = (*_EXPENDABLE, StorageClass.COPY, StorageClass.LAST_DISK)
 _DELETE_TASKS = (
     "Find large tasks (intertie project show --storage) and delete them (intertie task delete)"
 )
@@ -148,7 +149,8 @@ class StoreSpace:
         """Reserve `size` bytes for a lease, in place of its last reservation.
 
         Raises:
-            IntertieError: QUOTA_EXCEEDED, which says what is full.
+            IntertieError: QUOTA_EXCEEDED, which says what is full. If an empty store would be too
+                small, its metadata has `max_tree_bytes`.
         """
         self.release(lease)
         await self.references.collect(lease.project)
@@ -200,7 +202,7 @@ class StoreSpace:
         if waiting := self._waiting():
             return f"writers that wait for space: {len(waiting)}"
         _, free = await self.measure()
-        return "" if free + self.used(_DROP_ORDER[:-1]) > 0 else "full"
+        return "" if free + self.used(DROP_ORDER[:-1]) > 0 else "full"
 
     async def measure(self, size: int = SMALL_BYTES + 1) -> tuple[int, int]:
         """Return the bytes that the store can hold, and those free for a write of `size`."""
@@ -292,11 +294,12 @@ class StoreSpace:
         project = tenant_of(write.project)
         size = write.size
         capacity = await self._capacity_for(write)
+        limit = int(capacity * PROJECT_SHARE)
+        if size > (max_bytes := max(limit, SMALL_BYTES)):
+            why = f"one project may use only {format_size(limit)}"
+            raise _full(size, why, _STORE_LESS, {"max_tree_bytes": str(max_bytes)})
         self._check_partners_limit(write, plan, capacity)
         kept = self._kept(write, plan, lambda name: tenant_of(name) == project)
-        limit = int(capacity * PROJECT_SHARE)
-        if size > max(limit, SMALL_BYTES):
-            raise _full(size, f"one project may use only {format_size(limit)}", _STORE_LESS)
         if kept + write.counted_bytes > limit:
             has = f"project {project} has {format_size(kept)}"
             raise _full(size, f"{has} of the {format_size(limit)} that one project may use")
@@ -306,7 +309,7 @@ class StoreSpace:
 
     def _kept(self, write: _Write, plan: DropPlan, is_counted: Callable[[str], bool]) -> int:
         """Return the bytes of some projects that are reserved, or that a write cannot displace."""
-        classes = set(StorageClass).difference(_DROP_ORDER)
+        classes = set(StorageClass).difference(DROP_ORDER)
         if write.is_copy:
             classes.add(StorageClass.COPY)
         stored = sum(plan.used(classes, name) for name in filter(is_counted, self.references.usage))
@@ -340,7 +343,7 @@ class StoreSpace:
                     break
         if (missing := await self._missing(write, plan)) <= 0:
             return plan.victims()
-        for storage_class in _DROP_ORDER if await self._might_free(write, missing, plan) else ():
+        for storage_class in DROP_ORDER if await self._might_free(write, missing, plan) else ():
             async with aclosing(self._extend(write, plan, storage_class)) as steps:
                 async for _ in steps:
                     if await self._missing(write, plan) <= 0:
@@ -361,7 +364,7 @@ class StoreSpace:
     async def _might_free(self, write: _Write, missing: int, plan: DropPlan) -> bool:
         """Estimate without reading the rows of blobs, because a waiting writer asks often."""
         offered = Counter[StorageClass]()
-        for storage_class in _DROP_ORDER:
+        for storage_class in DROP_ORDER:
             for project in self._projects_that_give(write, storage_class):
                 offered[storage_class] += plan.used([storage_class], project)
         if offered.total() < missing:
@@ -443,9 +446,12 @@ class StoreSpace:
         return self._reservations.values()
 
 
-def _full(size: int, why: str, remedy: str = _DELETE_TASKS) -> IntertieError:
+def _full(
+    size: int, why: str, remedy: str = _DELETE_TASKS, metadata: Mapping[str, str] | None = None
+) -> IntertieError:
     return error(
         Reason.QUOTA_EXCEEDED,
         f"The store is full: {format_size(size)} are needed, and {why}.",
         remedy=f"{remedy}, or ask the operator for more space.",
+        metadata=metadata,
     )

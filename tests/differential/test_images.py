@@ -230,6 +230,7 @@ async def test_second_user_resumes_its_checkpoint_and_exports_to_s3(tmp_path: Pa
         async with Client.from_context("dev", config=site.cluster.layout.context_file) as client:
             user = User(client)
             run = {"image": push(site, dropping("gosu app", text), "gosu"), "env": s3.env}
+            run["public_env"] = list(s3.env)
             outputs = [{"path": "state", "uri": s3.uri("state")}]
             task = await submit(user, tmp_path, run=run, outputs=outputs)
             await user.wait_for_log(task, b"ready")

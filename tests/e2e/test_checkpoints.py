@@ -128,7 +128,7 @@ async def test_the_largest_number_of_outputs_follows_the_task(
     await user.wait(task, 600)
     assert await output(user, task) == ["100000"]
     listed = await asyncio.to_thread(cluster.cli, "task", "outputs", task.id)
-    assert "--run 1 --download" in listed.stderr
+    assert [line.split()[0] for line in listed.stdout.splitlines()[1:]] == ["_checkpoint/state"]
 
 
 async def test_corrected_code_replaces_that_of_the_snapshot(user: User, tmp_path: Path) -> None:

@@ -271,10 +271,14 @@ async def test_last_snapshot_and_a_pending_resume_survive_until_all_copies_are_g
 @pytest.mark.timeout(400)
 async def test_previous_snapshot_is_handed_over_if_the_newest_is_damaged(tmp_path: Path) -> None:
     script = """cd $INTERTIE_CHECKPOINT_DIR; echo older > state
-    while [ ! -e "$1" ]; do sleep 0.1; done; head -c 2000000 /dev/zero > state"""
+    while [ ! -e "$1" ]; do sleep 0.1; done; head -c 2000000 /dev/zero > state
+    touch $INTERTIE_OUTPUT_DIR/report"""
     async with federation(WEST, EAST) as (cluster, user):
         go, only_one = cluster.layout.root / "go", changed(OFTEN, copies=1)
-        task = await user.submit(script, str(go), placement=IN_WEST, checkpoint=only_one)
+        # Without `outputs`, the result would have the damaged chunk too.
+        task = await user.submit(
+            script, str(go), placement=IN_WEST, checkpoint=only_one, outputs=["report"]
+        )
         await user.wait_until(task, lambda t: t.checkpoint is not None, "a checkpoint")
         go.touch()
         await user.wait(task)

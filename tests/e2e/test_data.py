@@ -1,7 +1,6 @@
 """Inputs from directories, web servers, the Hub and volumes, on real processes."""
 
 import hashlib
-import json
 import os
 import random
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ from intertie.model.task import Task
 from intertie.sdk.calls.upload import Progress
 from intertie.sdk.pool import PoolClient
 from tests.support.cluster import RealCluster, User, last_run, make_cluster
+from tests.support.hubs import hub_pages
 from tests.support.silent_mount import silent_mount
 from tests.support.waiting import eventually
 from tests.support.web_server import WebServer
@@ -181,10 +181,8 @@ async def test_a_refused_write_names_the_remedy(user: User, web: WebServer) -> N
 
 
 async def test_hub_repository_with_a_pattern(user: User, web: WebServer) -> None:
-    commit, names = "c" * 40, ("config.json", "model.safetensors", "model.h5")
-    info = {"id": "team/model", "sha": commit, "siblings": [{"rfilename": n} for n in names]}
-    web.files["/api/models/team/model/revision/main"] = json.dumps(info).encode()
-    web.files |= {f"/team/model/resolve/{commit}/{name}": name.encode() for name in names}
+    names = ("config.json", "model.safetensors", "model.h5")
+    web.files |= hub_pages("models/team/model", {name: name.encode() for name in names})
     item = DataItem(name="base", uri="hf://team/model/*.json,*.safetensors")
     env = {"HF_ENDPOINT": "${MIRROR}", "MIRROR": web.url("")}
     task = await run(user, "cat data/base/*", item, env=env)

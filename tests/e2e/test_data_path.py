@@ -296,7 +296,11 @@ async def test_no_canary_of_an_eu_task_reaches_china(
 ) -> None:
     marks = canaries("restricted")
     file = write_task(
-        tmp_path, marks, residency={"within": ["DE", "FR"]}, placement={"only": ["berlin"]}
+        tmp_path,
+        marks,
+        residency={"within": ["DE", "FR"]},
+        placement={"only": ["berlin"]},
+        checkpoint={"always_restore": True},
     )
     name = await use_task(cluster, "berlin", file, marks, resume_at="paris")
 

@@ -86,31 +86,31 @@ async def test_new_files_of_a_failed_gang_are_kept_without_outputs(
     user: User, tmp_path: Path
 ) -> None:
     script = (
-        "[ $INTERTIE_NODE_RANK = 1 ] || exit 0; mkdir out huge __pycache__;"
-        "truncate -s 15M huge/a huge/b;"
+        "[ $INTERTIE_NODE_RANK = 1 ] || exit 0; mkdir out __pycache__;"
         "echo w | tee -a out/model.pt notes.txt .netrc __pycache__/a.pyc; exit 1"
     )
-    task, paths = await _results(user, tmp_path, script, gang=Gang(nodes=2))
+    _, paths = await _results(user, tmp_path, script, gang=Gang(nodes=2))
     assert paths == {"out/model.pt", "notes.txt"}
-    assert "not outputs: 'huge' (the limit is 20" in task.message
 
 
 async def test_other_files_stay_on_the_last_disk_without_a_warning(
     user: User, tmp_path: Path
 ) -> None:
-    task, paths = await _results(user, tmp_path, f"touch model.pt; {OUT} touch report")
+    task, paths = await _results(
+        user, tmp_path, f"touch model.pt; {OUT} touch report", outputs=["report"]
+    )
     assert (task.state, task.message, paths) == (TaskState.SUCCEEDED, "", {"report"})
     disk = await user.client.get_checkpoint(str(task.name))
     assert "work/model.pt" in {file.path for file in disk.files}
 
 
-async def test_an_undeclared_file_with_a_secret_is_not_kept(user: User) -> None:
+async def test_a_file_that_is_only_a_secret_is_not_kept(user: User) -> None:
     await user.client.set_secret("RESULTS_TOKEN", "hunter2hunter2")
-    spec = user.spec("env > env.txt; echo w > model.pt")
+    spec = user.spec("echo $RESULTS_TOKEN > key; echo w > model.pt")
     task = await user.create(changed(spec, run=changed(spec.run, secrets=("RESULTS_TOKEN",))))
     ended = await user.wait(task)
     await user.client.delete_secret("RESULTS_TOKEN")  # Other tests share the project.
-    assert "'env.txt' (they contain the value of a secret)" in ended.message
+    assert ended.state is TaskState.SUCCEEDED
     assert [each.path async for each in user.client.list_outputs(str(task.name))] == ["model.pt"]
 
 
@@ -174,7 +174,8 @@ async def test_many_small_files_travel_in_bundles_on_every_hop(user: User, tmp_p
     await user.client.download_outputs(str(second.name), tmp_path / "outputs")
     for name in ("work", "outputs"):
         (tmp_path / "checkpoint" / name).rename(tmp_path / f"saved-{name}")
-    for copy in ("checkpoint", "saved-work", "saved-outputs", "outputs"):
+    (tmp_path / "outputs" / "_checkpoint").rename(tmp_path / "kept")
+    for copy in ("checkpoint", "saved-work", "saved-outputs", "outputs", "kept"):
         diff = ["diff", "-r", "--no-dereference", "work", copy]
         await asyncio.to_thread(subprocess.run, diff, cwd=tmp_path, check=True)
 
@@ -197,10 +198,10 @@ async def test_large_files_travel_in_chunks_on_every_hop(user: User, tmp_path: P
     for _ in range(2):  # The second download finds that the file is already there.
         await user.client.download_checkpoint(after, tmp_path / "checkpoint")
     await user.client.download_outputs(str(second.name), tmp_path / "outputs")
-    for copy in ("checkpoint", "outputs"):
+    for copy in ("checkpoint", "outputs", "outputs/_checkpoint"):
         assert (tmp_path / copy / "model").read_bytes() == content + b"x"
     assert (tmp_path / "outputs" / "link").samefile(tmp_path / "outputs" / "model")
-    assert len(list((tmp_path / "outputs").iterdir())) == 502
+    assert len(list((tmp_path / "outputs").iterdir())) == 503
     data = (DataItem(name="in", uri=f"task:{second.id}/model", path="in"),)
     third = await user.wait(await user.submit("sha256sum < in", data=data))
     assert hashlib.sha256(content + b"x").hexdigest().encode() in await user.logs(third)

@@ -1,6 +1,7 @@
 """The main path of remote functions, on nodes that have neither Intertie nor cloudpickle."""
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
@@ -28,6 +29,20 @@ async def test_a_script_calls_functions_and_another_process_fetches_a_result(
     states = [task.state for task in await user.wait_all(workers, 60)]
     assert set(states) <= {TaskState.SUCCEEDED, TaskState.CANCELLED}
     assert 2 <= states.count(TaskState.SUCCEEDED) <= 3, "the spawned call, and one or two workers"
+
+
+def test_a_call_sees_an_edit_of_a_local_input(cluster: RealCluster, tmp_path: Path) -> None:
+    (tmp_path / "corpus").mkdir()
+    source = f"""
+        import os, pathlib
+        os.chdir({str(tmp_path)!r})
+        @intertie.function(data=[{{"name": "corpus", "uri": "file:corpus"}}], memory="128MiB")
+        def read():
+            return pathlib.Path("data/corpus/a").read_text()
+        for text in ("old", "new"):
+            pathlib.Path("corpus/a").write_text(text)
+            print(read.remote())"""
+    assert run_script(cluster, source)[0].split() == ["old", "new"]
 
 
 @pytest.mark.heavy

@@ -5,10 +5,13 @@ from collections.abc import AsyncIterator, Iterator
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.spec import CheckpointSpec, Gang
+from intertie.model.codes import HoldCode
+from intertie.model.spec import CheckpointSpec, Gang, OutputSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
+from tests.e2e.test_checkpoints import cli
+from tests.e2e.test_going_back import printed_command
 from tests.e2e.test_shared_directories import PRELUDE, evict
 from tests.support.cluster import RealCluster, User, make_cluster
 
@@ -61,7 +64,7 @@ async def test_a_gang_grows_and_shrinks_without_a_merge(user: User) -> None:
     ls; cat $shared/first || echo shared > $shared/first; touch own$rank
     cd $INTERTIE_OUTPUT_DIR; find * -type f || true; touch rows$rank
     """
-    spec = user.spec(PRELUDE + script)
+    spec = changed(user.spec(PRELUDE + script), checkpoint=CheckpointSpec(always_restore=True))
     task = await user.wait(await user.create(spec))
     for expected, warning in (
         (["own0 shared rows0", "shared", "shared"], "the gang has grown"),
@@ -72,3 +75,42 @@ async def test_a_gang_grows_and_shrinks_without_a_merge(user: User) -> None:
         task = await user.create(changed(spec, gang=gang, resume_from=task.id))
         assert await views(user, task, gang.nodes) == expected
         assert warning in (await user.wait(task)).message
+
+
+@pytest.mark.parametrize(
+    ("write", "before", "after", "outputs", "words"),
+    [
+        ("echo $rank > rows$rank", (), (), (), "'rows1' of rank 1 was not restored"),
+        ("echo $rank > rows$rank", (), (), ("rows*",), "which `outputs` does not select"),
+        ("echo $rank > state.pt", (), (".",), (), "'state.pt' differed between ranks"),
+        ("echo 1 > ckpt/$rank.pt", ("ckpt",), (), (), "'ckpt' is no longer shared"),
+        ("echo $rank > $rank.log", (), (), (), ""),
+    ],
+)
+async def test_a_changed_gang_that_misses_files_is_held_with_its_result(
+    cluster: RealCluster,
+    user: User,
+    write: str,
+    before: tuple[str, ...],
+    after: tuple[str, ...],
+    outputs: tuple[str, ...],
+    words: str,
+) -> None:
+    spec = changed(
+        user.spec(PRELUDE + write),
+        gang=Gang(nodes=2, shared=before),
+        checkpoint=CheckpointSpec(),
+        outputs=tuple(OutputSpec(path=path) for path in outputs),
+    )
+    first = await user.wait(await user.create(spec))
+    gang = Gang(nodes=1 if before == after else 2, shared=after)
+    task = await user.create(
+        changed(spec, run=user.spec("true").run, gang=gang, resume_from=first.id)
+    )
+    task = await user.wait_until(task, lambda t: t.is_final or t.held is not None, "the end", 90)
+    if words:
+        assert task.held is not None, task.message
+        assert task.held.code == HoldCode.RESTORE_INCOMPLETE
+        assert words in task.message
+        await cli(cluster, *printed_command(task.message, 1))
+    assert (await user.wait(task)).state is TaskState.SUCCEEDED

@@ -69,14 +69,12 @@ def test_rank_0_runs_commands_on_its_peer_and_follow_shows_both(
 ) -> None:
     (tmp_path / "lead.sh").write_text(ON_RANK_0)
     script = "intertie-launch sh lead.sh; printf $INTERTIE_PROCESSES/$INTERTIE_ACCELERATORS"
-    script += "; exit; mpiexec unused"
     options = ("--nodes=2", "--memory=256MiB", "--name=peers", "--workdir=.", "--follow")
     done = cluster.cli("submit", *options, "--", "sh", "-ec", script, cwd=tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
     first = ["2", "3000000", "remote 1", "code 3", "code 255", "2/0"]
     expected = {*(f"rank 0 | {line}" for line in first), "rank 1 | 2/0"}
     assert set(done.stdout.splitlines()) == expected, done.stderr
-    assert done.stderr.count("warning: run.command: `mpiexec` will not span the 2 nodes") == 1
     assert "[intertie:" not in done.stderr
     assert "remote host has disconnected" not in done.stderr
     tails = cluster.cli("task", "logs", "peers", "--follow", "--tail=1", "--stdout").stdout

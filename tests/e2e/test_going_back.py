@@ -75,7 +75,7 @@ async def test_a_copy_of_a_cut_file_also_holds_the_task(cluster: RealCluster, us
     await cli(cluster, *printed_command(message))
     assert (await user.wait(task)).state is TaskState.SUCCEEDED
     sizes = {each.path: each.size async for each in user.client.list_outputs(str(task.name))}
-    assert sizes == {"copy.npz": 8}
+    assert sizes == {"copy.npz": 8, "_work/1.npz": 8}
 
 
 STARTS_AFRESH = f"""
@@ -103,7 +103,8 @@ async def check_the_whole_snapshot_stays(cluster: RealCluster, user: User, spec:
 async def test_the_last_whole_snapshot_outlasts_a_program_that_starts_afresh(
     cluster: RealCluster, user: User
 ) -> None:
-    spec = user.spec(CD + STARTS_AFRESH, checkpoint=CheckpointSpec(interval=1000, settle=300))
+    checkpoint = CheckpointSpec(interval=1000, settle=300, always_restore=True)
+    spec = user.spec(CD + STARTS_AFRESH, checkpoint=checkpoint)
     await check_the_whole_snapshot_stays(cluster, user, spec)
 
 

@@ -1,4 +1,4 @@
-"""No file of an earlier run is dropped or replaced in silence, as seen from the command line."""
+"""The files of interrupted runs, as seen from the command line."""
 
 import asyncio
 import json
@@ -60,9 +60,8 @@ async def test_an_array_member_keeps_the_work_files_of_its_evicted_run(
     await user.wait_for_log(member, b"ready")
     await evict(cluster, member)
     assert "the next run starts from the beginning" in (await follow).stderr
-    files, warnings = await download(cluster, tmp_path / "all", "outputs", member.group)
+    files, _ = await download(cluster, tmp_path / "all", "outputs", member.group)
     assert files == {"0/mlflow.db": "2"}
-    assert f"run 1: 'mlflow.db'; to get them: intertie task outputs {member.id} --run 1" in warnings
     files, _ = await download(cluster, tmp_path / "first", "outputs", member.id, "--run", "1")
     assert files == {"mlflow.db": "1"}
 
@@ -85,17 +84,20 @@ async def test_the_tree_of_a_resumed_gang_is_the_result(
     await eventually(lambda: user.logs(task, rank=1))
     await evict(cluster, task)
     await user.wait(task)
-    files, warnings = await download(cluster, tmp_path / "out", "outputs", task.id)
-    assert files == {"rows-0": "12", "rows-1": "12", "shard-0": "1", "shard-1": "1"}
-    assert "rows" not in warnings
+    files, _ = await download(cluster, tmp_path / "out", "outputs", task.id)
+    assert files == {"rows-0": "12", "rows-1": "12", "shard-0": "1", "shard-1": "1"} | {
+        "_checkpoint/done-0": "1",
+        "_checkpoint/done-1": "1",
+    }
     saved, _ = await download(cluster, tmp_path / "saved", "checkpoint", task.id, "--run", "1")
     assert {"done-0", "outputs/draft-1"} <= saved.keys()
     source = DataItem(name="in", uri=f"task:{task.id}", path="in")
-    assert await output(user, await user.submit("ls in/", data=(source,))) == sorted(files)
+    found = await output(user, await user.submit("find in/ -type f -printf '%P '", data=(source,)))
+    assert sorted(found) == ["rows-0", "rows-1", "shard-0", "shard-1"]
 
 
 @pytest.mark.heavy
-async def test_bundles_keep_restored_and_other_files_apart(
+async def test_a_result_has_what_the_last_run_made_of_its_restored_files(
     cluster: RealCluster, user: User
 ) -> None:
     script = f"""
@@ -107,7 +109,7 @@ async def test_bundles_keep_restored_and_other_files_apart(
     await evict(cluster, task)
     await user.wait(task)
     paths = {each.path async for each in user.client.list_outputs(str(task.name))}
-    assert paths == {"notes", *(f"out/new/{n}" for n in range(1, 601))}
+    assert paths == {f"out/new/{n}" for n in range(1, 601)}
 
 
 @pytest.mark.heavy

@@ -158,6 +158,27 @@ async def test_the_shards_of_an_evicted_run_reach_the_bucket(
     assert [each async for each in user.client.list_outputs(str(task.name))] == []
 
 
+@pytest.mark.parametrize(("path", "uri"), [("parts", "parts-a/"), ("**/p*", "parts-b"), ("", "c/")])
+async def test_a_later_run_removes_the_parts_that_an_earlier_one_has_exported(
+    user: User, s3: S3Server, path: str, uri: str
+) -> None:
+    script = """
+        cd "$INTERTIE_OUTPUT_DIR"; mkdir parts; echo 1 > parts/p-same
+        head -c 70M /dev/zero > parts/p-large-$INTERTIE_RUN; echo 1 > parts/p-$INTERTIE_RUN
+        [ $INTERTIE_RUN = 1 ] || touch report
+    """
+    directory = f"{uri.removesuffix('/')}/parts"
+    s3.put(f"{directory}/other", b"not of this task")
+    outputs = (OutputSpec(path=path, uri=s3.uri(uri)), OutputSpec(path="report"))
+    task = await user.wait(await user.create(spec_for(user, s3, script, outputs=outputs)))
+    assert task.state is TaskState.FAILED
+    assert f"{directory}/p-1" in s3.keys(directory)
+    await user.client.retry_task(str(task.name))
+    assert (await user.wait(task)).state is TaskState.SUCCEEDED
+    names = ("other", "p-2", "p-large-2", "p-same")
+    assert s3.keys(directory) == [f"{directory}/{name}" for name in names]
+
+
 async def test_changed_prefix_is_not_served_from_the_cache(user: User, s3: S3Server) -> None:
     data = (DataItem(name="set", uri=s3.uri("mutable")),)
     spec = spec_for(user, s3, "cat data/set/*", data=data, placement=Placement(only=("west",)))
@@ -248,7 +269,7 @@ async def test_superseded_snapshots_of_all_runs_are_deleted(user: User, s3: S3Se
         [ -e first ] || echo kept > first
         until [ -e /tmp/fail ]; do date +%N > new; mv new state; sleep 1; done; exit 1
     """
-    checkpoint = CheckpointSpec(uri=s3.uri("pruned"), interval=1_000)
+    checkpoint = CheckpointSpec(uri=s3.uri("pruned"), interval=1_000, always_restore=True)
     spec = spec_for(user, s3, script, checkpoint=checkpoint, placement=Placement(only=("west",)))
     task = await user.create(changed(spec, tolerance=Tolerance(max_attempts=1)))
 
@@ -273,7 +294,9 @@ async def test_superseded_snapshots_of_all_runs_are_deleted(user: User, s3: S3Se
 async def test_the_last_whole_snapshot_stays_in_the_bucket(
     user: User, s3: S3Server, cluster: RealCluster
 ) -> None:
-    checkpoint = CheckpointSpec(uri=s3.uri("afresh"), interval=1_000, settle=300)
+    checkpoint = CheckpointSpec(
+        uri=s3.uri("afresh"), interval=1_000, settle=300, always_restore=True
+    )
     spec = spec_for(user, s3, CD + STARTS_AFRESH, checkpoint=checkpoint)
     await check_the_whole_snapshot_stays(cluster, user, spec)
 

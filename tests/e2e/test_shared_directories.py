@@ -408,9 +408,10 @@ async def test_a_last_save_that_a_rank_could_not_reach_is_torn(
     go = ["sh", "-c", "mkdir $INTERTIE_CHECKPOINT_DIR/go"]
     async for _ in user.client.exec(str(task.name), go):
         pass
-    ended = await user.wait(task)
-    assert ended.state is TaskState.SUCCEEDED, ended.message
-    assert "a save may lack its part" in ended.message
+    held = await user.wait_until(task, lambda found: found.held is not None, "the hold")
+    assert "a save may lack its part" in held.message
+    await user.client.retry_task(str(task.name), accept_outputs=True)
+    assert (await user.wait(task)).state is TaskState.SUCCEEDED
 
 
 @pytest.mark.heavy

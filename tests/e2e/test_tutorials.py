@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.hubs import hub_pages
 from tests.support.tutorial import ROOT, Shell, missing_lines, open_shell
 from tests.support.web_server import WebServer
 
@@ -48,10 +49,7 @@ def publish_reviews(hub: WebServer) -> None:
         for first, second in itertools.permutations(words, 2)
     ]
     data = "\n".join(map(json.dumps, rows)).encode()
-    commit = "c" * 40
-    info = {"id": "SetFit/sst2", "sha": commit, "siblings": [{"rfilename": "train.jsonl"}]}
-    hub.files["/api/datasets/SetFit/sst2/revision/main"] = json.dumps(info).encode()
-    hub.files[f"/datasets/SetFit/sst2/resolve/{commit}/train.jsonl"] = data
+    hub.files |= hub_pages("datasets/SetFit/sst2", {"train.jsonl": data})
 
 
 @pytest.mark.heavy

@@ -139,7 +139,7 @@ async def test_a_task_has_its_account_and_its_regular_groups(user: User, site: P
 
 async def test_a_volume_is_read_only_unless_the_task_asks(user: User) -> None:
     own = DataItem(name="own", uri="volume:home/ann")
-    script = "cat data/own/note; touch ~/other 2>&1 | grep -o Read-only"
+    script = "cat data/own/note; { touch ~/other || true; } 2>&1 | grep -o Read-only"
 
     assert (await run(user, script, own)).split() == ["home/ann", "Read-only"]
 

@@ -1,53 +1,74 @@
-"""A resumed run that saves again without having read a restored file is warned once."""
+"""A resumed run that saves again without having read a restored file starts with an empty disk."""
+
+from pathlib import Path
 
 import pytest
 
+from intertie.base.values import changed
+from intertie.model.spec import CheckpointSpec, Gang
 from intertie.model.states import TaskState
-from tests.e2e.test_checkpoints import CD, OFTEN, evict, start_framework
+from tests.e2e.test_checkpoints import CD, OFTEN, cli, evict, start_framework
+from tests.e2e.test_results import result
 from tests.support.cluster import RealCluster, User
-from tests.support.waiting import eventually
 
-WARNING = "without reading any restored file"
 IGNORES_SAVES = """
 import transformers.trainer_utils
 transformers.trainer_utils.get_last_checkpoint = lambda directory: None
 """
+APPENDS = """
+[ "${INTERTIE_NODE_RANK:-0}" = 0 ] || exit 0
+for step in $(seq $((${start:-0} + 1)) 10); do
+    echo $step >> "$INTERTIE_OUTPUT_DIR/rows"; echo $step > "$INTERTIE_CHECKPOINT_DIR/step"
+    [ $INTERTIE_RUN$step != 15 ] || { echo ready; exec sleep 600; }
+done
+"""
+LOADS = 'start=$(cat "$INTERTIE_CHECKPOINT_DIR/step" || true)\n'
+TEN_ROWS = "".join(f"{row}\n" for row in range(1, 11)).encode()
 
 
-@pytest.mark.parametrize("loads", [True, False])
-async def test_only_a_program_that_ignores_its_save_is_warned(
-    cluster: RealCluster, user: User, loads: bool
+@pytest.mark.parametrize(("loads", "nodes"), [(True, 1), (False, 1), (False, 2)])
+async def test_a_program_that_appends_has_each_row_once(
+    cluster: RealCluster, user: User, tmp_path: Path, loads: bool, nodes: int
 ) -> None:
-    script = rf"""
-    save() {{ printf 'PK\003\004PK\005\006' > new; mv new last.pt; }}
-    [ $INTERTIE_RUN = 2 ] || {{ save; echo ready; exec sleep 600; }}
-    await() {{ until [ -e $1 ]; do sleep 0.05; done; }}
-    echo row > log; echo started; await go
-    {"cat last.pt;" if loads else ""} save; await end
-    """
-    task = await user.submit(CD + script, checkpoint=OFTEN)
-
-    async def create(name: str) -> None:
-        async for _ in user.client.exec(str(task.name), ["sh", "-c", f"{CD}mkdir {name}"]):
-            pass
-
+    gang = Gang(nodes=nodes) if nodes > 1 else None
+    task = await user.submit((LOADS if loads else "") + APPENDS, gang=gang)
     await user.wait_for_log(task, b"ready")
     await evict(cluster, task)
-    await user.wait_for_log(task, b"started")
-    await user.wait_running(task)
-    await user.client.save_checkpoint(str(task.name))  # The agent reads the restored save.
-    await create("go")
-    if not loads:
+    ended = await user.wait(task)
+    assert (ended.state, ended.message, ended.attempts) == (TaskState.SUCCEEDED, "", 1)
+    assert (await result(user, task, tmp_path))["rows"] == TEN_ROWS
+    assert len(ended.runs) == (2 if loads else 3)
+    assert ("CHECKPOINT_ABANDONED" in await cli(cluster, "task", "events", task.id)) != loads
 
-        async def has_warned() -> bool:
-            return WARNING.encode() in await user.logs(task, "stderr")
 
-        await eventually(has_warned, what="the warning in the log")
-    await create("end")
+async def test_a_user_can_overrule_the_guess(cluster: RealCluster, user: User) -> None:
+    task = await user.submit(APPENDS, checkpoint=CheckpointSpec(always_restore=True))
+    await user.wait_for_log(task, b"ready")
+    await evict(cluster, task)
+    ended = await user.wait(task)
+    assert (ended.state, len(ended.runs)) == (TaskState.SUCCEEDED, 2)
+
+
+async def test_a_task_fails_if_it_ignores_the_files_that_it_was_to_resume_from(user: User) -> None:
+    spec = user.spec(CD + "echo 1 > step")
+    first = await user.wait(await user.create(spec))
+    second = await user.wait(await user.create(changed(spec, resume_from=first.id)))
+    assert second.state is TaskState.FAILED
+    assert "checkpoint.always_restore" in second.message
+
+
+async def test_such_a_run_is_stopped_at_its_first_save(cluster: RealCluster, user: User) -> None:
+    script = r"""
+    printf 'PK\003\004PK\005\006' > new; mv new last.pt
+    [ $INTERTIE_RUN = 3 ] || { echo ready; exec sleep 600; }
+    """
+    task = await user.submit(CD + script, checkpoint=OFTEN)
+    await user.wait_for_log(task, b"ready")
+    await evict(cluster, task)
     ended = await user.wait(task)
     assert ended.state is TaskState.SUCCEEDED
-    assert ended.message.count(WARNING) == (0 if loads else 1)
-    assert (await user.logs(task, "stderr")).count(WARNING.encode()) == (0 if loads else 1)
+    assert [run.resumed_step > 0 for run in ended.runs] == [False, True, False]
+    assert "without reading any restored file" in ended.runs[1].message
 
 
 @pytest.mark.heavy
@@ -60,4 +81,4 @@ async def test_the_stock_trainer(cluster: RealCluster, user: User, resumes: bool
     ended = await user.wait(task, 240)
     assert ended.state is TaskState.SUCCEEDED, ended.message
     assert (b"step=0 " in await user.logs(task)) != resumes
-    assert (WARNING in ended.message) != resumes
+    assert (ended.runs[-1].resumed_step > 0) == resumes

@@ -109,7 +109,7 @@ def test_a_task_gets_an_image_packages_a_model_and_a_bucket(site: ClosedSite) ->
     site.submit(
         "all",
         f'alpha; cat data/model/* data/copy/* data/mount/* data/page; python3 -c "{fetch}"; env',
-        {"image": "python:3", "python": {"requirements": ["alpha"]}, "env": BUCKET},
+        {"image": "python:3", "python": ["alpha"], "env": BUCKET, "public_env": list(BUCKET)},
         data=[
             {"name": "model", "uri": "hf://team/model"},
             {"name": "copy", "uri": "s3://bucket/corpus/"},

@@ -33,6 +33,12 @@ from tests.support.processes import task_pids
 from tests.support.user_ids import UserIdRanges
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually, eventually_sync
 
+_KEYS_OF_FAKE_SERVERS = (
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "HF_TOKEN",
+    "MODELSCOPE_API_TOKEN",
+)
 SMALL = Resources(cpu=200, memory=64 << 20, disk=64 << 20)
 LARGE = changed(SMALL, cpu=2_000, memory=1 << 30)
 """All CPUs of a node."""
@@ -260,8 +266,10 @@ class User:
         **fields: Any,
     ) -> TaskSpec:
         arguments = tuple(command) or ("/bin/sh", "-c", script, "sh", *argv)
+        env = env or {}
+        public = tuple(name for name in env if name in _KEYS_OF_FAKE_SERVERS)
         return TaskSpec(
-            run=RunSpec(command=arguments, timeout=timeout, env=env or {}),
+            run=RunSpec(command=arguments, timeout=timeout, env=env, public_env=public),
             resources=LARGE if large else SMALL,
             outputs=tuple(OutputSpec(path=path) for path in outputs),
             tolerance=Tolerance(

@@ -4,9 +4,41 @@ import hashlib
 import json
 from collections.abc import Mapping
 from http.server import BaseHTTPRequestHandler
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 from tests.support.web_server import WebServer
+
+MAX_SIBLINGS = 2_000
+"""Hugging Face describes a large repository with only some of its files."""
+TREE_PAGE_ENTRIES = 1_000
+
+
+def hub_pages(repository: str, files: Mapping[str, bytes]) -> dict[str, bytes]:
+    """Return what a plain web server needs to serve a small repository, by path.
+
+    `repository` is `models/OWNER/NAME` or `datasets/OWNER/NAME`.
+    """
+    commit = "c" * 40
+    info = {"id": repository.partition("/")[2], "sha": commit}
+    downloads = f"/{repository.removeprefix('models/')}/resolve/{commit}"
+    return {
+        f"/api/{repository}/revision/main": json.dumps(info).encode(),
+        f"/api/{repository}/revision/{commit}": json.dumps(info).encode(),
+        f"/api/{repository}/tree/{commit}": json.dumps(_tree_entries(files)).encode(),
+        **{f"{downloads}/{name}": data for name, data in files.items()},
+    }
+
+
+def _tree_entries(files: Mapping[str, bytes]) -> list[dict[str, object]]:
+    directories = {path.rpartition("/")[0] for path in files} - {""}
+    entries: list[dict[str, object]] = [
+        {"type": "directory", "path": path, "size": 0, "oid": "d" * 40}
+        for path in sorted(directories)
+    ]
+    for path, data in files.items():
+        oid = hashlib.sha256(data).hexdigest()[:40]
+        entries.append({"type": "file", "path": path, "size": len(data), "oid": oid})
+    return entries
 
 
 class Hub:
@@ -34,6 +66,7 @@ class Hub:
             for name, data in files.items()
         ]
         commit = hashlib.sha256(repr(siblings).encode()).hexdigest()[:40]
+        siblings = siblings[:MAX_SIBLINGS]
         info = {"id": repository, "sha": commit, "siblings": siblings, "gated": bool(self.token)}
         for revision in ("main", commit):
             self.web.files[f"/api/models/{repository}/revision/{revision}"] = json.dumps(
@@ -54,6 +87,8 @@ class Hub:
                 answer(request, self.status, {})
             case [owner, name, "resolve", commit, *path]:
                 self._download(request, f"{owner}/{name}", commit, "/".join(path))
+            case ["api", "models", owner, name, "tree", commit]:
+                self._list_tree(request, f"{owner}/{name}", commit, query)
             case ["api", "v1", _, owner, name, "repo"]:
                 self._download(request, f"{owner}/{name}", query["Revision"], query["FilePath"])
             case ["api", "v1", "models", owner, name, "repo", "files"] | [
@@ -66,10 +101,28 @@ class Hub:
                 "tree",
             ]:
                 self._list(request, f"{owner}/{name}", query)
+            case ["api", _, owner, name, "revision", _] if (
+                url.path not in self.web.files and (f"{owner}/{name}", "master") in self._revisions
+            ):
+                answer(request, 404, {"X-Error-Code": "RevisionNotFound"})
             case _ if url.path not in self.web.files:
                 answer(request, 404, {"X-Error-Code": "RepoNotFound"})
             case _:
                 self._respond(request)
+
+    def _list_tree(
+        self, request: BaseHTTPRequestHandler, repository: str, commit: str, query: dict[str, str]
+    ) -> None:
+        entries = _tree_entries(self._revisions[repository, commit])
+        if query.get("recursive", "").lower() != "true":
+            entries = [each for each in entries if "/" not in str(each["path"])]
+        start = int(query.get("cursor", 0))
+        end = start + TREE_PAGE_ENTRIES
+        headers = {}
+        if end < len(entries):
+            following = f"{urlsplit(request.path).path}?{urlencode({**query, 'cursor': end})}"
+            headers["Link"] = f'<{self.web.url(following)}>; rel="next"'
+        answer(request, 200, headers, json.dumps(entries[start:end]).encode())
 
     def _list(
         self, request: BaseHTTPRequestHandler, repository: str, query: dict[str, str]

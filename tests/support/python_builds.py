@@ -27,6 +27,7 @@ from edge_agent.software.python import PythonStep
 from intertie.base.programs import SYSTEM_PATH
 from intertie.base.values import changed
 from intertie.formats.run_status import format_status
+from intertie.model.pins import PYTHON_FIELD
 from intertie.model.site_network import SiteNetwork
 from intertie.model.spec import PythonSpec, RunSpec
 from intertie.model.token import Epoch, Token
@@ -99,6 +100,7 @@ class BuiltRun:
     sandbox: Sandbox
     directories: RunDirectories
     prepared: Prepared
+    pin: str = ""
 
     async def shell(self, script: str, **variables: str) -> str:
         """Run a script in the work directory, and return its output."""
@@ -140,6 +142,7 @@ class BuildNode:
         env: Mapping[str, str] | None = None,
         project: str = "vision",
         principal: str = "ann",
+        pin: str = "",
     ) -> BuiltRun:
         """Stage a new run with these files."""
         self._runs += 1
@@ -153,6 +156,7 @@ class BuildNode:
                 token=key.token,
                 execution=execution,
                 principal=principal,
+                pins={PYTHON_FIELD: pin},
             ),
             directories=RunTrees(self._directories).create(key, 0),
             uid=self.sandbox.helper_uid,
@@ -161,7 +165,8 @@ class BuildNode:
         write_files(Path(run.directories.work), files)
         for path in Path(run.directories.work).rglob("*"):
             os.chown(path, run.uid or -1, run.uid or -1)
-        return BuiltRun(self.sandbox, run.directories, await self._step.prepare(run, Prepared()))
+        prepared = await self._step.prepare(run, Prepared())
+        return BuiltRun(self.sandbox, run.directories, prepared, run.pins.get(PYTHON_FIELD, ""))
 
 
 @contextmanager

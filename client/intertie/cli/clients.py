@@ -48,7 +48,7 @@ class _Notices(logging.Handler):
 
 
 logging.getLogger("intertie.files").addHandler(_Notices("notice"))
-logging.getLogger("intertie.launchers").addHandler(_Notices("warning"))
+logging.getLogger("intertie.entrypoints").addHandler(_Notices("warning"))
 
 
 def open_client(ctx: typer.Context, project: str = "") -> "Client":

@@ -30,9 +30,7 @@ from intertie.formats.strictyaml import (
     parse_documents,
 )
 from intertie.model import money
-from intertie.model.arrays import indexes_of
 from intertie.model.retry import RetryLimits
-from intertie.model.secrets import exposed_credentials
 from intertie.model.sharing import MERGE_REMOVED
 from intertie.model.spec import (
     REMOVED_FIELDS,
@@ -47,8 +45,9 @@ from intertie.model.spec import (
 from intertie.model.task_updates import SETTING_PATHS, UpdateSettings
 from intertie.model.units import MIB, parse_bytes, parse_milli, parse_millis, parse_task_duration
 from intertie.model.validate import validate
+from intertie.model.validate.credentials import check_credentials
+from intertie.model.validate.exports import check_exports, shared_exports
 from intertie.model.validate.violations import Violations
-from intertie.model.variants import variant_specs
 
 _UNITS: Mapping[Unit, Callable[..., int]] = {
     Unit.BYTES: parse_bytes,
@@ -223,21 +222,15 @@ def _spec(root: YamlNode, source: str) -> TaskSpec:
         violations.raise_if_any()
         assert isinstance(spec, TaskSpec)
         validate(spec, packed=False)
+        check_credentials(spec)
+        check_exports(spec)
     except CallerError as exc:
         raise with_line_numbers(exc, root, source) from None
-    for i, output in enumerate(spec.outputs if len(indexes_of(spec)) > 1 else ()):
-        if output.uri and "${" not in output.uri:
-            _log.warning(
-                "all members upload to outputs[%d].uri, so files with the same name overwrite each "
-                "other. Add ${INTERTIE_ARRAY_INDEX} to the URI.",
-                i,
-            )
-    exposed = (name for each in variant_specs(spec) for name in exposed_credentials(each.run.env))
-    for name in dict.fromkeys(exposed):
+    for i in shared_exports(spec):
         _log.warning(
-            "run.env.%s looks like a credential, but run.env is stored and shown in clear text. "
-            "Use `secrets: [%s]` with `intertie secret set %s`, or `submit --secret %s`.",
-            *[name] * 4,
+            "all members upload to outputs[%d].uri, so files with the same name overwrite each "
+            "other. Add ${INTERTIE_ARRAY_INDEX} to the URI.",
+            i,
         )
     return spec
 

@@ -10,10 +10,10 @@ from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.formats.specfile import spec_from_dict
 from intertie.functions.shipping import PYTHON_VERSION
-from intertie.model.inputs import LOCAL, REMOTE, items_of
+from intertie.model.inputs import items_of
+from intertie.model.pins import can_change
 from intertie.model.spec import PythonSpec, RunSpec
 from intertie.model.units import parse_millis
-from intertie.sdk.calls.packing import build_files, python_files
 
 _SHORT_FORMS = {
     **{name: ("resources", name) for name in ("accelerators", "cpu", "memory", "disk")},
@@ -21,7 +21,6 @@ _SHORT_FORMS = {
     "requirements": ("run", "python"),
     "within": ("residency", "within"),
 }
-_PINNED_URI = re.compile(r"#sha256=|@[0-9a-f]{40}(/|$)")
 _TASKS_ONLY = {
     "array",
     "indexes",
@@ -71,34 +70,9 @@ class FunctionOptions:
         spec = spec_from_dict(fields, name)
         self.spec = changed(spec, run=_for_function(spec.run))
 
-    def task_files_version(self) -> object:
-        """Return a value that changes with the requirements file and the task's other files.
-
-        Directories are left out, because listing them for each call could take minutes.
-        """
-        statuses = [path.stat() for path in self._local_paths() if path.is_file()]
-        return [(status.st_ino, status.st_size, status.st_mtime_ns) for status in statuses]
-
-    def task_directories(self) -> list[str]:
-        """Return the local directories that a worker receives only when it starts."""
-        return [str(path) for path in self._local_paths() if path.is_dir()]
-
     def unpinned_inputs(self) -> list[str]:
         """Return the names of the remote inputs that can change after a worker has fetched them."""
-        return [
-            item.name
-            for _, item in items_of(self.spec)
-            if item.uri.startswith(REMOTE) and not _PINNED_URI.search(item.uri)
-        ]
-
-    def _local_paths(self) -> list[Path]:
-        run = self.spec.run
-        uris = [item.uri for _, item in items_of(self.spec)]
-        paths = [self.base / run.workdir / name for name in python_files(run)]
-        paths += [self.base / run.workdir / name for name in build_files(run)]
-        paths += [self.base / ref.path for ref in run.files]
-        paths += [self.base / uri.removeprefix(LOCAL) for uri in uris if uri.startswith(LOCAL)]
-        return [*paths, self.base / run.workdir] if run.workdir else paths
+        return [item.name for _, item in items_of(self.spec) if can_change(item.uri)]
 
 
 def _for_function(run: RunSpec) -> RunSpec:

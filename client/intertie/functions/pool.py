@@ -15,6 +15,7 @@ from intertie.functions.exceptions import WorkerError
 from intertie.functions.options import FunctionOptions
 from intertie.functions.shipping import Shipment
 from intertie.functions.sources import log
+from intertie.functions.task_files import FileVersions, TaskFiles
 from intertie.functions.tasks import Output
 from intertie.functions.workers import LostError, Worker
 from intertie.sdk.client import Client
@@ -75,7 +76,8 @@ class WorkerPool:
     def __init__(self, options: FunctionOptions, shipment: Shipment | None = None) -> None:
         self.options = options
         self.shipment = shipment or Shipment(options.base, options.include)
-        self._task_files_version: object = None
+        self._task_files = TaskFiles(options.spec, options.base)
+        self._task_files_version: FileVersions | None = None
         self._has_warned = False
         self._output = Output()
         self._queue: deque[QueuedCall] = deque()
@@ -92,17 +94,18 @@ class WorkerPool:
 
     def check_task_files(self) -> None:
         """Replace workers before their next batch if a file of their task has changed."""
-        is_repeated = self._task_files_version is not None
-        self._task_files_version = self.options.task_files_version()
-        if is_repeated and not self._has_warned:
+        before = self._task_files_version
+        versions = self._task_files.versions()
+        if versions != before:  # Workers compare it by identity, because it can be large.
+            self._task_files_version = versions
+            if before is not None and self._jobs:
+                path, _ = min(before.items() ^ versions.items())
+                log.warning("%s gets new workers, because %s has changed", self.options.name, path)
+        if before is not None and not self._has_warned:
             self._has_warned = True
-            text = "Running workers of %s do not see changes in %s. %s"
+            text = "Running workers of %s do not see changes in input %s. %s"
             for name in self.options.unpinned_inputs():
-                log.warning(
-                    text, self.options.name, f"input {name}", "If it changes, call close()."
-                )
-            for directory in self.options.task_directories():
-                log.warning(text, self.options.name, directory, "Use include=, or call close().")
+                log.warning(text, self.options.name, name, "If it changes, call close().")
 
     def submit(self, call: QueuedCall) -> None:
         """Queue a call."""
@@ -143,7 +146,7 @@ class WorkerPool:
                 await self._has_calls.wait()
             if not self._may_send(worker):
                 return []
-            if worker.task_files_version != self._task_files_version:
+            if worker.task_files_version is not self._task_files_version:
                 self._stop(worker)
                 await asyncio.Event().wait()  # until the job is cancelled
             batch = self._pop_batch(worker)
@@ -168,7 +171,7 @@ class WorkerPool:
             and len(self._queue) >= group.max_batch
             and len(worker.calls) + group.max_batch <= group.sizes.get(worker, 1)
             and worker.pipeline.size_bytes + len(call.data) <= MAX_BATCH_BYTES
-            and worker.task_files_version == self._task_files_version
+            and worker.task_files_version is self._task_files_version
         )
 
     def _pop_batch(self, worker: Worker) -> list[QueuedCall]:

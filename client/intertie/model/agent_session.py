@@ -115,6 +115,7 @@ class AgentRunUpdate(Value, frozen=True, kw_only=True):
     message: str = ""
     resumed_step: int = 0
     image_digest: str = ""
+    pins: Mapping[str, str] = field(default_factory=dict)
     outputs: tuple[OutputTree, ...] = ()
     unmatched_outputs: tuple[int, ...] = ()
     logs: tuple[StoredFile, ...] = ()
@@ -335,6 +336,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     checkpoint_ignore: tuple[str, ...] = ()
     """Normalized patterns for `OutputPatterns`. The path `.` is the work directory."""
     has_checkpoint_section: bool = False
+    always_restore: bool = False
     skips_driver_check: bool = False
     is_guest: bool = False
     reclaim_notice_ms: int = 0
@@ -346,6 +348,7 @@ class StartRun(Value, frozen=True, kw_only=True):
     announces_snapshot: bool = False
     pinned_token: Token | None = None
     account: str = ""
+    pins: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def is_merged_gang(self) -> bool:

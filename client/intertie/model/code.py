@@ -8,7 +8,7 @@ from intertie.model.task import Task
 
 CODE_FIELDS = (
     *("command", "shell", "entrypoint", "setup", "workdir", "files", "cwd", "user", "env"),
-    *("image", "python", "build", "caches"),
+    *("image", "python", "build", "caches", "public_env"),
 )
 """The fields of `run` that give no access to anything, and that no limit depends on."""
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.inputs import items_of
+from intertie.model.outputs import is_side_file
 from intertie.model.spec import DataItem, FileRef, Kind, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Producer, Task
@@ -121,7 +122,7 @@ def select_output(tree: Mapping[str, FileRef], path: str, root: str, task: str) 
 
     Args:
         tree: The outputs by path.
-        path: What to select; empty for everything.
+        path: What to select. If it is empty: the top level, or without one everything.
         root: The new path of the file or directory.
         task: The name of the producer, for the error.
 
@@ -132,11 +133,15 @@ def select_output(tree: Mapping[str, FileRef], path: str, root: str, task: str) 
     if target in tree and not tree[target].symlink:
         return [changed(tree[target], path=root, hardlink="")]
     prefix, entries = f"{target}/" if target else "", []
+    # A reader of all files must not also get the producer's intermediate files and checkpoints.
+    skips_side = not path and not all(map(is_side_file, tree.values()))
     for old, entry in tree.items():
-        if not old.startswith(prefix):
+        if not old.startswith(prefix) or (skips_side and is_side_file(entry)):
             continue
         linked = _follow_links(tree, old)
-        source = tree.get(linked, entry) if not linked.startswith(prefix) else entry
+        source = tree.get(linked, entry)
+        if linked.startswith(prefix) and not (skips_side and is_side_file(source)):
+            source = entry
         entries.append(changed(source, path=f"{root}/{old.removeprefix(prefix)}", hardlink=""))
     if path and not entries:
         raise error(

@@ -47,6 +47,6 @@ class Evidence(StrEnum):
     # What it left.
     UNKILLABLE = "unkillable"
     LEFTOVERS = "leftovers"  # Processes outlived the main one, and were killed.
-    OUTPUT = "output"  # A declared output is missing.
+    OUTPUT = "output"  # Its result is missing, incomplete or not to be trusted.
     OUTPUT_WARNING = "output_warning"
     TAIL = "tail"  # The value is a digest of the end of its log.

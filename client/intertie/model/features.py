@@ -21,8 +21,10 @@ UsesFeature = Callable[[TaskSpec], bool]
 
 PARTNER_RUNS = "partner_runs"
 """An agent has a lease for each federation. No spec uses it: the region requires it (ADR 74)."""
+PINS = "pins"
+"""An agent accepts `StartRun.pins`. No spec uses it (ADR 17)."""
 
-NAMED_FEATURES: Mapping[str, UsesFeature] = {PARTNER_RUNS: lambda _: False}
+NAMED_FEATURES: Mapping[str, UsesFeature] = {PARTNER_RUNS: lambda _: False, PINS: lambda _: False}
 """Changes that the type does not show, such as a new meaning of an old field.
 
 Each has a name, and a function that returns whether a spec depends on it.

@@ -159,6 +159,7 @@ class RunUpdate(Value, frozen=True, kw_only=True):
     resumed_step: int = 0
     last_disk: CheckpointRef | None = None
     image_digest: str = ""
+    pins: str = ""
     checkpoint: CheckpointRef | None = None
     outputs: tuple[OutputTree, ...] = ()
     logs: tuple[StoredFile, ...] = ()
@@ -410,6 +411,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     cache_scope: str = ""
     fenced_runs: tuple[int, ...] = ()
     image_digests: Mapping[int, str] = field(default_factory=dict)
+    pins: tuple[str, ...] = ()
     relays: tuple[str, ...] = ()
     queue: QueueInfo = QueueInfo()
     max_share: int = 0

@@ -1,6 +1,6 @@
 """Decide whether a gang's command is a launcher that the nodes configure (docs/tasks/gangs.md).
 
-The agent applies this rule, and the client warns about the launchers that it does not cover.
+The agent applies this rule, and the client checks the launchers that it does not cover.
 """
 
 import re

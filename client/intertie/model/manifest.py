@@ -68,6 +68,7 @@ class DiskNotes(Value, frozen=True, kw_only=True):
         cut: Files whose end is missing.
         removed: Cut outputs of a successful run. A retry does not get them back.
         doubts: Why its shared files may be wrong. Each run that descends from it repeats them.
+        gaps: What it lacks, or what the restore of an earlier run has lacked.
     """
 
     deleted: tuple[str, ...] = ()
@@ -79,6 +80,7 @@ class DiskNotes(Value, frozen=True, kw_only=True):
     cut: tuple[str, ...] = ()
     removed: tuple[str, ...] = ()
     doubts: tuple[str, ...] = ()
+    gaps: tuple[str, ...] = ()
 
 
 class Manifest(Value, frozen=True, kw_only=True):

@@ -109,6 +109,11 @@ def order_of_id(id_: str) -> str:
     return id_[3:]
 
 
+def created_ms_of_id(id_: str) -> int:
+    """Return the UTC time in a task's ID. The first 48 bits of a UUIDv7 are milliseconds."""
+    return int(order_of_id(id_).replace("-", "")[:12], 16)
+
+
 def order_at_ms(utc_ms: int) -> str:
     """Return a sort key greater than the keys of all tasks created before `utc_ms`."""
     digits = f"{utc_ms:012x}"  # a UUIDv7 starts with its timestamp

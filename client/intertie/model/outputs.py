@@ -1,6 +1,7 @@
-"""Which paths the `outputs` of a task select, and how those of its runs and ranks combine."""
+"""Which paths the `outputs` of a task select, and how those of its ranks combine."""
 
 import math
+import re
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 from itertools import accumulate
@@ -9,13 +10,13 @@ from typing import NamedTuple
 from intertie.errors import Reason, error
 from intertie.model.chunks import Extent
 from intertie.model.spec import FileRef
-from intertie.model.states import Outcome
-from intertie.model.task import OutputTree, Run, StoredFile
+from intertie.model.task import OutputTree, StoredFile
 from intertie.model.texts import abbreviated
 
 MAX_MATCH_STEPS = 10_000_000
 """The work that a node spends on matching a tree: 100 globs for each of 100,000 files."""
 _CHARACTER_PAIRS_PER_STEP = 256
+_SIDE_DIRECTORY = re.compile(r"_+(work|checkpoint|home)/")
 
 
 class TaskOutput(FileRef, frozen=True, kw_only=True):
@@ -29,6 +30,12 @@ class TaskOutput(FileRef, frozen=True, kw_only=True):
     is_continued: bool = False
     is_undeclared: bool = False
     extents: tuple[Extent, ...] = ()
+
+
+def is_side_file(entry: FileRef) -> bool:
+    """Return whether an output is in `_work/`, `_checkpoint/` or `_home/`, which the node adds."""
+    is_undeclared = isinstance(entry, TaskOutput) and entry.is_undeclared
+    return is_undeclared and _SIDE_DIRECTORY.match(entry.path) is not None
 
 
 class _TrieNode:
@@ -171,36 +178,13 @@ def merge_cost(path: str) -> int:
     return len(path) * (1 + path.count("/"))
 
 
-def continued_runs(runs: Sequence[Run]) -> set[int]:
-    """Return the numbers of the runs whose saved outputs a later run restored, and then reported.
-
-    That run's tree replaces them as a whole, so a file that it has deleted does not come back.
-    """
-    continued = set()
-    is_restored = False
-    for run in reversed(runs):
-        is_restored = is_restored and (run.checkpoint is not None or not run.outputs)
-        if is_restored:
-            continued.add(run.n)
-        if run.outputs or run.outcome is Outcome.SUCCEEDED:
-            is_restored = run.resumed_step > 0
-    return continued
-
-
-def runs_with_outputs(runs: Sequence[Run]) -> list[Run]:
-    """Return the runs that a reader of a task's outputs needs. The others' regions may be lost."""
-    continued = continued_runs(runs)
-    return [
-        run for run in runs if any(not f.is_saved or run.n not in continued for f in run.outputs)
-    ]
-
-
 def merge_outputs(outputs: Sequence[TaskOutput]) -> dict[str, TaskOutput]:
-    """Combine runs and ranks into one tree, and return its entries by their new paths.
+    """Combine the ranks of a run into one tree, and return its entries by their new paths.
 
-    A newer run replaces what an older one left at a path. Within a run the lowest rank keeps the
-    path, and a different file of rank N moves to `rank-N/`. Files of the work directory only stand
-    in for an empty output directory, so they are left out if a later run has used that.
+    The lowest rank keeps a path, and a different file of rank N moves to `rank-N/`.
+
+    A stored result can also combine runs (`intertie.model.result_runs`). A newer run then replaces
+    what an older one left at a path, and its output directory replaces older work directories.
     """
     last_declared = max((output.run for output in outputs if not output.is_undeclared), default=0)
     outputs = [each for each in outputs if not each.is_undeclared or each.run >= last_declared]

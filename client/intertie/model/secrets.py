@@ -1,7 +1,6 @@
 """Secrets: their limits, and the description that users can list. See docs/tasks/secrets.md."""
 
 import re
-from collections.abc import Mapping
 
 from intertie.base.values import Value
 from intertie.model.spec import Placement, Residency, RunSpec
@@ -27,13 +26,6 @@ CREDENTIAL_PATHS = (
 """Files and directories that uploads, a task's snapshots and copies from a home leave out."""
 INPUT_CREDENTIAL_PATHS = (*CREDENTIAL_PATHS, ".git/config")
 """Colleagues can read an input, so it has these only if its URI names one of them."""
-
-_CREDENTIAL = re.compile(
-    r"(^|_)(TOKEN|SECRET|PASSWORD|PASSWD|PASSPHRASE|CREDENTIALS?"
-    r"|(API|ACCESS|SECRET|PRIVATE|ACCOUNT)_?KEY)$|^PGPASSWORD$",
-    re.IGNORECASE,
-)
-_PASSWORD_IN_URL = re.compile(r"://[^/:@\s]{0,256}:[^/@\s$]{1,256}@")
 
 
 class Secret(Value, frozen=True, kw_only=True):
@@ -101,13 +93,3 @@ def value_error(value: bytes) -> str:
     except UnicodeDecodeError:
         is_text = False
     return "" if is_text else "is not UTF-8 text without NUL; encode binary data with base64"
-
-
-def exposed_credentials(env: Mapping[str, str]) -> list[str]:
-    """Return the variables that look like credentials. A `${VAR}` reference is not one."""
-    return [
-        name
-        for name, value in env.items()
-        if (value and not value.startswith("${") and _CREDENTIAL.search(name))
-        or _PASSWORD_IN_URL.search(value)
-    ]

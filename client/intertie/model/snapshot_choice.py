@@ -8,6 +8,7 @@ import re
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.codes import EventReason
+from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.spec import Kind
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
 from intertie.model.stored_items import ItemKind, LocationState
@@ -39,6 +40,12 @@ def has_failed_trial(run: Run) -> bool:
     if ref.token == run.token:
         return ref.is_on_trial
     return ref.is_torn and run.last_disk is None  # A setup that fails leaves a last disk.
+
+
+def has_unused_restore(run: Run) -> bool:
+    """Return whether a run has failed because its program did not use the restored files."""
+    is_unused = find_condition(run.conditions, ConditionKind.RESTORE_UNUSED) is not None
+    return is_unused and run.outcome is Outcome.FAILED and run.resumed_step > 0
 
 
 def as_of_run(task: Task, n: int, *, last_disk: bool = False) -> Task:
@@ -87,6 +94,33 @@ def older_copy_notice(task: Task) -> str:
     )
 
 
+def check_final_checkpoint(task: Task) -> None:
+    """Raise WRONG_STATE if a task has succeeded, and its last changes are not in its checkpoint.
+
+    Its reader expects the finished model, and no run would redo the missing work.
+    """
+    run, ref = task.run, task.checkpoint
+    if run is None or ref is None or run.outcome is not Outcome.SUCCEEDED:
+        return
+    if find_condition(run.conditions, ConditionKind.CHECKPOINT_OUTDATED) is None:
+        return
+    remedy = f"Use its result: `intertie task outputs {task.id}`, or the input task:{task.id}."
+    if not ref.is_inherited:
+        n = ref.token.epoch.n
+        remedy += f" For the older snapshot, name its run: `--run {n}`, or {task.id}@{n}."
+    message = f"The last snapshot of {task.display_name} was not stored, so this one is older."
+    raise error(Reason.WRONG_STATE, message, remedy=remedy)
+
+
+def check_resume_source(source: Task) -> None:
+    """Raise WRONG_STATE if a new task would get an unfinished save of a task that has succeeded."""
+    check_final_checkpoint(source)
+    if source.state is TaskState.SUCCEEDED and (notice := older_copy_notice(source)):
+        command = f"intertie task checkpoint {source.id} --download DIR"
+        remedy = f"To start from that copy anyway, upload what `{command}` writes."
+        raise error(Reason.WRONG_STATE, notice, remedy=remedy)
+
+
 def resume_notice(source: Task) -> str:
     """Return a warning if a task that resumes from `source` gets an older copy, or ""."""
     notice = older_copy_notice(source)
@@ -133,7 +167,9 @@ def snapshot_notices(task: Task) -> list[tuple[EventReason, str]]:
         return []
     notices = []
     for run in task.runs:
-        if is_torn(run):
+        if has_unused_restore(run) and task.resumed_from is None:
+            notices.append((EventReason.CHECKPOINT_ABANDONED, _unused_text(run)))
+        elif is_torn(run):
             notices.append((EventReason.CHECKPOINT_TORN, _torn_text(task, run)))
         elif text := _trial_text(task, run):
             notices.append((EventReason.CHECKPOINT_TORN, text))
@@ -163,6 +199,14 @@ def _lost_work(run: Run) -> str:
     if run.checkpoint is None:
         return f"{text}; the next run starts from the beginning"
     return f"{text}; the next run gets the files of snapshot {run.checkpoint.step}"
+
+
+def _unused_text(run: Run) -> str:
+    return (
+        f"run {run.n} did not load its restored files, so the task started again with an empty "
+        "disk. To lose less work, make the program resume; if it does, set "
+        "checkpoint.always_restore."
+    )
 
 
 def _torn_text(task: Task, run: Run) -> str:
@@ -209,6 +253,8 @@ def _load_hint(task: Task) -> str:
     if task.state not in (TaskState.FAILED, TaskState.HELD) or run is None:
         return ""
     if not run.resumed_step or run.failure_class not in PROGRAM_FAILURES or has_failed_trial(run):
+        return ""
+    if run.exit_code == 0 or has_unused_restore(run):  # The snapshot has not made it fail.
         return ""
     restored = f"run {run.n} failed after it restored snapshot {run.resumed_step}"
     text = f"{restored}. If that is the cause"

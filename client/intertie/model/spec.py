@@ -175,6 +175,7 @@ class Gang(Value, frozen=True, kw_only=True):
     shared: tuple[str, ...] | None = None
     directories: GangDirectories | None = None
     end_with_rank0: bool = False
+    independent: bool = False
 
 
 class PythonSpec(Value, frozen=True, kw_only=True):
@@ -223,7 +224,7 @@ class Variant(Value, frozen=True, kw_only=True):
 class RunSpec(Value, frozen=True, kw_only=True):
     """The command to run, with its environment and files.
 
-    `command` is the argument list. With `shell`, it is a single script for `bash -e -c`. The client
+    `command` is the argument list. With `shell`, it is a single script for bash. The client
     uploads `workdir`, adds its tree to `files` and then clears it.
     """
 
@@ -246,6 +247,7 @@ class RunSpec(Value, frozen=True, kw_only=True):
     cwd: str = ""
     user: str = ""
     caches: tuple[str, ...] = ()
+    public_env: tuple[str, ...] = ()
 
 
 class Placement(Value, frozen=True, kw_only=True):
@@ -342,6 +344,7 @@ class CheckpointSpec(Value, frozen=True, kw_only=True):
     shards: tuple[str, ...] = ()
     ignore: tuple[str, ...] = ()
     max_requeues: int = 0
+    always_restore: bool = False
 
 
 REMOVED_FIELDS = frozenset({(CheckpointSpec, "restore"), (CheckpointSpec, "shards")})

@@ -208,9 +208,9 @@ class OutputTree(Value, frozen=True, kw_only=True):
     """Outputs of one rank: the digest of a manifest, and the bytes of its files.
 
     Attributes:
-        is_saved: Snapshots cover these files, so a run that resumes starts with them. A rank has
-            at most one tree for each value.
-        is_undeclared: They are new files of the work directory that `outputs` does not name.
+        is_saved: A later run supersedes these files. A rank has at most one tree for each value.
+        is_undeclared: They are from another directory than the output directory, and `outputs`
+            does not name them. In new outputs, this marks `_work/`, `_checkpoint/` and `_home/`.
         is_call_results: They are only the results of function calls.
         is_summary: This entry stands for all trees of a run; see `intertie.model.listings`.
     """
@@ -261,6 +261,7 @@ class Run(Value, frozen=True, kw_only=True):
     """Bytes per second of the large inputs that it has downloaded, by field, such as `data[0]`."""
     resumed_step: int = 0
     image_digest: str = ""
+    pins: str = ""
     checkpoint: CheckpointRef | None = None
     outputs: tuple[OutputTree, ...] = ()
     logs: tuple[StoredFile, ...] = ()
@@ -471,6 +472,8 @@ class Task(Value, frozen=True, kw_only=True):
     """Set only by 0.6.0, when it replaced the results of the task or of a member."""
     code_changed_run: int = 0
     """The runs up to this one had other code than `spec` has now."""
+    result_run: int = 0
+    """The last run that has started. See `intertie.model.result_runs`."""
     lineage: Lineage | None = None
     request_id: str = ""
     state: TaskState = TaskState.PENDING

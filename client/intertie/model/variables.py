@@ -59,22 +59,28 @@ def expand_arguments(
     The script of `sh -c` is left to the shell, because it can assign variables before it uses them.
     """
     words = (*before, *arguments)
-    script = _script_index(words) - len(before)
+    script = script_index(words) - len(before)
     templates = {f"[{i}]": text for i, text in enumerate(arguments) if i != script}
     expanded = expand_variables(templates, env, field)
     return tuple(expanded.get(f"[{i}]", text) for i, text in enumerate(arguments))
 
 
-def _script_index(words: Sequence[str]) -> int:
+def is_shell(program: str) -> bool:
+    """Return whether a name or path is that of a POSIX shell."""
+    return program.rpartition("/")[2] in _SHELLS
+
+
+def script_index(words: Sequence[str]) -> int:
     """Return where a command line has the script of `sh -c`, or its length if it has none."""
-    is_shell = has_script = False
+    follows_shell = has_script = False
     for i, word in enumerate(words):
-        if is_shell and (word.startswith(("-", "+")) or _OPTION_WITH_VALUE.fullmatch(words[i - 1])):
+        is_option = word.startswith(("-", "+")) or _OPTION_WITH_VALUE.fullmatch(words[i - 1])
+        if follows_shell and is_option:
             has_script |= bool(_SCRIPT_OPTION.fullmatch(word))
         elif has_script:
             return i
         else:
-            is_shell = word.rpartition("/")[2] in _SHELLS
+            follows_shell = is_shell(word)
     return len(words)
 
 

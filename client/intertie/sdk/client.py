@@ -56,7 +56,12 @@ from intertie.model.retry import RetryLimits
 from intertie.model.run_record import RecordedRun
 from intertie.model.secrets import Secret
 from intertie.model.sharing import with_exact_directories
-from intertie.model.snapshot_choice import as_of_run, has_only_last_disk, older_copy_notice
+from intertie.model.snapshot_choice import (
+    as_of_run,
+    check_final_checkpoint,
+    has_only_last_disk,
+    older_copy_notice,
+)
 from intertie.model.spec import TaskSpec
 from intertie.model.storage import StorageReport
 from intertie.model.task import Plan, Run, Task, TaskEvent
@@ -107,7 +112,7 @@ from intertie.sdk.calls.workspaces import WorkspaceCalls
 from intertie.sdk.connection import Connection, Endpoint, OnRetry, Timeouts
 from intertie.sdk.contexts import Context
 from intertie.sdk.current_context import select_context
-from intertie.sdk.launchers import launcher_warnings, log_launcher_warnings
+from intertie.sdk.entrypoints import entrypoint_warnings, log_entrypoint_warnings
 from intertie.sdk.resources import (
     REGION,
     RTT,
@@ -381,7 +386,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         resolved = await self._resolve(spec)
         (resolved,) = await self.save_workspace_inputs([resolved], base=base)
         packed = pack(resolved, base or Path(), files)
-        log_launcher_warnings(spec, base)
+        log_entrypoint_warnings(spec)
         request = pb.CreateTaskRequest(
             parent=self._parent,
             request_id=request_id or self._ids.uuid7(),
@@ -742,7 +747,8 @@ class Client(WorkspaceCalls, ServiceCalls):
             reason: Recorded in the task's events.
             etag: If set, fail with ETAG_MISMATCH unless the task still has this etag.
             limits: New, higher limits.
-            accept_outputs: Start no run, and let a task succeed that is held for a cut output.
+            accept_outputs: Start no run, and let a task succeed that is held for a cut output or
+                an incomplete restore.
             previous_checkpoint: Discard the newest snapshot and use the one before it.
             from_start: Start without the checkpoint, also if the task is waiting for it.
             accept_writers: Resume although these less trusted regions wrote the checkpoint.
@@ -816,7 +822,7 @@ class Client(WorkspaceCalls, ServiceCalls):
             payload_features=payload_features(packed.spec),
         )
         plan = plan_from_pb(await self.connection.unary(TaskServiceStub, "PlanTask", request))
-        return changed(plan, warnings=(*plan.warnings, *launcher_warnings(spec, base)))
+        return changed(plan, warnings=(*plan.warnings, *entrypoint_warnings(spec)))
 
     async def explain_task(self, name: str, *, decision: int = 0) -> Plan:
         """Explain, for each region, why a task runs there, waits or cannot run there.
@@ -1052,10 +1058,10 @@ class Client(WorkspaceCalls, ServiceCalls):
         return self.task_log(name, ranks=ranks, streams=streams, follow=True)
 
     async def list_outputs(self, name: str, *, run: int = 0) -> AsyncIterator[TaskOutput]:
-        """Yield the declared outputs of a task, of all its runs and ranks, sorted by path.
+        """Yield the outputs of a task: those of all ranks of its last run, sorted by path.
 
         The outputs of an array are those of its members, each below a directory named `INDEX`.
-        `run` selects what one run left, also if a later run has replaced it.
+        `run` selects what an earlier run left.
         """
         task = await self.get_task(name)
         if run and all(each.n != run for each in task.runs):
@@ -1157,10 +1163,13 @@ class Client(WorkspaceCalls, ServiceCalls):
 
         Raises:
             IntertieError: NOT_FOUND if there is no such snapshot; RESIDENCY_VIOLATION if the
-                checkpoint may not be sent to this client.
+                checkpoint may not be sent to this client; WRONG_STATE if the task has succeeded,
+                but its last snapshot was not stored.
         """
         task = await self.get_task(name)
         last_disk = last_disk or has_only_last_disk(task, run)
+        if not (run or last_disk or previous):
+            check_final_checkpoint(task)
         if not run and not last_disk and (notice := older_copy_notice(task)):
             _log.warning("%s", notice)
         task = as_of_run(task, run, last_disk=last_disk)

@@ -16,6 +16,8 @@ from intertie.base.removal import temporary_directory
 from intertie.model.run_record import with_commit
 from intertie.model.spec import Kind, TaskSpec
 
+TIMEOUT_S = 15
+"""For one command. git waits for ever if a file that it opens is a FIFO."""
 _COMMIT = re.compile(r"[0-9a-f]{40,64}")
 _OTHER_REPOSITORY = ("GIT_DIR", "GIT_COMMON_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE")
 """A git hook that submits a task has these variables."""
@@ -72,10 +74,25 @@ def _git(directory: Path, *arguments: str, **variables: str) -> str:
     """Return the output of a git command; empty if it fails or git is not installed."""
     command = ["git", "-C", str(directory), "-c", "core.fsmonitor=", *arguments]
     env = {name: value for name, value in os.environ.items() if name not in _OTHER_REPOSITORY}
+    if _has_fifo(directory / ".git"):
+        return ""
     try:
         done = subprocess.run(
-            command, env=env | variables, stdin=subprocess.DEVNULL, capture_output=True, check=True
+            command,
+            env=env | variables,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            check=True,
+            timeout=TIMEOUT_S,
         )
+    except subprocess.TimeoutExpired:
+        _log.warning("git %s did not answer within %d s", arguments[0], TIMEOUT_S)
+        return ""
     except (OSError, subprocess.CalledProcessError):
         return ""
     return os.fsdecode(done.stdout).removesuffix("\n")
+
+
+def _has_fifo(git_directory: Path) -> bool:
+    """Check the files that each command opens, so that each need not wait for its timeout."""
+    return any((git_directory / name).is_fifo() for name in ("HEAD", "config", "index"))

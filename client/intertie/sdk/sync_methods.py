@@ -395,7 +395,7 @@ class SyncMethods:
         return self._loop.iterate(self._client.follow_logs(name, streams, ranks=ranks))
 
     def list_outputs(self, name: str, *, run: int = 0) -> Iterator[TaskOutput]:
-        """Yield the declared outputs of a task, of all its runs and ranks, sorted by path."""
+        """Yield the outputs of a task: those of all ranks of its last run, sorted by path."""
         return self._loop.iterate(self._client.list_outputs(name, run=run))
 
     def download_outputs(

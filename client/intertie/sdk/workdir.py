@@ -1,6 +1,6 @@
 """List and hash the files of a work directory or an input directory. Uploads nothing.
 
-Everything that is left out is reported as a warning on the logger `intertie.files`.
+Ignored and special files are left out, with a warning on the logger `intertie.files`.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ def list_directory(
     would change a file of this directory.
 
     Raises:
-        CallerError: the directory cannot be read, or has too many files or bytes.
+        CallerError: the directory or a file cannot be read, or there are too many files or bytes.
     """
     if not directory.is_dir():
         raise invalid(field, f"{directory} is not a directory")
@@ -98,6 +98,9 @@ def _scan(
         listing = tree.scan(select, MAX_FILES, on_file=cache.observe)
     except RefusedError:
         raise _too_large(field, f"has more than {MAX_FILES} files") from None
+    if listing.lost:
+        way_out = f"list it in {IGNORE_FILE}" if field == _WORKDIR else "move it elsewhere"
+        raise invalid(field, abbreviated(listing.lost), remedy=f"Fix each such file, or {way_out}.")
     if tree_size(listing.entries) > MAX_FILES_BYTES:
         raise _too_large(field, f"has more than {MAX_FILES_BYTES >> 40} TiB")
     links = [f"{link.path!r} -> {link.symlink!r}" for link in broken_links(listing.entries)]

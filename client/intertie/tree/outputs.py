@@ -42,7 +42,7 @@ class ListingBudget:
 async def list_tree(
     tree: OutputTree, run: int, open_blob: OpenBlob, budget: ListingBudget, *, is_continued: bool
 ) -> list[TaskOutput]:
-    """Return the entries of a tree of a run. See `continued_runs` for `is_continued`.
+    """Return the entries of a tree of a run. See `superseded_runs` for `is_continued`.
 
     Raises:
         IntertieError: TOO_LARGE, DIGEST_MISMATCH, INVALID_FIELD, or an error of `open_blob`.

@@ -16,6 +16,7 @@ from intertie.model.texts import relative_path_error, with_parents
 from intertie.tree.paths import ParentCache, open_parent, portable_name
 
 _SPECIAL = {stat.S_IFSOCK: "socket", stat.S_IFIFO: "named pipe"}
+_WITH_CONTENT = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
 
 Select = Callable[[str, bool], bool]
 """Takes a path and whether it is a directory. False leaves it out, with everything below it."""
@@ -34,10 +35,12 @@ class Listing:
     Attributes:
         entries: sorted by path, without digests.
         skipped: one message per path that cannot be transferred. Show these to the user.
+        lost: those of `skipped` that have content, unlike a socket, a pipe or a device.
     """
 
-    entries: tuple[FileRef, ...]
-    skipped: tuple[str, ...]
+    entries: tuple[FileRef, ...] = ()
+    skipped: tuple[str, ...] = ()
+    lost: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +74,7 @@ class TreeReader:
         """
         entries: list[FileRef] = []
         skipped: list[str] = []
+        lost: list[str] = []
         inodes: dict[tuple[int, int], str] = {}
         pending = [""]
         while pending:
@@ -87,11 +91,14 @@ class TreeReader:
                         continue
                     if problem := self.problem(path, status):
                         skipped.append(problem)
+                        if stat.S_IFMT(status.st_mode) in _WITH_CONTENT:
+                            lost.append(problem)
                         continue
                     if stat.S_ISLNK(status.st_mode):
                         entries.append(self._link_entry(path, os.readlink(name, dir_fd=fd)))
                     elif not os.access(name, os.R_OK, dir_fd=fd, follow_symlinks=False):
                         skipped.append(f"{path!r} cannot be read")
+                        lost.append(skipped[-1])
                     elif stat.S_ISDIR(status.st_mode):
                         pending.append(f"{path}/")
                     else:
@@ -102,7 +109,8 @@ class TreeReader:
                 entries.append(FileRef(path=prefix[:-1], directory=True))
             if len(entries) + len(skipped) > max_entries:
                 raise RefusedError(f"there are more than {max_entries} files")
-        return Listing(tuple(sorted(entries, key=lambda entry: entry.path)), tuple(skipped))
+        entries.sort(key=lambda entry: entry.path)
+        return Listing(tuple(entries), tuple(skipped), tuple(lost))
 
     def read(self, entry: FileRef, offset: int, limit: int) -> bytes:
         """Return up to `limit` bytes of a file, within the size that it had at the scan.
@@ -189,7 +197,7 @@ class TreeReader:
     def problem(self, path: str, status: os.stat_result) -> str:
         """Return why an entry cannot be transferred, or an empty string."""
         kind = stat.S_IFMT(status.st_mode)
-        if kind not in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK):
+        if kind not in _WITH_CONTENT:
             return f"{path!r} is a {_SPECIAL.get(kind, 'device')}"
         if kind == stat.S_IFREG and not self._owns(status):
             return f"{path!r} is not the task's own file"
@@ -217,6 +225,11 @@ def _list_directory(
 def link_destination(link: FileRef) -> str:
     """Return the path that a link names, from the tree's root. It may be outside the tree."""
     return posixpath.normpath(posixpath.join(posixpath.dirname(link.path), link.symlink))
+
+
+def leads_outside(entry: FileRef) -> bool:
+    """Return whether an entry is a link to the root of its tree, or to something outside it."""
+    return bool(entry.symlink) and link_destination(entry).partition("/")[0] in ("", ".", "..")
 
 
 def broken_links(entries: Sequence[FileRef], pace: Pace = lambda: None) -> list[FileRef]:

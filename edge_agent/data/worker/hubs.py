@@ -6,15 +6,16 @@ node's limits. The requests for ModelScope are those of its client, modelscope_h
 
 import hashlib
 import os
+import re
 from collections.abc import Iterator
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, urlencode, urlsplit
 
 from edge_agent.data.listing import MAX_FILES, ListedFile
 from edge_agent.data.worker.errors import response_error
 from edge_agent.data.worker.web import HubFile
-from intertie.errors import Reason, error
+from intertie.errors import IntertieError, Reason, error
 from intertie.model.site_network import HUBS, MIRROR_KINDS
 from intertie.model.uris import HubUri
 
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 MAX_MODEL_ENTRIES = 3_000
 """ModelScope cuts off the listing of a model at this length, and does not say so."""
 PAGE_ENTRIES = 200
+_COMMIT = re.compile(r"[0-9a-f]{40}")
 
 
 class HubListing(NamedTuple):
@@ -32,6 +34,7 @@ class HubListing(NamedTuple):
     files: list[ListedFile]
     version: str
     may_be_gated: bool
+    commit: str = ""
 
 
 class HubRepository:
@@ -49,26 +52,63 @@ class HubRepository:
 class HuggingFaceRepository(HubRepository):
     """Its version is a commit."""
 
-    def list(self) -> HubListing:
-        """List the revision of the URI. Raises the errors of huggingface_hub."""
-        from huggingface_hub import HfApi  # The import takes longer than most S3 jobs
+    def list(self, pin: str) -> HubListing:
+        """List the commit `pin` if the hub has it, or else the revision of the URI.
 
-        info = HfApi(self.endpoint, token=self._token or False).repo_info(
-            self._uri.repository,
-            revision=self._uri.revision,
-            repo_type=self._uri.kind,
-            files_metadata=True,
-            timeout=self._client.timeout.read,
-        )
-        files = []
-        for each in getattr(info, "siblings", None) or ():
-            name = each.rfilename
-            sha256 = each.lfs.sha256 if each.lfs else ""
-            version = sha256 or each.blob_id or info.sha or ""
-            files.append(
-                ListedFile(name=name, path=name, size=each.size, version=version, sha256=sha256)
+        Raises IntertieError, or the errors of the client libraries.
+        """
+        from huggingface_hub import HfApi  # The import takes longer than most S3 jobs
+        from huggingface_hub.errors import RevisionNotFoundError
+
+        is_commit = bool(_COMMIT.fullmatch(pin))
+        try:
+            info = HfApi(self.endpoint, token=self._token or False).repo_info(
+                self._uri.repository,
+                revision=pin if is_commit else self._uri.revision,
+                repo_type=self._uri.kind,
+                timeout=self._client.timeout.read,
             )
-        return HubListing(files, info.sha or "", bool(getattr(info, "gated", False)))
+        except RevisionNotFoundError:
+            if not is_commit:
+                raise
+            return self.list("")
+        commit = info.sha or ""
+        files = []
+        for entry in self._entries(commit or self._uri.revision):
+            if entry["type"] == "file":
+                name = entry["path"]
+                sha256 = entry["lfs"]["oid"] if entry.get("lfs") else ""
+                version = sha256 or entry["oid"]
+                size = entry["size"]
+                files.append(
+                    ListedFile(name=name, path=name, size=size, version=version, sha256=sha256)
+                )
+        return HubListing(files, commit, bool(getattr(info, "gated", False)), commit)
+
+    def _entries(self, revision: str) -> Iterator[dict[str, Any]]:
+        """Page through the tree, because `repo_info` omits files of a large repository.
+
+        These are the requests of `HfApi.list_repo_tree`, which has no timeout.
+        """
+        uri = self._uri
+        url = f"{self.endpoint}/api/{uri.kind}s/{uri.repository}/tree/{quote(revision, safe='')}"
+        query = "recursive=true&expand=false"
+        total = 0
+        while query:
+            response = self._client.get(f"{url}?{query}", headers=self._headers)
+            if not response.is_success:
+                raise response_error(response)
+            page = response.json()
+            total += len(page)
+            if total >= MAX_FILES:
+                raise _too_many_entries(MAX_FILES)
+            yield from page
+            following = response.links.get("next")
+            if following is None:
+                return
+            # A mirror can link to the hub itself, which must not get the mirror's token.
+            query = urlsplit(following["url"]).query
+        raise error(Reason.INVALID_FIELD, "the hub's listing does not name its next page.")
 
     def open(self, name: str, version: str) -> HubFile:
         """Return a file of the `version` of a listing."""
@@ -88,7 +128,7 @@ class ModelScopeRepository(HubRepository):
         if self._token:
             self._headers["Cookie"] = f"m_session_id={self._token}"
 
-    def list(self) -> HubListing:
+    def list(self, _pin: str) -> HubListing:
         """List the revision of the URI. Raises IntertieError, or the errors of httpx."""
         files = []
         for entry in self._entries():
@@ -127,8 +167,12 @@ class ModelScopeRepository(HubRepository):
             page = body["Data"]["Files"] or []
             total += len(page)
             if total >= limit:
-                message = f"a repository with {limit} or more entries cannot be listed."
-                raise error(Reason.TOO_LARGE, message, remedy="Copy it to a bucket or a volume.")
+                raise _too_many_entries(limit)
             yield from page
             if is_model or len(page) < PAGE_ENTRIES:
                 return
+
+
+def _too_many_entries(limit: int) -> IntertieError:
+    message = f"a repository with {limit} or more entries cannot be listed."
+    return error(Reason.TOO_LARGE, message, remedy="Copy it to a bucket or a volume.")

@@ -19,6 +19,7 @@ from edge_agent.data.jobs import SINGLE_FILE
 from edge_agent.data.listing import MAX_FILES, ListedFile
 from edge_agent.data.worker.errors import changed_error, name_error
 from edge_agent.data.worker.hubs import HuggingFaceRepository, ModelScopeRepository
+from edge_agent.data.worker.pins import digest_of_files, pinned_objects
 from edge_agent.data.worker.web import WebFile, version_of
 from edge_agent.sandbox.egress import EgressPolicy
 from intertie.base.system_trust import system_tls_context
@@ -69,6 +70,7 @@ class SourceListing:
     version: str
     is_file: bool = False
     is_checked: bool = True
+    pin: str = ""
 
 
 class Sources:
@@ -82,12 +84,15 @@ class Sources:
         self._policy = policy
         self._buckets: dict[str, S3Store] = {}
 
-    def list(self, uri: str) -> SourceListing:
-        """List a URI. Raises IntertieError, or the errors of the client libraries."""
+    def list(self, uri: str, pin: str = "") -> SourceListing:
+        """List a URI, in the version of `pin` if the source has it, or else in its present one.
+
+        Raises IntertieError, or the errors of the client libraries.
+        """
         if uri.startswith(inputs.S3):
-            listing = self._list_s3(uri)
+            listing = self._list_s3(uri, pin)
         elif uri.startswith(inputs.HUB_SCHEMES):
-            listing = self._list_hub(uri)
+            listing = self._list_hub(uri, pin)
         else:
             listing = self._list_https(uri)
         if not listing.files:
@@ -144,10 +149,11 @@ class Sources:
             options["range"] = {"offset": offset}
         return map(bytes, store.get(key, options=options).stream(CHUNK_BYTES))
 
-    def _list_s3(self, uri: str) -> SourceListing:
+    def _list_s3(self, uri: str, pin: str) -> SourceListing:
         store, key = self.locate(uri)
         is_prefix = not key or uri.endswith("/")
         files = _objects_below(store, key) if is_prefix else _find_objects(store, key)
+        files, pin = pinned_objects(files, pin)
         is_file = len(files) == 1 and files[0].name == key
         is_checked = len(files) <= MAX_CHECKED_OBJECTS
         if files and not is_file:
@@ -158,16 +164,16 @@ class Sources:
         version = hashlib.sha256(endpoint_of(os.environ).encode())
         for file in files:
             version.update(repr((file.name, file.size, file.version)).encode())
-        return SourceListing(files, version.hexdigest(), is_file, is_checked)
+        return SourceListing(files, version.hexdigest(), is_file, is_checked, pin)
 
     def _repository(self, uri: str) -> _Repository:
         kind = ModelScopeRepository if uri.startswith(inputs.MODELSCOPE) else HuggingFaceRepository
         return kind(self._http, parse_hub(uri))
 
-    def _list_hub(self, uri: str) -> SourceListing:
+    def _list_hub(self, uri: str, pin: str) -> SourceListing:
         repository = self._repository(uri)
         self._check_egress(repository.endpoint)
-        found = repository.list()
+        found = repository.list(pin)
         wanted = parse_hub(uri).path
         patterns = OutputPatterns(wanted.split(",") if wanted else [])
         files, is_file = [], False
@@ -180,7 +186,7 @@ class Sources:
             largest = max(files, key=lambda file: file.size or 0)
             repository.open(largest.name, found.version).locate()
         version = found.version and f"{repository.endpoint} {found.version}"
-        return SourceListing(files, version, is_file)
+        return SourceListing(files, version, is_file, pin=found.commit or digest_of_files(files))
 
     def _list_https(self, uri: str) -> SourceListing:
         url, sha256 = parse_https(uri)

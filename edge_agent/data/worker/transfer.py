@@ -16,11 +16,13 @@ from threading import Lock, Semaphore, get_ident
 from typing import TypeVar, assert_never
 
 from obstore import exceptions
+from obstore.store import S3Store
 
 from edge_agent.data.jobs import (
     BLOB_INDEX_BYTES,
     CheckMount,
     Download,
+    ExportWriter,
     GetObjects,
     Job,
     Object,
@@ -31,6 +33,7 @@ from edge_agent.data.jobs import (
 )
 from edge_agent.data.listing import FILES, ListedFile, read_listing, write_listing
 from edge_agent.data.worker.errors import name_error, response_error, status_error
+from edge_agent.data.worker.exports import is_from_other_run, recent_keys, writer_metadata
 from edge_agent.data.worker.mounts import check_mount
 from edge_agent.data.worker.prune import superseded_keys
 from edge_agent.data.worker.sources import CHUNK_BYTES, RemoteFile, Sources
@@ -82,12 +85,13 @@ class Transfer:
         """Return the version for `Resolve`, and otherwise an empty one. Raises IntertieError."""
         match job:
             case Resolve():
-                listing = self._retry(partial(self._sources.list, job.uri))
+                listing = self._retry(partial(self._sources.list, job.uri, job.pin))
                 if job.target:
                     write_listing(Path(job.target), listing.files)
                 size = sum(file.size or 0 for file in listing.files)
                 return SourceVersion(
                     id=listing.version,
+                    pin=listing.pin,
                     size=size,
                     is_file=listing.is_file,
                     is_checked=listing.is_checked,
@@ -104,6 +108,8 @@ class Transfer:
                 return self._retry(partial(check_mount, self._sources, job.uri))
             case PutObjects():
                 _each(lambda each: self._retry(partial(self._put, job, each)), job.objects)
+                if job.writer is not None:
+                    self._delete_earlier_exports(job, job.writer)
                 with suppress(exceptions.BaseError, OSError):  # The key may lack that permission.
                     for store, key in map(self._sources.locate, job.delete):
                         store.delete(key)
@@ -267,10 +273,25 @@ class Transfer:
             content = _verified(each, lambda offset, size: data[offset : offset + size])
         chunks = map(self._counted, content)
         part_bytes = max(8 * CHUNK_BYTES, each.size // _MAX_PARTS)
+        attributes = None if job.writer is None else writer_metadata(job.writer)
+        put = partial(store.put, key, attributes=attributes)
         if each.size <= part_bytes:
-            store.put(key, b"".join(chunks), use_multipart=False)
+            put(b"".join(chunks), use_multipart=False)
         else:
-            store.put(key, chunks, chunk_size=part_bytes, max_concurrency=2)
+            put(chunks, chunk_size=part_bytes, max_concurrency=2)
+
+    def _delete_earlier_exports(self, job: PutObjects, writer: ExportWriter) -> None:
+        """Parts with random names would otherwise be in the bucket once for each run."""
+
+        def delete_if_earlier(store: S3Store, key: str) -> None:
+            if self._retry(partial(is_from_other_run, store, key, writer)):
+                self._retry(partial(store.delete, key))
+
+        for store, directory in map(self._sources.locate, writer.directories):
+            located = (self._sources.locate(each.uri) for each in job.objects)
+            own = {key for bucket, key in located if bucket is store}
+            keys = self._retry(partial(recent_keys, store, directory, writer.since_ms, own))
+            _each(partial(delete_if_earlier, store), keys)
 
     def _request_blob(self, index: int, size: int) -> bytes:
         """Get a blob from the agent. `edge_agent.data.blob_stream` has the protocol."""

@@ -499,10 +499,6 @@ class Children:
         """Return the cgroup of a started run, if it has one."""
         return self._runs[key].group
 
-    def write_stderr(self, key: PlacementKey, text: str) -> None:
-        """Add a text to the log of a started run."""
-        self._runs[key].logs[1].write(text.encode(errors="replace"))
-
     def pids(self, key: PlacementKey) -> list[int]:
         """Return the PIDs of a run's live processes, except those that share directories."""
         child_run = self._runs.get(key)

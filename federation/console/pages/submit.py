@@ -37,6 +37,8 @@ from intertie.sdk.calls.payloads import PayloadSender
 from intertie.sdk.calls.pipelines import standalone
 from intertie.sdk.calls.upload import Uploader
 from intertie.sdk.client import Client
+from intertie.sdk.gangs.commands import MAX_FILE_BYTES
+from intertie.sdk.gangs.launchers import check_launchers
 from intertie.wire.canonical import encode_spec
 from serverlib.console.visit import Visit
 from serverlib.rpc.slices import Slices
@@ -240,7 +242,11 @@ def _load(form: _Form, warnings: list[str]) -> list[TaskSpec]:
     uploads = {ref.path: ref for ref in form.files}
     if len(uploads) < len(form.files):
         raise invalid("files", "two files have the same name")
-    return [pack(_with_uploads(spec, uploads), _NO_DIRECTORY).spec for spec in specs]
+    packed = [pack(_with_uploads(spec, uploads), _NO_DIRECTORY).spec for spec in specs]
+    contents = {ref.path: data[:MAX_FILE_BYTES] for ref, data in form.files.items()}
+    for spec in packed:
+        check_launchers(spec, contents.get)
+    return packed
 
 
 def _with_uploads(spec: TaskSpec, uploads: Mapping[str, FileRef]) -> TaskSpec:

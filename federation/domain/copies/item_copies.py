@@ -26,7 +26,7 @@ from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.codes import EventReason
 from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
-from intertie.model.outputs import continued_runs, runs_with_outputs
+from intertie.model.result_runs import result_runs, superseded_runs
 from intertie.model.stored_items import (
     COPY_STATES,
     PRIMARY_STATES,
@@ -71,7 +71,7 @@ class ItemCopies:
         """Return the results that a live task has as inputs."""
         if task.id not in self.inputs.producers:
             return []
-        runs = {run.n for run in runs_with_outputs(task.runs)}
+        runs = {run.n for run in result_runs(task)}
         return [i for i in stored_items(task) if i.kind is ItemKind.RESULTS and i.run in runs]
 
     def _reconcile(self, task: Task, item: StoredItem, *, is_read: bool) -> None:
@@ -173,7 +173,7 @@ class ItemCopies:
             (ref,) = filter(None, (snapshot_of(r, item.kind) for r in task.runs if r.n == item.run))
             request = changed(request, snapshots=ref.snapshots, is_last_disk=True)
             return changed(request, is_checkpoint=item.kind is ItemKind.EARLIER_CHECKPOINT)
-        return changed(request, run=item.run, is_continued=item.run in continued_runs(task.runs))
+        return changed(request, run=item.run, is_continued=item.run in superseded_runs(task))
 
     def _start(self, task: Task, item: StoredItem, region: str, request: CopyRequest) -> None:
         location = item.location(region)

@@ -15,7 +15,7 @@ from federation.domain.copies.snapshots import (
 )
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.base.values import changed
-from intertie.model.outputs import runs_with_outputs
+from intertie.model.result_runs import result_runs
 from intertie.model.snapshot_choice import written_by
 from intertie.model.states import RunState
 from intertie.model.stored_items import (
@@ -138,7 +138,7 @@ def _payload(task: Task) -> Iterator[StoredItem]:
 
 
 def _results(task: Task) -> Iterator[StoredItem]:
-    copied = {run.n for run in runs_with_outputs(task.runs)} if _copies_outputs(task) else set()
+    copied = {run.n for run in result_runs(task)} if _copies_outputs(task) else set()
     for run in task.runs:
         # `started_ms` is set only if all ranks of the last placement have started.
         may_have_log = run.started_ms or run.placements > 1 or len(run.nodes) > 1

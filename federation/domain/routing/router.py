@@ -208,24 +208,31 @@ class Router:
         trust, path = self.classes.trust_of(project), self.places.get(region, "")
         return destination_refusal(self.policy, trust, region, path, placement)
 
+    def allowed_regions(self, project: str, spec: TaskSpec, now: Now) -> list[str]:
+        """Return the members that the placement and the residency of a spec allow."""
+        fails = self.candidate_set(self.classes.of(spec, (), project), now).fails
+        return sorted(
+            region
+            for region, member in self._fleet.members.items()
+            if member.state is not RegionState.REMOVED
+            and not fails[self._columns.index[region]] & (BIT["placement"] | BIT["residency"])
+        )
+
     def regions_with_volumes(self, project: str, spec: TaskSpec, now: Now) -> list[str]:
         """Return the regions that offer all volumes of a spec, and where it is allowed to run.
 
         An unreachable region and an unavailable volume count, because they can return.
         """
         volumes = volume_requirements(spec, project)
-        fails = self.candidate_set(self.classes.of(spec, (), project), now).fails
 
         def has_volumes(node: NodeClass) -> bool:
             return all(installed_version(volume, node.software) is not None for volume in volumes)
 
-        return sorted(
+        return [
             region
-            for region, member in self._fleet.members.items()
-            if member.state is not RegionState.REMOVED
-            and not fails[self._columns.index[region]] & (BIT["placement"] | BIT["residency"])
-            and any(map(has_volumes, member.classes))
-        )
+            for region in self.allowed_regions(project, spec, now)
+            if any(map(has_volumes, self._fleet.members[region].classes))
+        ]
 
     def is_outside_residency(self, project: str, spec: TaskSpec, region: str, now: Now) -> bool:
         """Return whether a region is a member, and fails the residency filter for a spec."""

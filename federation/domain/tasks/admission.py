@@ -15,7 +15,7 @@ from federation.domain.tasks.links import TaskLinks
 from federation.domain.tasks.workspaces import WorkspaceTracker
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.inputs import items_of, volume_requirements
+from intertie.model.inputs import items_of, volume_of, volume_requirements
 from intertie.model.position import parse_position
 from intertie.model.spec import HERE, PayloadRef, TaskSpec
 from intertie.model.states import RegionState
@@ -148,7 +148,7 @@ class Admission:
         )
 
     def with_volume_placement(self, project: str, spec: TaskSpec) -> TaskSpec:
-        """Return a new task's spec, bound to its project's home if it uses volumes there.
+        """Return a new task's spec, bound to the region whose volumes it means.
 
         A volume is known only by its name, which another region can take at any time. A spec that
         names its regions is not changed.
@@ -169,7 +169,7 @@ class Admission:
                 "their files can differ"
             )
         if not may_run_at_home:
-            return spec
+            return _bound_to(spec, regions[0] if regions else self._sole_region(project, spec))
         # A region reports no volumes while their nodes are down, so the home may have them too.
         if regions and regions != [home]:
             raise _ambiguous_volume_error(
@@ -184,7 +184,21 @@ class Admission:
             )
         if self._router.is_outside_residency(project, spec, home, self._effects.now):
             raise _ambiguous_volume_error(f"{stays}, which its residency does not allow")
-        return changed(spec, placement=changed(placement, only=(home,)))
+        return _bound_to(spec, home)
+
+    def _sole_region(self, project: str, spec: TaskSpec) -> str:
+        """Return the region that is meant by volumes which no region offers at present."""
+        allowed = self._router.allowed_regions(project, spec, self._effects.now)
+        if len(allowed) == 1:
+            return allowed[0]
+        names = sorted({volume_of(item)[0] for _, item in items_of(spec)} - {""})
+        raise invalid(
+            "placement.only",
+            f"is required, because no region offers the task's volumes ({abbreviated(names)}) "
+            f"to {project} now.",
+            remedy="Check their names. To wait for the region that has your files, name it: "
+            "--set 'placement.only=[REGION]'.",
+        )
 
     def _untrusted_error(self, project: str, spec: TaskSpec) -> IntertieError | None:
         refusals = [self._router.refusal(project, region) for region in spec.placement.only]
@@ -237,6 +251,15 @@ class Admission:
             remedy="Change the task as `intertie plan` advises, or omit --fail-if-unmatched to "
             "wait for a matching region.",
         )
+
+
+def _bound_to(spec: TaskSpec, region: str) -> TaskSpec:
+    placement = changed(spec.placement, only=(region,))
+    if region not in placement.prefer and placement.prefer:
+        placement = changed(placement, prefer=(), spill_after=0)
+    elif placement.prefer:
+        placement = changed(placement, prefer=(region,))
+    return changed(spec, placement=placement)
 
 
 def _ambiguous_volume_error(why: str) -> IntertieError:

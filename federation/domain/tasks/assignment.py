@@ -42,7 +42,7 @@ from intertie.model.federation_session import CancelRun, LastSeenRun, Offer
 from intertie.model.inputs import volume_requirements
 from intertie.model.names import shard_of_id
 from intertie.model.run_record import image_origins
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import Kind, TaskSpec
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Run, Task, Wait
 from intertie.model.token import Epoch, Token
@@ -328,6 +328,7 @@ class Assigner:
                 has_other_copy=bool(self._checkpoints.other_location(task)),
                 max_share=task.run.max_share if task.run and has_quota else 0,
                 image_digests=self._image_digests(task),
+                pins=self._pins(task),
                 queue=self._projects.queue_info(task, self._router.classes.work_ms(task)),
                 session=self._fleet.session_of(task.region),
             )
@@ -341,10 +342,7 @@ class Assigner:
         return is_at_home and bool(volume_requirements(spec_of(task), task.project))
 
     def _image_digests(self, task: Task) -> dict[int, str]:
-        """Return the digests of the task's earlier runs, or else of its array, by variant.
-
-        A digest chooses code, so one from an untrusted region needs consent, as a checkpoint does.
-        """
+        """Return the digests of the task's earlier runs, or else of its array, by variant."""
         array = self._tasks.live.get(task.group)
         has_its_image = array and spec_of(array).run.image == spec_of(task).run.image
         status = array.members if array and has_its_image else None
@@ -353,13 +351,24 @@ class Assigner:
         reported = [(run.variant, run.image_digest) for run in runs if run.image_digest]
         reported += [(int(variant), digest) for variant, digest in shared.items()]
         origins = image_origins(task, status)
-        accepted = lifecycle.spec_of(task).accept_writers
         digests: dict[int, str] = {}
         for variant, digest in reported:
             region = origins.get(digest)
-            if not region or region in accepted or not self._router.refusal(task.project, region):
+            if not region or self._may_pin(task, region):
                 digests.setdefault(variant, digest)
         return digests
+
+    def _pins(self, task: Task) -> tuple[str, ...]:
+        """Return the pins of the task's runs, oldest first."""
+        # These have no result. Each start would fail for ever once an input has changed.
+        if spec_of(task).kind in (Kind.SERVICE, Kind.WORKSPACE):
+            return ()
+        return tuple(run.pins for run in task.runs if run.pins and self._may_pin(task, run.region))
+
+    def _may_pin(self, task: Task, region: str) -> bool:
+        """A version chooses code, so an untrusted region needs consent, as for a checkpoint."""
+        is_accepted = region in spec_of(task).accept_writers
+        return is_accepted or not self._router.refusal(task.project, region)
 
 
 def store_grant(effects: EffectBuffer, task_id: str, grant: bytes) -> None:

@@ -33,19 +33,19 @@ ALLOWED_FIELDS: Mapping[str, str] = {
     "resume_from accept_writers allow_submit outputs residency tolerance objective budget estimate "
     "priority payload annotations",
     "RunSpec": "command shell image entrypoint image_pull_secret python setup variants workdir "
-    "files env secrets secret_scope network timeout cwd user caches build",
+    "files env secrets secret_scope network timeout cwd user caches build public_env",
     "Variant": "when command image resources name python setup env gang speed build",
     "BuildSpec": "script files cache_key",
     "PythonSpec": "requirements file version extras groups cache_key",
     "Resources": "cpu memory disk shm architecture accelerators",
     "Accelerators": "count memory model vendor fraction isolation min_bandwidth min_tflops "
     "min_memory_bandwidth runtime",
-    "Gang": "nodes topology rdma shared directories end_with_rank0",
+    "Gang": "nodes topology rdma shared directories end_with_rank0 independent",
     "Placement": "only never prefer spill_after spread only_nodes never_nodes",
     "Link": "task port local_port max_rtt keep_running",
     "DataItem": "name uri size at data_class mode path",
     "CheckpointSpec": "uri interval settle write_time size portable if_unavailable copies restore "
-    "shards ignore max_requeues",
+    "shards ignore max_requeues always_restore",
     "OutputSpec": "path uri",
     "Residency": "within not_within data_class transfer_basis allow_relay",
     "Tolerance": "interruptible on_disconnect move_after max_attempts retry_on_exit_codes deadline "

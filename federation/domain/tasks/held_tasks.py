@@ -7,7 +7,7 @@ task FAILED at once (see `intertie.rules.failure.recovery`).
 
 from intertie.model.codes import HoldCode
 from intertie.model.failure import EvidenceSource, Failure, Held
-from intertie.model.run_conditions import ConditionKind
+from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.sharing import CHECKPOINT_DIRECTORY, OUTPUT_DIRECTORY, UNEVEN_SAVES
 from intertie.model.snapshot_choice import is_torn
 from intertie.model.states import FailureClass, Outcome, TaskState
@@ -81,7 +81,10 @@ def fallback_hold(task: Task, now_ms: int) -> Held | None:
 def uneven_saves_hold(task: Task, now_ms: int) -> Held | None:
     """Return a hold if a gang's ranks may miss each other's saves. A retry accepts that."""
     saved = task.checkpoint
-    if saved is None or not saved.has_uneven_saves or saved.is_inherited or task.retried_run:
+    if saved is None or not saved.has_uneven_saves or saved.is_inherited:
+        return None
+    retried = (run.checkpoint for run in task.runs if run.n <= task.retried_run)
+    if any(ref is not None and ref.has_uneven_saves for ref in retried):
         return None
     caveat = ""
     if task.spec is not None and task.spec.run.setup:
@@ -111,22 +114,70 @@ def partial_disk_hold(task: Task, now_ms: int) -> Held | None:
     )
 
 
-def cut_outputs_hold(task: Task, now_ms: int) -> Held | None:
-    """Return a hold if the last run has succeeded with outputs whose end is missing."""
+def success_hold(task: Task, now_ms: int) -> Held | None:
+    """Return a hold if the last run has succeeded, but its result may be wrong."""
     run = task.run
     if run is None or run.outcome is not Outcome.SUCCEEDED or run.n <= task.retried_run:
         return None
+    retry = f"intertie task retry {task.id}"
+    accept = f"`{retry} --accept-outputs` lets the task succeed as it is"
+    # The details of a restricted task are redacted.
+    if gap := find_condition(run.conditions, ConditionKind.RESTORE_INCOMPLETE):
+        why = gap.detail or "it did not get back all its files"
+        return Held(
+            code=HoldCode.RESTORE_INCOMPLETE,
+            reason=f"the program has succeeded, but its result may be wrong: {why}. "
+            f"`{retry} --from-start` runs it again without a checkpoint; {accept}",
+            remedy="set checkpoint.always_restore if the program does not need those files",
+            since_ms=now_ms,
+        )
     cut = [each.detail for each in run.conditions if each.kind is ConditionKind.CUT_OUTPUTS]
     if not cut:
-        return None
-    names = ", ".join(filter(None, cut)) or "an output"  # A restricted task's are redacted.
-    command = f"intertie task retry {task.id}"
+        return _withheld_hold(task, accept, now_ms)
+    names = ", ".join(filter(None, cut)) or "an output"
+    if run.resumed_step:
+        why = f"an interruption has cut off {names}, and the program has not written it again"
+        advice = "check that the program writes a missing file again"
+    else:
+        why = f"the command has not waited for a background process, which has cut off {names}"
+        advice = "let the command wait for its background processes"
     return Held(
         code=HoldCode.CUT_OUTPUTS,
-        reason=f"an interruption has cut off {names}, and the program has ended without writing "
-        f"it again. `{command}` removes it and runs the task again; `{command} --accept-outputs` "
-        "lets the task succeed as it is",
-        remedy="check that the program writes a missing file again",
+        reason=f"{why}. `{retry}` removes it and runs the task again; {accept}",
+        remedy=advice,
+        since_ms=now_ms,
+    )
+
+
+def _withheld_hold(task: Task, accept: str, now_ms: int) -> Held | None:
+    condition = task.run and find_condition(task.run.conditions, ConditionKind.RESULT_NOT_STORED)
+    if not condition:
+        return None
+    why = condition.detail or "a file has the value of a secret, and is left out"
+    return Held(
+        code=HoldCode.RESULT_NOT_STORED,
+        reason=f"{why}, because your project can read the result. "
+        f"`intertie task checkpoint {task.id}` lists it for you, and {accept}",
+        remedy="write credentials to $TMPDIR, or name the files that matter in `outputs`",
+        since_ms=now_ms,
+    )
+
+
+def result_hold(task: Task, now_ms: int) -> Held | None:
+    """Return a hold if the program of the last run has succeeded, but its result is not stored."""
+    run = task.run
+    condition = run and find_condition(run.conditions, ConditionKind.RESULT_NOT_STORED)
+    if not condition:
+        return None
+    why = condition.detail or "its result cannot be stored"  # A restricted task's is redacted.
+    command = f"intertie task rerun {task.id} --set 'outputs=[{{path: PATH}}]'"
+    return Held(
+        code=HoldCode.RESULT_NOT_STORED,
+        reason=f"the program has succeeded, but {why}. To keep only some files: `{command}`; "
+        "add `uri: s3://...` to send them to a bucket. If the store is too small, its operator "
+        f"can raise `retention.max_bytes`; then run `intertie task retry {task.id}`. Otherwise "
+        "cancel this task",
+        remedy="name the files that matter in `outputs`, or get a larger store",
         since_ms=now_ms,
     )
 

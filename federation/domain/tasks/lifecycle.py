@@ -12,7 +12,7 @@ from intertie.model.failure import Attestation, Failure, Held
 from intertie.model.federation_session import RunUpdate
 from intertie.model.report_limits import MAX_EXCLUDED
 from intertie.model.run_conditions import ConditionKind, find_condition
-from intertie.model.snapshot_choice import has_failed_trial
+from intertie.model.snapshot_choice import has_failed_trial, has_unused_restore
 from intertie.model.spec import TaskSpec
 from intertie.model.states import (
     TASK_FINAL,
@@ -244,6 +244,7 @@ def apply_update(task: Task, update: RunUpdate, now_ms: int) -> Task:
         state,
         now_ms,
         runs=(*task.runs[:-1], run),
+        result_run=_result_run(task, run),
         checkpoint=_newest_checkpoint(task, update, now_ms),
         backoff=0 if state is TaskState.RUNNING else task.backoff,
     )
@@ -269,12 +270,19 @@ def end_run(task: Task, update: RunUpdate, recovery: Recovery, now_ms: int) -> T
     task = changed(task, attempts=attempts, free_attempts=task.free_attempts + free)
     changes: dict[str, object] = {
         "runs": (*task.runs[:-1], run),
+        "result_run": _result_run(task, run),
         "checkpoint": _newest_checkpoint(task, update, now_ms),
         "exit_code": update.exit_code,
         "failure_class": update.failure_class,
         "message": update.message,
     }
     return _after_end(task, update.outcome, update.failure_class, now_ms, changes, recovery)
+
+
+def _result_run(task: Task, run: Run) -> int:
+    # `started_ms` is set only if all ranks have started.
+    has_started = run.started_ms or run.outputs or run.outcome is Outcome.SUCCEEDED
+    return run.n if has_started else task.result_run
 
 
 def lose_run(task: Task, now_ms: int, message: str, attestation: Attestation | None = None) -> Task:
@@ -450,8 +458,8 @@ def _after_end(
         changes |= {"attempts": attempts, "requeues": task.requeues + 1, "failure_class": None}
         outcome = Outcome.EVICTED  # From here on, it is an interruption like any other.
     ended = changed(task, **changes)
-    if ended.checkpoint is not None and has_failed_trial(_current_run(ended)):
-        return _go_back(task, changes, now_ms)
+    if after := _after_failure_of_files(task, changes, now_ms):
+        return after
     changes["checkpoint"] = torn_checkpoints.counting_skipped_work(ended)
     is_own_failure = outcome is Outcome.FAILED and recovery.action is Action.STOP
     if is_own_failure and not _asks_for_retry(task, changes.get("exit_code")):
@@ -477,24 +485,51 @@ def _after_end(
     return transition(task, TaskState.PENDING, now_ms, **changes)
 
 
+def _after_failure_of_files(task: Task, changes: dict[str, object], now_ms: int) -> Task | None:
+    """Handle a run that has failed because of what it restored or left. Otherwise return None."""
+    ended = changed(task, **changes)
+    run = _current_run(ended)
+    # Without the files of `resume_from`, the task would not be the one that was submitted.
+    if has_unused_restore(run) and task.resumed_from is None:
+        return _start_clean(task, changes, now_ms)
+    if held := held_tasks.result_hold(ended, now_ms):
+        return _hold_result(task, held, changes, now_ms)
+    if ended.checkpoint is not None and has_failed_trial(run):
+        return _go_back(task, changes, now_ms)
+    return None
+
+
 def _after_success(task: Task, changes: dict[str, object], now_ms: int) -> Task:
-    held = held_tasks.cut_outputs_hold(changed(task, **changes), now_ms)
+    held = held_tasks.success_hold(changed(task, **changes), now_ms)
     if held is None:
         return transition(task, TaskState.SUCCEEDED, now_ms, **changes)
     if task.state is TaskState.CANCELLING:
         return transition(task, TaskState.CANCELLED, now_ms, **changes)
+    return _hold_result(task, held, changes, now_ms)
+
+
+def _hold_result(task: Task, held: Held, changes: dict[str, object], now_ms: int) -> Task:
     changes |= {"held": held, "message": held.reason, "region": "", "backoff": 0}
     return transition(task, TaskState.HELD, now_ms, **changes)
 
 
 def accept_outputs(task: Task, now_ms: int) -> Task | None:
-    """Let a task succeed that is held for its cut outputs. Return None for any other task."""
-    if task.state is not TaskState.HELD or held_tasks.cut_outputs_hold(task, now_ms) is None:
+    """Let a task succeed whose result was in doubt. Return None for any other task."""
+    if task.state is not TaskState.HELD or held_tasks.success_hold(task, now_ms) is None:
         return None
     run = _current_run(task)
     return transition(
         task, TaskState.SUCCEEDED, now_ms, held=None, message=run.message, region=run.region
     )
+
+
+def _start_clean(task: Task, changes: dict[str, object], now_ms: int) -> Task:
+    """End a run whose program has not resumed. On an empty disk, its result will be right."""
+    ended = changed(task, **changes)
+    changes |= _without_checkpoint(ended)
+    changes |= {"attempts": max(0, ended.attempts - 1), "region": "", "backoff": 0}
+    changes |= {"exit_code": None, "failure_class": None}
+    return transition(task, TaskState.PENDING, now_ms, **changes)
 
 
 def _go_back(task: Task, changes: dict[str, object], now_ms: int) -> Task:
@@ -602,6 +637,7 @@ def _merge_update(run: Run, update: RunUpdate) -> Run:
         fetch_rates=run.fetch_rates or update.fetch_rates,
         resumed_step=update.resumed_step,
         image_digest=run.image_digest or update.image_digest,
+        pins=update.pins or run.pins,
         checkpoint=update.checkpoint,
         last_disk=update.last_disk,
         outputs=update.outputs,

@@ -11,7 +11,7 @@ from federation.domain.routing.router import Router
 from federation.domain.tasks.lifecycle import spec_of
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.dependencies import input_tasks
-from intertie.model.outputs import runs_with_outputs
+from intertie.model.result_runs import result_runs
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Lineage, Task
 
@@ -89,7 +89,7 @@ def output_writers(task: Task) -> tuple[str, ...]:
         return task.members.writers
     # Files from a home arrive as an upload, so only the user's consent names their writers.
     writers = {*_input_writers(task), *spec_of(task).accept_writers}
-    for run in filter(None, (task.run, *runs_with_outputs(task.runs))):
+    for run in filter(None, (task.run, *result_runs(task))):
         writers.update((run.region, *run.inherited_writers))
     return tuple(sorted(writers))
 

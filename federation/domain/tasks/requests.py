@@ -226,7 +226,7 @@ class TaskRequests:
         if after is None:
             raise error(
                 Reason.WRONG_STATE,
-                f"{task.name} is not held because of a cut output.",
+                f"{task.name} is not held for a result that can be accepted.",
                 remedy="Name one member: NAME[INDEX]." if task.members else "Retry it as usual.",
             )
         self._tasks.update(

@@ -79,6 +79,7 @@ def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
         validate(spec)
         after = changed(after, spec=spec, spec_ref="")  # An array member gets its own copy.
     if event.from_start:
+        after = changed(after, runs=tuple(changed(run, pins="") for run in after.runs))
         return lifecycle.give_up_checkpoint(after, now_ms)
     return _roll_back_checkpoint(after) if event.previous_checkpoint else after
 

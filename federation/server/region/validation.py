@@ -39,6 +39,7 @@ from intertie.model.images import DIGEST
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.move_cost import RunInterruption
 from intertie.model.names import REGION, TaskName
+from intertie.model.pins import MAX_ENCODED_PINS_CHARS
 from intertie.model.pool import WHOLE, NodeClass, Summary
 from intertie.model.position import parse_position
 from intertie.model.runtimes import runtime_requirement
@@ -218,6 +219,8 @@ def _check_update(update: RunUpdate) -> None:
     _check_interruption(update.interruption or RunInterruption())
     if update.image_digest and not DIGEST.fullmatch(update.image_digest):
         raise _protocol_error("run_update.image_digest: must be sha256:DIGEST")
+    if len(update.pins) > MAX_ENCODED_PINS_CHARS:
+        raise _protocol_error(f"run_update.pins: has over {MAX_ENCODED_PINS_CHARS} characters")
     _check_failures(update)
     if len(update.nodes) > MAX_GANG:
         raise _protocol_error(f"run_update.nodes: at most {MAX_GANG}")

@@ -36,6 +36,7 @@ def _without_details(run: Run) -> Run:
         message=OMITTED,
         outputs=summarize(run.outputs),
         logs=(),
+        pins="",
         excluded=(),
         failures=(),
         nodes=(),

@@ -18,8 +18,8 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.spiffe import Role
 from intertie.model.federation_session import ReadBytes
 from intertie.model.names import TaskName
-from intertie.model.outputs import continued_runs
-from intertie.model.snapshot_choice import older_copy_notice, with_selected
+from intertie.model.result_runs import superseded_runs
+from intertie.model.snapshot_choice import check_resume_source, older_copy_notice, with_selected
 from intertie.model.spec import TaskSpec
 from intertie.model.stored_items import RUN_SNAPSHOTS, ItemKind
 from intertie.model.task import Task
@@ -146,7 +146,7 @@ class CheckpointReader:
             await self._report_loss(task, stored)
         status.is_live = not task.is_final
         status.is_superseded = not may_resume and is_superseded(task, stored.run, stored.manifest)
-        status.is_continued = stored.run in continued_runs(task.runs)
+        status.is_continued = stored.run in superseded_runs(task)
         if (origin := task.checkpoint_origin) is not None and origin.region != caller().region:
             regions, item = core.copies.regions, find_item(task, ItemKind.CHECKPOINT)
             is_intact = item is None or origin.region in item.intact_regions
@@ -188,6 +188,7 @@ class CheckpointReader:
             source = self._tasks.core.copies.fallback.readable(with_selected(source, selector))
         else:
             source = self._tasks.core.copies.view.describe(source)
+            check_resume_source(source)
         if is_home and source.checkpoint is not None:
             source = changed(source, checkpoint=changed(source.checkpoint, previous=None))
         # As for a task's own snapshots, a step cannot exceed the time at which it was reported.

@@ -25,7 +25,7 @@ from intertie.model.gateway import REPORT
 from intertie.model.listings import check_listing, listing_digest
 from intertie.model.lost_outputs import lost_outputs_error
 from intertie.model.names import TaskName
-from intertie.model.outputs import continued_runs, runs_with_outputs
+from intertie.model.result_runs import result_runs, superseded_runs
 from intertie.model.snapshot_choice import with_selected
 from intertie.model.states import RunState
 from intertie.model.task import OutputTree, Run, Task
@@ -266,12 +266,12 @@ def _is_waiting(task: Task) -> bool:
 
 def _locations(tasks: TaskReader, task: Task, n: int, all_runs: bool) -> list[pb.RunLocation]:
     """Select runs as ListRunLocationsRequest describes."""
-    runs = [run for run in task.runs if run.outputs] if all_runs else runs_with_outputs(task.runs)
+    runs = [run for run in task.runs if run.outputs] if all_runs else result_runs(task)
     if n:
         runs = [run_of(task, n)]
     elif task.runs and task.runs[-1] not in runs:
         runs.append(task.runs[-1])
-    continued = continued_runs(task.runs)
+    continued = superseded_runs(task)
     return [
         pb.RunLocation(n=run.n, region=run.stored_at, is_continued=run.n in continued)
         for run in (tasks.readable(task, each) for each in runs)

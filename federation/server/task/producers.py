@@ -7,7 +7,7 @@ from intertie.errors import Reason, error
 from intertie.identity.identity import Identity
 from intertie.model.listings import listing_digest
 from intertie.model.names import TaskName
-from intertie.model.outputs import continued_runs, runs_with_outputs
+from intertie.model.result_runs import result_runs, superseded_runs
 from intertie.model.states import TaskState
 from intertie.model.task import Producer, Run, Task
 from intertie.model.validate.requests import max_written_bytes
@@ -46,14 +46,12 @@ async def _partial_array(tasks: TaskReader, upstream: Task, consumer: str) -> Pr
 
 
 def _producer(tasks: TaskReader, task: Task) -> pb.ProducerRuns:
-    continued = continued_runs(task.runs)
+    continued = superseded_runs(task)
     return pb.ProducerRuns(
         task=str(task.name),
         display_name=task.display_name,
         index=task.index,
-        runs=[
-            _location(tasks.readable(task, run), continued) for run in runs_with_outputs(task.runs)
-        ],
+        runs=[_location(tasks.readable(task, run), continued) for run in result_runs(task)],
         max_run_bytes=max_written_bytes(task.spec) if task.spec else 0,
     )
 

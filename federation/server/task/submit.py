@@ -42,6 +42,7 @@ from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.validate import validation_steps
+from intertie.model.validate.credentials import credential_steps
 from intertie.model.validate.defaults import with_defaults
 from intertie.model.validate.workspaces import check_new_inputs
 from intertie.model.workspaces import Workspace
@@ -261,6 +262,7 @@ class Submissions:
         """Return the valid spec of a request, with its defaults."""
         spec = await _parse_spec(request, slices)
         await slices.run(validation_steps(spec))
+        await slices.run(credential_steps(spec))
         self.check_areas(spec)
         restricted = self.with_project_residency(project, spec)
         if spec.payload is not None and restricted.residency != spec.residency:
@@ -402,6 +404,7 @@ class Submissions:
             message = "data and run.env of a restricted workspace cannot change while it runs."
             raise error(Reason.WRONG_STATE, message, remedy="Stop it first.")
         await Slices().run(validation_steps(new))
+        await Slices().run(credential_steps(new, stored=Workspace(task).next_spec))
         check_new_inputs(old, new)
         await self._ingress.check(task.project, new)
         return await self._checked_upstream(task.project, new)
@@ -421,6 +424,7 @@ class Submissions:
                 remedy = f"Run a new task: intertie task rerun {task.id} --set run.{name}=VALUE"
                 raise invalid(f"run.{name}", "cannot change in a retry", remedy=remedy)
         await slices.run(validation_steps(new))
+        await slices.run(credential_steps(new, stored=spec_of(task)))
         await self._ingress.check(task.project, new)
         missing = await self._uploads.missing(task.project, [new])
         if problem := _not_uploaded(task.project, new, missing):

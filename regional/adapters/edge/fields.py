@@ -169,7 +169,7 @@ _SESSION_MEMBERS: Fields = {
 }
 # The region looks these up only within the project of a translated field of the same call.
 _WITHIN_A_PROJECT: Fields = {
-    "Assignment": "principal submit_user user cache_scope image_digests git_commit",
+    "Assignment": "principal submit_user user cache_scope image_digests pins git_commit",
     "BatchedBlob": "sha256",
     "BlobScope": "claim tree",
     "BlobStat": "sha256",
@@ -215,7 +215,7 @@ _TASK_DATA: Fields = {
     "ReadTaskLogsResponse": "data index",
     "ReadTaskOutputResponse": "data",
     "RunSecret": "value",
-    "RunUpdate": "fetch_rates image_digest proof_salt",
+    "RunUpdate": "fetch_rates image_digest pins proof_salt",
     "StagingProgress": "field",
     "UploadStart": "target name",
 }
@@ -386,7 +386,7 @@ _SPEC_IN_THE_SANDBOX: Fields = {
     "OutputSpec": "path",
     "Parameter": "name values",
     "PythonSpec": "requirements file version extras groups",
-    "RunSpec": "command entrypoint setup workdir cwd user env network",
+    "RunSpec": "command entrypoint setup workdir cwd user env public_env network",
     "StringList": "values",
     "Variant": "command name setup env",
 }

@@ -50,6 +50,7 @@ from regional.domain.nodes.named import GUESTS_NAME_NO_NODES
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.runs.checkpoints import has_saved_since
 from regional.domain.runs.controller import RunController
+from regional.domain.runs.pin_encoding import decode_pins
 from regional.domain.runs.redaction import mask_image_digest
 from regional.domain.runs.run import (
     PlacementHistory,
@@ -275,6 +276,7 @@ class Assignments:
                 follows_reclaim=assignment.follows_reclaim,
                 inputs_revision=assignment.inputs_revision,
                 git_commit=assignment.git_commit,
+                pins=decode_pins(event.spec, assignment.pins),
                 uncounted_runs=assignment.uncounted_runs,
                 queue=assignment.queue,
                 at_home=assignment.at_home,

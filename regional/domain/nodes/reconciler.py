@@ -29,6 +29,7 @@ from regional.domain.runs.completion import RunCompletion
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.first_cause import FirstCause
 from regional.domain.runs.lifecycle import placement_age_ms, transition
+from regional.domain.runs.pins import new_pins
 from regional.domain.runs.run import RegionRank, StopIntent, placement_id
 from regional.domain.runs.store import RunStore
 from regional.domain.runs.usage import clamp_start_ms
@@ -153,8 +154,10 @@ class RunReconciler:
         if update.started_ms:
             started_ms = clamp_start_ms(run, update.started_ms, self.effects.now)
             update = changed(update, started_ms=started_ms)
-        if update.image_digest and not run.image_digest:
-            self.controller.pin_image(run, update.image_digest)
+        digest = "" if run.image_digest else update.image_digest
+        pins = new_pins(run, update.pins) if _is_staged(update) else {}
+        if digest or pins:
+            self.controller.pin(run, digest, pins)
             run = self.runs.by_key[run.key]
         if update.software and (software := update.software.bounded()) != run.record.software:
             self.runs.save(run, run.revised(record=changed(run.record, software=software)))
@@ -267,3 +270,10 @@ class RunReconciler:
             notice_ms=0,
         )
         self.pool.send(node_id, command)
+
+
+def _is_staged(update: AgentRunUpdate) -> bool:
+    """Return whether a node has resolved all names that it will."""
+    if update.pins or update.state is RunState.RUNNING:
+        return True
+    return Evidence.AWAITS_LAUNCH in update.evidence

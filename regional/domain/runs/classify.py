@@ -120,6 +120,8 @@ def _unforced_cause(update: AgentRunUpdate, evidence: Mapping[Evidence, str]) ->
             cause = _transfer_cause(failure_class, party, evidence[name])
             # Without NODE_DISK, the task's own files may have filled the disk.
             return changed(cause, credit_percent=0) if name is Evidence.STAGING_SPACE else cause
+    if update.exit_code == 0 and evidence.get(Evidence.STOPPED):
+        return _UNKNOWN_STOP
     if update.exit_code == 0:
         return Cause(Outcome.SUCCEEDED, None, Party.TASK, "")
     return _diagnosed_cause(update, evidence)
@@ -220,6 +222,10 @@ _NODE_OOM = Cause(
     "the node ran out of memory while the run was within its limit",
     credit_percent=0,
 )
+_UNKNOWN_STOP = Cause(
+    Outcome.PREEMPTED, None, Party.REGION, "it was stopped before it had finished", credit_percent=0
+)
+"""Programs exit with 0 on SIGTERM, and a region that was restored has lost its stop request."""
 _UNKILLABLE = Cause(
     Outcome.FAILED,
     FailureClass.HARDWARE,

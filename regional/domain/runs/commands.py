@@ -85,6 +85,7 @@ def start_command(
         sharing=sharing_of(run.variant_spec.gang),
         checkpoint_ignore=tuple(map(ignore_pattern, checkpoint.ignore)),
         has_checkpoint_section=spec.checkpoint is not None,
+        always_restore=checkpoint.always_restore,
         links=spec.connect,
         needs_rdma=run.resources.rdma,
         principal=run.request.cache_owner,
@@ -130,14 +131,6 @@ def execution_spec(run: RegionRank) -> RunSpec:
         files=staged_files(run.spec),
         timeout=time_limit(run),
     )
-
-
-def awaits_image_digest(run: RegionRank) -> bool:
-    """Return whether a rank must wait for rank 0, which resolves the image's tag for the gang."""
-    if not run.rank or run.image_digest:
-        return False
-    image = run.variant_spec.run.image
-    return bool(image) and "@" not in image
 
 
 def stop_command(run: RegionRank, notice_ms: int) -> StopRun:

@@ -18,9 +18,7 @@ from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.runtimes import runtime_requirement
 from intertie.model.states import FailureClass, Outcome, Party, RunState
-from intertie.model.task import OutputTree
 from intertie.model.texts import shortened
-from intertie.model.units import format_size
 from intertie.rules.capability.matching import nominal_memory
 from intertie.rules.failure.recovery import ELSEWHERE, Action, action_for
 from intertie.rules.failure.signature import signature
@@ -193,13 +191,11 @@ class RunCompletion:
         loss = local_resumes.not_stored(run)
         after = run.with_placement(pinned=None).revised(message=loss, redacted_message=loss)
         cause = Cause(Outcome.PREEMPTED, None, Party.REGION, "")
-        outputs: tuple[OutputTree, ...] = ()
         if update is not None:
             cause = with_output_warning(cause, update)
-            outputs = update.outputs
             self.pool.send(run.node, AckRun(task=run.task, token=update.token))
         cause = changed(cause, warning="; ".join(filter(None, (loss, cause.warning))))
-        dropped = _with_dropped_files(run.with_result(outputs=outputs), cause).result.dropped
+        dropped = _with_earlier_warning(run, cause).result.dropped
         self.controller.update(run, after.with_result(dropped=dropped))
 
     def abandon(self, run: RegionRank, message: str) -> RegionRank:
@@ -254,8 +250,8 @@ class RunCompletion:
             observed = observed.with_attempts(goes_back=True)
             cause = changed(cause, warning="; ".join(filter(None, (WENT_BACK, cause.warning))))
         if retry:
-            exclude = _excludes_node(cause)
-            after = lifecycle.requeue(_with_dropped_files(observed, cause), cause, exclude=exclude)
+            requeued = _with_earlier_warning(observed, cause)
+            after = lifecycle.requeue(requeued, cause, exclude=_excludes_node(cause))
             self.controller.update(before, after)
         else:
             after = self._end(before, observed, cause)
@@ -374,15 +370,12 @@ def _with_loss(cause: Cause, loss: str) -> Cause:
     return changed(cause, summary=f"{cause.summary}; {loss}") if loss else cause
 
 
-def _with_dropped_files(run: RegionRank, cause: Cause) -> RegionRank:
-    """Report the files that the rank's next placement neither restores nor keeps."""
-    sizes = [tree.size for tree in run.result.outputs if not (tree.is_saved and run.checkpoint)]
-    texts = [f"not kept: {format_size(sum(sizes))} of outputs" if sizes else "", cause.warning]
-    if not any(texts):
+def _with_earlier_warning(run: RegionRank, cause: Cause) -> RegionRank:
+    """Keep the warning of a placement for the message of the rank's next one."""
+    if not cause.warning:
         return run
-    text = f"before the restart from {run.node}: " + "; ".join(
-        filter(None, (*texts, run.result.dropped))
-    )
+    warnings = "; ".join(filter(None, (cause.warning, run.result.dropped)))
+    text = f"before the restart from {run.node}: {warnings}"
     return run.with_result(dropped=shortened(text, MAX_DETAIL_BYTES))
 
 

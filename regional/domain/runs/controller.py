@@ -1,5 +1,6 @@
 """Start and stop runs: store the change, report it to the federation and command the nodes."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from intertie.base.values import changed
@@ -17,11 +18,11 @@ from regional.domain.runs import lifecycle, usage
 from regional.domain.runs.classify import stop_cause
 from regional.domain.runs.commands import (
     ZonePaths,
-    awaits_image_digest,
     start_command,
     stop_command,
 )
 from regional.domain.runs.lifecycle import transition
+from regional.domain.runs.pins import awaits_rank_0, with_pins
 from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.runs.store import RunStore
 from regional.domain.settings import Site, Timing
@@ -70,8 +71,8 @@ class RunController:
             self.send_start(rank)
 
     def send_start(self, run: RegionRank) -> None:
-        """Send the start command of a placed rank, unless `pin_image` will send it."""
-        if awaits_image_digest(run):
+        """Send the start command of a placed rank, unless `pin` will send it."""
+        if awaits_rank_0(run):
             return
         # The node applies this lease to all runs of the own federation.
         has_own_lease = run.is_move and not run.federation
@@ -82,6 +83,8 @@ class RunController:
                 command, long_lease_ms=long_ms, save_ms=self.sessions.of(run).save_ms(run)
             )
         node = self.pool.nodes.get(run.node)
+        if node is not None:
+            command = with_pins(command, run, node.hello.capability)
         # An agent of 0.6.1 would refuse the field.
         if node is not None and ACCOUNTS_SOFTWARE in node.hello.capability.software:
             command = changed(command, account=account_of(run, self.site))
@@ -92,13 +95,18 @@ class RunController:
         if run.node and run.idle_timeout_ms is not None:
             self.pool.send(run.node, SetIdleTimeout(run.task, run.token, run.idle_timeout_ms))
 
-    def pin_image(self, run: RegionRank, digest: str) -> None:
-        """Store the first digest that a node reports, and start the ranks that waited for it."""
-        for rank in self.runs.ranks(run):
+    def pin(self, run: RegionRank, image_digest: str, pins: Mapping[str, str]) -> None:
+        """Store what a rank's node has resolved first, and start the ranks that waited for it."""
+        # The pins of another rank than 0 are for inputs that only it has.
+        concerns_all = bool(image_digest) or not run.rank
+        for rank in self.runs.ranks(run) if concerns_all else [run]:
             if rank.is_live:
-                pinned = rank.revised(image_digest=digest)
+                pinned = rank.revised(
+                    image_digest=rank.image_digest or image_digest, pins={**pins, **rank.pins}
+                )
                 self.update(rank, pinned)
-                if awaits_image_digest(rank) and rank.node and rank.stop is None:
+                is_released = awaits_rank_0(rank) and not awaits_rank_0(pinned)
+                if is_released and rank.node and rank.stop is None:
                     self.resend_start(pinned)
 
     def resend_start(self, run: RegionRank) -> None:

@@ -19,6 +19,7 @@ from intertie.model.texts import abbreviated
 from regional.domain.runs.checkpoints import last_disk_of, newest_checkpoint
 from regional.domain.runs.classify import Cause
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
+from regional.domain.runs.pin_encoding import encode_pins
 from regional.domain.runs.run import RegionRank
 
 _PROGRAM_FAILURES = frozenset({FailureClass.USER, FailureClass.UNKNOWN, FailureClass.COMMUNICATION})
@@ -142,6 +143,7 @@ def build_update(ranks: Sequence[RegionRank]) -> RunUpdate:
         ),
         resumed_step=head.placement.resumed_step,
         image_digest=head.image_digest,
+        pins=encode_pins(head.spec, (run.pins for run in ranks)),
         placement_reasons=tuple(
             f"{r.node}: {r.placement.reason}" for r in ranks if r.placement.reason
         ),

@@ -120,6 +120,8 @@ class RunRequest(Value, frozen=True, kw_only=True):
     """The run whose region stores the checkpoint that this run was assigned with."""
     has_other_copy: bool = False
     """Whether the federation can try another region if that checkpoint is damaged."""
+    pins: Mapping[str, str] = field(default_factory=dict)
+    """The versions of inputs and packages that earlier runs have resolved."""
     follows_reclaim: bool = False
     """Whether an owner took back the node of the task's previous run."""
     inputs_revision: int = 0
@@ -414,6 +416,8 @@ class RegionRank(Value, frozen=True, kw_only=True):
     """Whether so little is left to fetch that the nodes may begin to restore."""
     image_digest: str = ""
     """The digest that all ranks and placements use, once a node has resolved the image."""
+    pins: Mapping[str, str] = field(default_factory=dict)
+    """The versions of inputs and packages that this run has resolved (`pins`)."""
     idle_timeout_ms: int | None = None
     """Replaces `workspace.idle_timeout` of the spec."""
     placement: RunPlacement = RunPlacement()

@@ -10,6 +10,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.gateway import Scope
 from intertie.model.spec import PayloadRef, Residency, TaskSpec
 from intertie.model.validate import validation_steps
+from intertie.model.validate.credentials import credential_steps
 from intertie.wire.canonical import check_size, encode_spec
 from intertie.wire.payloads import decode_payload, metadata_message
 from serverlib.blobs.client_uploads import ClientUploads, UploadingClient, UploadReader
@@ -68,6 +69,7 @@ class PayloadServicer(PayloadServiceServicer):
         await slices.pause()
         check_size(encode_spec(spec))
         await slices.run(validation_steps(spec))
+        await slices.run(credential_steps(spec))
         salt = spec.payload.salt if spec.payload is not None else ""
         if len(salt) < MIN_SALT or spec.payload != PayloadRef(salt=salt):
             raise invalid("payload", f"must have only a salt, of at least {MIN_SALT} hex digits")

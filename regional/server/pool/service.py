@@ -28,6 +28,7 @@ from intertie.model.secrets import secret_names
 from intertie.model.spec import Kind, TaskSpec
 from intertie.model.token import Token
 from intertie.model.validate import validation_steps, with_defaults
+from intertie.model.validate.credentials import credential_steps
 from intertie.wire.canonical import check_request_id
 from intertie.wire.pool import FORECAST, PARTNER_STATUS, PROVIDER_STATUS, QUEUE_STATUS
 from intertie.wire.tasks import requested_spec
@@ -221,6 +222,7 @@ class PoolServicer(LendingMethods, FailureMethods, ReservationMethods, pb_grpc.P
         slices = Slices()
         spec = await requested_spec(request.spec, slices.pause)
         await slices.run(validation_steps(spec))
+        await slices.run(credential_steps(spec))
         if spec.project and spec.project != self._region:
             raise invalid("spec.project", f"native tasks belong to {self._region} itself")
         if secret_names(spec.run):

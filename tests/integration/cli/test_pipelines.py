@@ -167,6 +167,7 @@ def test_a_workspace_refuses_an_unfinished_or_more_restricted_input(harness: Cli
     start = ("workspace", "start", "bench", "--no-wait", "--set")
     assert "needs a finished result" in harness.cli(*start, data % "busy").stderr
     assert "residency of the home" in harness.cli(*start, data % "guarded").stderr
+    assert "looks like a credential" in harness.cli(*start, "run.env.HF_TOKEN=abc").stderr
     for name in "ABC":  # The last two wait for the next start.
         harness.ok(*start, f"run.env.{name}=x")
     harness.ok("workspace", "stop", "bench")

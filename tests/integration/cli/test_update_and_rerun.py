@@ -213,6 +213,7 @@ def test_failed_members_get_corrected_code(harness: CliHarness) -> None:
     (code / "fit.py").write_text("right")
     fix = ("task", "rerun", sweep, "--failed", f"--set=run.workdir={code}", "--set=run.env.A=1")
     assert "run.secrets" in harness.cli(*fix, "--set=run.secrets=[TOKEN]").stderr
+    assert "looks like a credential" in harness.cli(*fix, "--set=run.env.TOKEN=abc").stderr
     assert "belongs to ann" in harness.cli(*fix, identity=BOB).stderr
     assert harness.ok(*fix, "-o", "name").split() == [sweep]
     harness.end(running)

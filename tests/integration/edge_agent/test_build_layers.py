@@ -116,6 +116,7 @@ async def test_a_failed_build_leaves_nothing_and_runs_once_for_a_sweep(node: Nod
         "cat /dev/zero > /tmp/full": "exceeded this node's limit of 16",
         "mkdir -p /intertie/work; touch /intertie/work/lost": "wrote below /intertie",
         "head -c 9000000 /dev/urandom; echo cause >&2; false; true": "cause",
+        "(exit 7) | tee /log": "exit code 7",
     }
     for script, message in cases.items():
         sweep = array_id_of(node.site.task())

@@ -29,7 +29,7 @@ BUGS = {
     "edge_agent.supervisor.spec.StartSpec.to_body": ("start", "true"),
     "edge_agent.snapshots.disk.TaskDisk.has_checkpoint": ("snapshot", "sleep 1000"),
     "edge_agent.staging.checkpoints.Snapshotter._upload": ("snapshot", "sleep 1000"),
-    "edge_agent.staging.collector.read_outputs": ("outputs", "true"),
+    "edge_agent.staging.result_store.list_written": ("outputs", "true"),
     "edge_agent.staging.log_shipper.LogShipper._send_rest": ("logs", "true"),
     "edge_agent.staging.collector.Collector.collect": ("collection", "true"),
     "edge_agent.diagnosis.failures.diagnose": ("diagnosis", "false"),
@@ -99,7 +99,9 @@ async def test_names_that_are_not_utf8_survive_every_transfer(
     end = await site.region.ended(first)
     assert await site.output(first) == b"data work", end
     outputs = await stored_outputs(site.region.blobs, end.outputs)
-    assert {(f.path, f.symlink) for f in outputs} == {("link", name), (name, "")}
+    expected = {(f"{top}link", name) for top in ("", "_checkpoint/")}
+    expected |= {(top + name, "") for top in ("", "_checkpoint/")}
+    assert {(f.path, f.symlink) for f in outputs} == expected
     saved = site.region.record(first).checkpoint
     assert saved is not None
     ref = CheckpointRef(

@@ -12,7 +12,8 @@ from unittest.mock import Mock
 import huggingface_hub
 import pytest
 
-from edge_agent.data.jobs import Download, Resolve
+from edge_agent.data.jobs import Download, Resolve, SourceVersion
+from edge_agent.data.listing import read_listing
 from edge_agent.data.worker import hubs, transfer
 from edge_agent.data.worker.sources import Sources
 from edge_agent.data.worker.transfer import Transfer
@@ -145,6 +146,55 @@ def test_a_refusal_names_its_cause_before_any_cache_is_used(hub: Hub, uri: str, 
     hub.token = "another"
     with pytest.raises(CallerError, match=cause):
         Transfer(Sources(None), 1, SystemClock()).run(Resolve(uri=uri))
+
+
+def test_a_large_repository_has_the_files_that_the_hubs_client_lists(
+    hub: Hub, tmp_path: Path
+) -> None:
+    files = {f"part/{i:04}": b"x" for i in range(2_500)}
+    commit = hub.commit("team/large", files)
+    client = huggingface_hub.HfApi(hub.web.url(""))
+    tree = client.list_repo_tree("team/large", revision=commit, recursive=True)
+    assert {each.path for each in tree} == {"part", *files}
+
+    job = Resolve(uri="hf://team/large", target=str(tmp_path))
+    Transfer(Sources(None), 1, SystemClock()).run(job)
+    assert [file.name for file in read_listing(tmp_path)] == list(files)
+
+
+def resolve(uri: str, pin: str = "") -> SourceVersion:
+    return Transfer(Sources(None), 1, SystemClock()).run(Resolve(uri=uri, pin=pin))
+
+
+def test_a_pin_gives_its_commit_while_the_hub_has_it(hub: Hub) -> None:
+    first = resolve("hf://team/model")
+    newest = hub.commit("team/model", {"weights": b"new"})
+    assert resolve("hf://team/model", first.pin) == first
+    assert resolve("hf://team/model", "f" * 40).pin == newest
+
+
+def test_a_pin_of_modelscope_covers_only_the_selected_files(hub: Hub) -> None:
+    uri = "modelscope://team/model/weights"
+    pin = resolve(uri).pin
+    hub.commit("team/model", {**FILES, "README.md": b"new"})
+    assert resolve(uri, pin).pin == pin
+    hub.commit("team/model", {"weights": b"new"})
+    assert resolve(uri, pin).pin != pin
+
+
+def test_a_listing_fails_if_a_later_page_does(hub: Hub) -> None:
+    hub.commit("team/large", {f"{i}": b"x" for i in range(1_500)})
+    respond = hub.web.respond
+
+    def fail_later_pages(request: BaseHTTPRequestHandler) -> None:
+        if "cursor" in request.path:
+            answer(request, 500, {})
+        else:
+            respond(request)
+
+    hub.web.respond = fail_later_pages
+    with pytest.raises(IntertieError, match="answered 500"):
+        Transfer(Sources(None), 1, SystemClock()).run(Resolve(uri="hf://team/large"))
 
 
 @pytest.mark.usefixtures("hub")

@@ -224,6 +224,24 @@ async def test_objects_that_change_before_their_directory_is_listed(node: Node) 
     assert seen == "paused added error emptied kept old replaced error"
 
 
+@pytest.mark.parametrize("node", ["root"], indirect=True)
+async def test_a_later_run_never_reads_newer_objects_than_its_pins(node: Node) -> None:
+    await node.s3.store.put_async("pinned/a", b"old\n")
+    copied = DataItem(name="copied", uri="s3://bucket/pinned/")
+    data = (copied, changed(copied, name="mounted", mode="mount"))
+    pins = (await node.end("true", data=data)).pins
+    script = "cat data/copied/*; cat data/mounted/a || echo error"
+
+    await node.s3.store.put_async("pinned/b", b"added\n")
+    without_cache = node.site.task().replace("/p1/", "/p2/")
+    assert await node.run(script, data=data, pins=pins, task=without_cache) == ["old", "old"]
+    await node.s3.store.put_async("pinned/a", b"new\n")
+    assert await node.run(script, data=data, pins=pins) == ["old", "error"]
+    without_cache = node.site.task().replace("/p1/", "/p3/")
+    end = await node.end(script, data=data, pins=pins, task=without_cache)
+    assert "data[0]: it has changed since" in end.evidence[Evidence.STAGING_USER]
+
+
 async def test_cache_paths_and_limits(node: Node, registry: Registry) -> None:
     nested = {"caches": ("~/.cache/hub", "/opt/new/models", "/tmp/jit", "build")}
     paths = "~/.cache/hub/n /opt/new/models/n /tmp/jit/n /intertie/work/build/n"

@@ -14,6 +14,7 @@ from edge_agent.snapshots.disk_swap import DiskSwap
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
 from intertie.model.evidence import Evidence
+from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.spec import DataItem, FileRef
 from intertie.model.task import FIRST_EPOCH, CheckpointRef
 from intertie.model.token import Token
@@ -23,6 +24,7 @@ from tests.support.registry import busybox_layer, entry, layer, running_registry
 from tests.support.stored_trees import put_tree
 from tests.support.waiting import eventually
 
+INCOMPLETE = ConditionKind.RESTORE_INCOMPLETE
 FILES = {name: name for name in ("todo/a", "todo/b", "again/sub/old", "gone/x", "kind/x", "code")}
 SETUP = "mkdir repo; echo 1 > repo/code; echo 1 > temporary; "
 WORK = """
@@ -50,6 +52,12 @@ async def finish(site: Site, command: StartRun) -> tuple[str, CheckpointRef]:
     checkpoint = site.region.record(command).checkpoint
     assert checkpoint is not None
     return (await site.output(command)).decode(), checkpoint
+
+
+async def condition_of(site: Site, command: StartRun, kind: ConditionKind) -> str | None:
+    """Return the detail of a condition of an ended run, or None without that condition."""
+    found = find_condition((await site.region.ended(command)).conditions, kind)
+    return None if found is None else found.detail
 
 
 async def upload(site: Site, files: Mapping[str, str]) -> tuple[FileRef, ...]:
@@ -202,3 +210,66 @@ async def test_replacing_a_new_build_causes_a_warning(site: Site, agent: Agent) 
     )
     await finish(site, command)
     assert not await site.output(command, "stderr")
+
+
+@pytest.mark.heavy
+async def test_a_task_with_new_code_keeps_the_build_of_its_own_setup(
+    site: Site, agent: Agent
+) -> None:
+    _, saved = await finish(site, job(site, "touch save", "cp /bin/false built"))
+    inherited = changed(saved, token=Token(FIRST_EPOCH, 0))
+    await finish(site, job(site, "./built && ls save", "cp /bin/true built", checkpoint=inherited))
+
+
+@pytest.mark.heavy
+async def test_later_runs_report_what_a_snapshot_has_lacked(site: Site, agent: Agent) -> None:
+    too_deep = "/".join(["d" * 200] * 15)
+    script = f"touch save; mkdir -p {too_deep}; cd {too_deep}; mkdir -p {too_deep}"
+    first = job(site, script, outputs=("save",))
+    _, saved = await finish(site, first)
+    assert await condition_of(site, first, INCOMPLETE) is None
+    for name in ("second", "third"):
+        command = job(site, f"cat save; touch {name}", checkpoint=saved)
+        _, saved = await finish(site, command)
+        assert "not saved" in (await condition_of(site, command, INCOMPLETE) or "")
+    trusting = job(site, "touch fourth", checkpoint=saved, always_restore=True)
+    await finish(site, trusting)
+    assert await condition_of(site, trusting, INCOMPLETE) is None
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize(
+    ("redirection", "is_incomplete"), [("3>> db", True), ("3< db", False), (">> db", False)]
+)
+async def test_a_server_of_the_setup_that_writes_to_a_replaced_file_is_reported(
+    site: Site, agent: Agent, redirection: str, is_incomplete: bool
+) -> None:
+    setup = f"touch db; {{ sleep 600 & }} {redirection}"
+    _, saved = await finish(site, job(site, "echo 1 >> db", setup))
+    command = job(site, "cat db; touch new", setup, checkpoint=saved)
+    await finish(site, command)
+    detail = await condition_of(site, command, INCOMPLETE)
+    assert ("'db'" in (detail or "")) == is_incomplete
+
+
+@pytest.mark.parametrize(("content", "cut"), [("", "'model.pt'"), (r"PK\005\006", None)])
+async def test_a_save_whose_writer_is_killed_at_the_exit_is_a_cut_output(
+    site: Site, agent: Agent, content: str, cut: str | None
+) -> None:
+    script = rf"""
+    (printf 'PK\003\004{content}'; touch began; sleep 600) > model.pt &
+    until [ -e began ]; do sleep 0.05; done
+    """
+    command = site.command(script, shell=True)
+    site.region.send("n1", command)
+    assert await condition_of(site, command, ConditionKind.CUT_OUTPUTS) == cut
+
+
+@pytest.mark.heavy
+async def test_a_success_reports_that_its_last_snapshot_is_partial(
+    site: Site, agent: Agent
+) -> None:
+    command = job(site, "touch save; mkdir many; cd many; seq 60 | xargs touch")
+    with patch("edge_agent.snapshots.disk.MAX_SNAPSHOT_FILES", 50):
+        site.region.send("n1", command)
+        assert await condition_of(site, command, ConditionKind.CHECKPOINT_OUTDATED) is not None

@@ -228,7 +228,7 @@ async def test_many_large_outputs_share_their_chunks_with_the_snapshot(
     code += '; cp 0 "$INTERTIE_CHECKPOINT_DIR"'
     command = site.command(code, shell=True, disk=128 * MIB, checkpoint_interval_ms=10**6)
     site.region.send("n1", command)
-    (tree,) = (await site.region.ended(command)).outputs
+    tree, _ = (await site.region.ended(command)).outputs
     files = await stored_outputs(site.region.blobs, [tree])
     content = "".join(f"{n}\n" for n in range(1, 1_300_001)).encode()
     assert [file.sha256 for file in files] == [sha256(content).hexdigest()] * 301

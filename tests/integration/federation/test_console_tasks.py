@@ -153,6 +153,20 @@ async def test_a_task_file_cannot_reach_the_servers_files_or_network(
     )
 
 
+async def test_a_credential_and_a_gang_without_a_launcher_are_refused(
+    tasks: TaskServiceStub, eu: FakeRegion, web: httpx.AsyncClient
+) -> None:
+    text = "run: {command: [a], env: {HF_TOKEN: hunter2}}"
+    assert "looks like a credential" in (await send(web, text, "submit", 1)).text
+    gang = "run: {command: [python, -m, train]}\ngang: {nodes: 2}"
+    alone = {"train.py": b"print(1)"}
+    assert "gang.independent" in (await send(web, gang, "submit", 2, **alone)).text
+    assert not await stored(tasks)
+    aware = {"train.py": b"print(os.environ['INTERTIE_NODE_RANK'])"}
+    await send(web, gang, "submit", 3, **aware)
+    assert len(await stored(tasks)) == 1
+
+
 async def test_a_restricted_payload_is_neither_stored_nor_logged(
     harness: FederationHarness,
     tasks: TaskServiceStub,
@@ -160,11 +174,10 @@ async def test_a_restricted_payload_is_neither_stored_nor_logged(
     web: httpx.AsyncClient,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    text = "run: {command: [patient], env: {patient_PASSWORD: hunter2hunter2}}\n"
+    text = "run: {command: [patient], env: {patient: patient}}\n"
     text += "residency: {within: [DE/DE-HE/fra1]}"
     page = (await send(web, text, "submit", 1, records=b"patient")).text
     assert "may not pass through" in page
-    assert "looks like a credential" in page
     await eu.detach()
     eu.gateway = Gateway(address="eu.example:1", trust_pem="-")
     await eu.attach()

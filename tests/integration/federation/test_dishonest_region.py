@@ -270,7 +270,8 @@ async def test_no_report_makes_a_task_too_large_to_show_or_list(scene: Scene) ->
     stored = [run async for run in client.list_runs(name)]
     assert [len(run.outputs) for run in stored] == [32] * runs
     assert stored[0].message.endswith("more characters]")
-    assert len([each async for each in client.list_outputs(name)]) == 32 * runs
+    assert len([each async for each in client.list_outputs(name)]) == 32
+    assert len([each async for each in client.list_outputs(name, run=1)]) == 32
     assert len([each async for each in client.list_task_events(name)]) > runs
     await client.explain_task(name)
 

@@ -188,8 +188,9 @@ async def test_validate_only_checks_everything_and_creates_nothing(tasks: TaskSe
         (lambda r: r.spec.run.env.update(A="x" * 300_000), Reason.TOO_LARGE, "run.env.A"),
         (lambda r: r.spec.run.command.append("y" * 200_000), Reason.TOO_LARGE, "run.command"),
         (lambda r: setattr(r.spec.run, "image", "Busy Box"), Reason.INVALID_FIELD, "run.image"),
+        (lambda r: r.spec.run.env.update(TOKEN="abc"), Reason.INVALID_FIELD, "run.env.TOKEN"),
     ],
-    ids=["nothing-to-run", "array", "project", "no-id", "env", "argv", "image"],
+    ids=["nothing-to-run", "array", "project", "no-id", "env", "argv", "image", "credential"],
 )
 async def test_invalid_request_names_the_field(
     tasks: TaskServiceStub,

@@ -92,6 +92,13 @@ async def test_repeated_native_task_runs_once(harness: RegionHarness, spec: Task
     assert replay.outcome == states_pb2.OUTCOME_SUCCEEDED
 
 
+async def test_native_task_with_a_credential_is_rejected(harness: RegionHarness) -> None:
+    await harness.start()
+    spec = TaskSpec(run=RunSpec(command=("x",), env={"HF_TOKEN": "hunter2"}))
+    refusal = await refusal_of(harness.pool().CreateNativeTask(_native(spec)))
+    assert "run.env.HF_TOKEN: looks like a credential" in refusal.message
+
+
 async def test_native_task_with_missing_files_is_rejected(harness: RegionHarness) -> None:
     await harness.start()
     spec = TaskSpec(

@@ -1,4 +1,4 @@
-"""Mutants of the catalog, which keeps the copies of stored data."""
+"""Mutants of results, and of the catalog, which keeps the copies of stored data."""
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
@@ -36,6 +36,30 @@ MUTANTS = (
                 "federation.domain.copies.catalog:DataCatalog._write",
                 "effects.erase_with_task(task_id, INDEX, key)",
                 "pass",
+            ),
+        ),
+    ),
+    Mutant(
+        "merge_runs",
+        "A task records the run whose outputs are its result",
+        ("I27",),
+        (
+            Cut(
+                "federation.domain.tasks.lifecycle:_result_run",
+                "run.n if has_started else task.result_run",
+                "0",
+            ),
+        ),
+    ),
+    Mutant(
+        "drop_result_for_space",
+        "A region keeps a result in a class that it never drops for space",
+        ("I28",),
+        (
+            Cut(
+                "regional.storage.task_data:references_of_run",
+                "storage_class=StorageClass.RESULT",
+                "storage_class=StorageClass.LAST_DISK",
             ),
         ),
     ),

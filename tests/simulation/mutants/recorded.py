@@ -121,6 +121,8 @@ DETECTIONS: Mapping[str, Detection] = {
     "keep_stale_index_row": Detection("I23"),
     "place_on_reserved_node": Detection("I26"),
     "give_notice_at_the_start": Detection("I26"),
+    "merge_runs": Detection("I27"),
+    "drop_result_for_space": Detection("I28"),
     "never_retry_copy": Detection("L8"),
     "leave_queues_without_delay": Detection("L9", "task_stays_longer_in_each_queue"),
     "believe_every_promise": Detection("L9", "region_promises_a_start_and_keeps_the_run"),

@@ -158,8 +158,8 @@ MUTANTS = (
             ),
             Cut(
                 "regional.domain.runs.controller:RunController.send_start",
-                "if awaits_image_digest(run):",
-                "if awaits_image_digest(run) or not run.node:",
+                "if awaits_rank_0(run):",
+                "if awaits_rank_0(run) or not run.node:",
             ),
         ),
     ),

@@ -4,6 +4,7 @@ from tests.simulator.checkers.base import Checker
 from tests.simulator.checkers.data.copies import CopyChecker
 from tests.simulator.checkers.data.departures import DepartureChecker
 from tests.simulator.checkers.data.indexes import CatalogIndexChecker
+from tests.simulator.checkers.data.results import ResultChecker
 from tests.simulator.checkers.home_leases import HomeLeaseChecker
 from tests.simulator.checkers.internal_errors import InternalErrorChecker
 from tests.simulator.checkers.isolation import IsolationChecker
@@ -70,6 +71,7 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         WorkspaceChecker(),
         DepartureChecker(federation),
         CatalogIndexChecker(federation),
+        ResultChecker(),
         MessageStormChecker(),
         LivenessChecker(federation),
         PromptStartChecker(federation),

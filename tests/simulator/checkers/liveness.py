@@ -21,9 +21,9 @@ from intertie.base.values import changed
 from intertie.model.dependencies import input_tasks
 from intertie.model.disconnect import disconnect_policy, waits_for_destination
 from intertie.model.lending import Lending
-from intertie.model.outputs import runs_with_outputs
 from intertie.model.pool import NodeCapability, ResourceRequest
 from intertie.model.project import Project
+from intertie.model.result_runs import result_runs
 from intertie.model.spec import IfUnavailable, TaskSpec
 from intertie.model.states import OnDisconnect, RegionState, RunState, TaskState
 from intertie.model.task import Task
@@ -193,7 +193,9 @@ class LivenessChecker(Checker):
         is_reachable = task.region in healed.regions and nodes <= healed.nodes
         if not is_reachable and self._has_no_destination(task, healed):
             return
-        if not nodes and self._needs_nodes_of_stuck_gang(task, healed):
+        # A run that its region has queued again still names the node of its last placement.
+        is_unplaced = not nodes or run.state is RunState.QUEUED
+        if is_unplaced and self._needs_nodes_of_stuck_gang(task, healed):
             return
         spec = self._spec(task)
         needs_fence = run.at_home and spec.tolerance.on_disconnect is not OnDisconnect.MOVE
@@ -256,7 +258,7 @@ class LivenessChecker(Checker):
         """Return whether a task reads outputs of which no healthy region has a copy."""
         names = set(input_tasks(self._spec(task)))
         producers = (each for each in self._listed if names & {each.id, each.group})
-        runs = (run for producer in producers for run in runs_with_outputs(producer.runs))
+        runs = (run for producer in producers for run in result_runs(producer))
         return any(healed.regions.isdisjoint((run.stored_at, *run.copied_to)) for run in runs)
 
     def _waits_for_checkpoint(self, task: Task, healed: ClusterHealed) -> bool:

@@ -357,8 +357,7 @@ class AgentService:
             return
         behaviour = process.behaviour
         saved = kernel.final_snapshot(collect.key, collect.snapshot.above_step)
-        is_saved = behaviour.leaves_files and bool(behaviour.step_ms)
-        tree = OutputTree(sha256="a" * 64, size=1, is_saved=is_saved)
+        tree = OutputTree(sha256="a" * 64, size=1, is_saved=True)
         cut = RunCondition(kind=ConditionKind.CUT_OUTPUTS, detail="result.npz")
         self.host.push(
             Collected(

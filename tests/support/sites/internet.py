@@ -4,13 +4,13 @@ As a program, this module serves on port 443 of its host: an image registry, a p
 model hub, plain files, and a bucket that refuses path style.
 """
 
-import json
 import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
 
 from tests.support import registry, s3_server
+from tests.support.hubs import hub_pages
 from tests.support.sites.host import Host
 from tests.support.sites.network import Bed, Site
 from tests.support.squid import squid_config
@@ -50,16 +50,12 @@ def close_site(site: Site) -> Host:
 
 
 def _publish(root: Path) -> None:
-    commit = "c" * 40
-    model = {"id": "team/model", "sha": commit, "siblings": [{"rfilename": "weights"}]}
-    files = {
-        "api/models/team/model/revision/main": json.dumps(model),
-        f"team/model/resolve/{commit}/weights": "a model\n",
-        "notes.txt": "a web page\n",
-    }
-    for path, text in files.items():
-        (root / path).parent.mkdir(parents=True, exist_ok=True)
-        (root / path).write_text(text)
+    files = hub_pages("models/team/model", {"weights": b"a model\n"})
+    files["/notes.txt"] = b"a web page\n"
+    for path, data in files.items():
+        file = root / path.removeprefix("/")
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(data)
     for name in ("alpha", "beta", "gamma"):
         (root / "simple" / name).mkdir(parents=True)
         registry.write_wheel(root / "simple" / name, name)

@@ -41,14 +41,6 @@ def test_bad_short_form_names_the_field(text: str) -> None:
         accelerators(text)
 
 
-def test_credential_in_env_gets_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    env = "{HF_TOKEN: hf_abc, MAX_TOKENS: '5', TOKENIZERS_PARALLELISM: 'no', DB: 'pg://a:b@c/d'}"
-    parse_spec(f"run: {{command: [a], env: {env}}}".encode())
-    assert [message.split()[0] for message in caplog.messages] == ["run.env.HF_TOKEN", "run.env.DB"]
-    assert "secrets: [HF_TOKEN]" in caplog.text
-    assert "hf_abc" not in caplog.text
-
-
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [

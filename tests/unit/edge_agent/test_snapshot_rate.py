@@ -18,6 +18,7 @@ from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.snapshots import snapshot_upload
 from edge_agent.snapshots.disk import TaskDisk
+from edge_agent.snapshots.restore_observers import RestoreObservers
 from edge_agent.staging import checkpoints
 from edge_agent.staging.checkpoints import Snapshotter
 from intertie.base.background import cancel_and_wait
@@ -85,7 +86,7 @@ def snapshotter_of(request: TakeSnapshot, directories: RunDirectories) -> Snapsh
         Mock(),
         Mock(),
         AsyncMock(),
-        AsyncMock(),
+        RestoreObservers(),
     )
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from intertie.model.entrypoints import entrypoint_warning
 from intertie.model.spec import RunSpec, TaskSpec
-from intertie.sdk.launchers import launcher_warnings
+from intertie.sdk.entrypoints import entrypoint_warnings
 from tests.support.gpu_examples import ENTRYPOINTS, gpu_examples
 
 
@@ -36,7 +36,7 @@ def test_a_program_in_place_of_arguments(entrypoint: str, command: str, warns: b
 @pytest.mark.parametrize(("entrypoint", "count"), [((), 1), (("",), 0)])
 def test_the_client_knows_popular_images(entrypoint: tuple[str, ...], count: int) -> None:
     run = RunSpec(image="vllm/vllm-openai:v1", entrypoint=entrypoint, command=("vllm", "serve"))
-    assert len(launcher_warnings(TaskSpec(run=run), None)) == count
+    assert len(entrypoint_warnings(TaskSpec(run=run))) == count
 
 
 def test_the_examples_suit_the_entrypoints_of_their_images() -> None:

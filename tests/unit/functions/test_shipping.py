@@ -19,6 +19,7 @@ from intertie.functions.options import FunctionOptions
 from intertie.functions.pool import WorkerPool
 from intertie.functions.preflight import check_result_type
 from intertie.functions.shipping import PYTHON_VERSION, Shipment
+from intertie.functions.task_files import TaskFiles
 
 PROJECT = {
     ".gitignore": "*_keys.py\n*.key\nweights/",
@@ -190,14 +191,25 @@ def test_a_bad_option_is_named(options: dict[str, Any], text: str) -> None:
 
 
 @pytest.mark.usefixtures("importer")
-def test_repeated_calls_warn_once_about_a_directory(caplog: pytest.LogCaptureFixture) -> None:
-    pool = WorkerPool(FunctionOptions("f", {"run": {"workdir": "conf"}}))
-    pool.check_task_files()
-    assert not caplog.messages
-    pool.check_task_files()
-    pool.check_task_files()
-    (warning,) = caplog.messages
-    assert f"do not see changes in {Path.cwd() / 'conf'}" in warning
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"data": [{"name": "conf", "uri": "file:conf"}]},
+        {"model_weights": [{"name": "conf", "uri": "file:conf/a.yaml"}]},
+        {"run": {"workdir": "."}},
+    ],
+)
+def test_an_edit_changes_the_version_of_a_workers_files(given: dict[str, Any]) -> None:
+    options = FunctionOptions("f", given)
+    files = TaskFiles(options.spec, options.base)
+    first = files.versions()
+    Path("weights/model.pt").write_text("ignored by git")
+    assert files.versions() == first
+    Path("conf/a.yaml").write_text("new")
+    second = files.versions()
+    assert second != first
+    Path("conf/a.yaml").unlink()
+    assert files.versions() != second
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,7 @@ REVIEWED_TEXT = {
 }
 """The text fields of the classes that are metadata as a whole."""
 REVIEWED_UPDATE = (
-    "task node message image_digest excluded nodes placement_reasons save_warning proof_salt "
+    "task node message image_digest excluded nodes placement_reasons save_warning proof_salt pins "
     "update_refusal device_model fetch_rates"  # The keys of the rates are paths such as data[0].
 )
 """The text fields of `RunUpdate`. `regional.domain.runs.redaction` must handle each new one."""

@@ -86,3 +86,19 @@ def test_a_linked_work_tree_has_its_own_index(tmp_path: Path) -> None:
     git(tmp_path / "main", "worktree", "add", "-q", "../linked")
     git(tmp_path / "linked", "rm", "-q", "a.py")
     assert tracked_files(tmp_path / "linked") == ["sub/b.py"]
+
+
+@pytest.mark.timeout(30)
+@pytest.mark.parametrize("name", ["HEAD", "config", "index", "refs/heads/work", "info/exclude"])
+def test_packing_goes_on_if_a_file_of_git_is_a_fifo(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    if "/" in name:
+        monkeypatch.setattr("intertie.sdk.git.TIMEOUT_S", 1)
+    make_repository(tmp_path)
+    git(tmp_path, "checkout", "-qb", "work")
+    (tmp_path / ".git/info").mkdir(exist_ok=True)
+    (tmp_path / ".git" / name).unlink(missing_ok=True)
+    os.mkfifo(tmp_path / ".git" / name)
+    (tree,) = pack(SPEC, tmp_path).spec.run.files
+    assert tree.size >= 2

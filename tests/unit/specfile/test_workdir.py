@@ -180,3 +180,17 @@ def test_file_count_and_size_limits_are_enforced(
     monkeypatch.setattr(workdir, "MAX_FILES", 10)
     with pytest.raises(CallerError, match="more than 1 TiB"):
         pack_directory(tmp_path)
+
+
+@pytest.mark.parametrize("field", ["run.workdir", "data[0].uri"])
+def test_a_file_that_cannot_be_uploaded_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, field: str
+) -> None:
+    make(tmp_path, "part-0", "part-1")
+    monkeypatch.setattr(os, "access", lambda name, *_, **__: name != "part-1")  # Root reads all.
+    with (
+        pytest.raises(CallerError, match="'part-1' cannot be read") as caught,
+        list_directory(tmp_path, field, DigestCache(tmp_path, field)),
+    ):
+        pass
+    assert caught.value.fields[0].field == field

@@ -32,7 +32,7 @@ def outputs(
     ] = None,
     only: Paths = None,
     number: Annotated[
-        int, typer.Option("--run", min=0, help="Only what this run left; 0 combines all runs.")
+        int, typer.Option("--run", min=0, help="What this run left, instead of the last one.")
     ] = 0,
     force: Annotated[
         bool,
@@ -62,9 +62,13 @@ def outputs(
                 print_notice(f"notice: run {task.run.n}: {task.run.message}")
             elif not selected:
                 print_notice(
-                    "notice: the task left nothing in $INTERTIE_OUTPUT_DIR; "
+                    "notice: the task has no outputs; "
                     f"to list all its files: intertie task checkpoint {task.id}"
                 )
+            earlier = [each.n for each in task.runs if each.outputs and each.n < task.result_run]
+            if earlier and not (listed or number):
+                command = f"intertie task outputs {task.id} --run {earlier[-1]}"
+                print_notice(f"notice: an earlier run has left files: {command}")
             if download is not None:
                 with transfer_progress("downloading") as on_progress:
                     await client.download_outputs(

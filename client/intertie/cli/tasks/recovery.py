@@ -33,13 +33,16 @@ from intertie.sdk.client import Client
 FromStart = Annotated[
     bool,
     typer.Option(
-        "--from-start", help="Start without the checkpoint. All earlier work counts as lost."
+        "--from-start",
+        help="Start without the checkpoint, and with the present inputs and packages. All earlier "
+        "work counts as lost.",
     ),
 ]
 AcceptOutputs = Annotated[
     bool,
     typer.Option(
-        "--accept-outputs", help="Let a task that is held for a cut output succeed as it is."
+        "--accept-outputs",
+        help="Let a task succeed that is held for a cut output or an incomplete restore.",
     ),
 ]
 

@@ -19,7 +19,8 @@ from intertie.model.arrays import format_summary, parameters_of
 from intertie.model.dependencies import upstreams_of
 from intertie.model.disconnect import disconnect_policy, is_autonomous
 from intertie.model.move_cost import format_move_cost
-from intertie.model.outputs import TaskOutput, runs_with_outputs
+from intertie.model.outputs import TaskOutput
+from intertie.model.result_runs import result_runs
 from intertie.model.snapshot_choice import older_copy_notice, snapshot_notices
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.stored_items import ItemKind
@@ -137,7 +138,7 @@ def _copies(task: Task) -> str:
 
 def _result_copies(task: Task) -> str:
     """Say for each run how many regions have its logs and outputs, and why not more."""
-    runs = {run.n for run in (*runs_with_outputs(task.runs), *task.runs[-1:])}
+    runs = {run.n for run in (*result_runs(task), *task.runs[-1:])}
     items = [item for item in task.items if item.kind is ItemKind.RESULTS and item.run in runs]
     lines = []
     for item in items:

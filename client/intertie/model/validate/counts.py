@@ -56,6 +56,7 @@ def _outer_lists(spec: Any) -> _Lists:  # noqa: ANN401 - see check_counts
     yield "run.variants", run.variants, limits.MAX_VARIANTS
     yield "run.files", run.files, limits.MAX_FILES
     yield "run.env", run.env, limits.MAX_ENV_VARIABLES
+    yield "run.public_env", run.public_env, limits.MAX_ENV_VARIABLES
     yield "run.secrets", run.secrets, MAX_SECRETS_PER_TASK
     yield from _resource_lists("resources", spec.resources)
     yield from _gang_lists("gang", spec.gang)

@@ -82,11 +82,11 @@ METADATA: Mapping[type, Sequence[str]] = {
     ),
     RunSpec: ("variants", "timeout", "secrets", "secret_scope", "image_pull_secret", "network"),
     Variant: ("when", "resources", "name", "gang", "speed"),
-    Gang: ("nodes", "topology", "rdma", "end_with_rank0", "directories"),
+    Gang: ("nodes", "topology", "rdma", "end_with_rank0", "directories", "independent"),
     DataItem: ("name", "size", "at", "data_class", "mode"),
     CheckpointSpec: (
         *("interval", "settle", "write_time", "size", "portable"),
-        *("if_unavailable", "copies", "restore", "max_requeues"),
+        *("if_unavailable", "copies", "restore", "max_requeues", "always_restore"),
     ),
     PayloadRef: ("sha256", "regions", "features"),
 }
@@ -97,6 +97,7 @@ PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
     RunSpec: {
         **dict.fromkeys(("shell", "entrypoint", "setup", "workdir", "cwd", "user", "env")),
         "caches": None,
+        "public_env": None,
         "command": lambda _: ("-",),
         "image": _any_image,
         "python": _any_python,

@@ -1,6 +1,5 @@
 """List and download the outputs of a task. Everything that a region reports is untrusted."""
 
-import asyncio
 import hashlib
 import logging
 from collections.abc import AsyncGenerator, Iterator, Sequence
@@ -13,13 +12,8 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.lost_outputs import lost_outputs_error
-from intertie.model.outputs import (
-    OutputPatterns,
-    TaskOutput,
-    continued_runs,
-    merge_outputs,
-    runs_with_outputs,
-)
+from intertie.model.outputs import OutputPatterns, TaskOutput, merge_outputs
+from intertie.model.result_runs import result_runs, superseded_runs
 from intertie.model.task import OutputTree, Run, Task
 from intertie.model.texts import abbreviated
 from intertie.sdk.calls.download import download_entries, max_run_bytes
@@ -38,7 +32,6 @@ from intertie.wire.tasks import run_from_pb
 
 MAX_LISTING_BYTES = 2 << 30
 """About three million files."""
-_CONTINUED_TIMEOUT_S = 3.0
 
 _log = logging.getLogger("intertie.files")
 
@@ -51,18 +44,17 @@ async def list_outputs(
     only_declared: bool = True,
     max_bytes: int = MAX_LISTING_BYTES,
 ) -> list[TaskOutput]:
-    """Return the outputs of all runs and ranks as one tree, sorted by path.
+    """Return the outputs of all ranks as one tree, sorted by path.
 
     `only_declared` leaves out files that the task's `outputs` does not name. Keep it if the files
-    are written to a directory. It also warns about files that a later run has replaced or hidden.
-    `run` selects the outputs of one run.
+    are written to a directory. `run` selects another run than the task's `result_run`.
 
     Raises:
         IntertieError: TOO_LARGE if the listing needs more than about `max_bytes` of memory.
     """
     outputs, budget = list[TaskOutput](), ListingBudget(max_bytes)
-    continued = set[int]() if run else continued_runs(task.runs)
-    for each in [r for r in task.runs if r.n == run] if run else runs_with_outputs(task.runs):
+    continued = set[int]() if run else superseded_runs(task)
+    for each in [r for r in task.runs if r.n == run] if run else result_runs(task):
         for tree in await _trees(connection, task, each):
             if not (tree.is_saved and each.n in continued):
                 open_blob = partial(_stream, connection, task, each.n)
@@ -76,55 +68,7 @@ async def list_outputs(
         _log.warning("ignored files that the region reports but `outputs` does not name: %s", names)
     outputs = [output for output in outputs if output.path not in undeclared]
     merged = merge_outputs(outputs)
-    if only_declared and not run and len(task.runs) > 1:
-        outputs += await _continued_outputs(connection, task, budget)
-        await _warn_about_hidden(connection, task, outputs, list(merged.values()))
     return [changed(merged[path], path=path) for path in sorted(merged)]
-
-
-async def _continued_outputs(
-    connection: Connection, task: Task, budget: ListingBudget
-) -> list[TaskOutput]:
-    """List what later runs have restored, as far as that is quick. Its regions may be gone."""
-    outputs = []
-    continued = continued_runs(task.runs)
-    deadline = asyncio.get_running_loop().time() + _CONTINUED_TIMEOUT_S
-    for run in (run for run in reversed(task.runs) if run.n in continued):
-        open_blob = partial(_stream, connection, task, run.n)
-        try:
-            async with asyncio.timeout_at(deadline):
-                for tree in (t for t in await _trees(connection, task, run) if t.is_saved):
-                    outputs += await list_tree(tree, run.n, open_blob, budget, is_continued=True)
-        except (IntertieError, TimeoutError):
-            # Without the listing, we can only see that later runs left fewer bytes, or no files.
-            later = [tree for each in task.runs if each.n > run.n for tree in each.outputs]
-            has_shrunk = sum(tree.size for tree in run.outputs) > sum(tree.size for tree in later)
-            if has_shrunk or (run.outputs and not later):
-                outputs.append(TaskOutput(path="*", run=run.n, is_continued=True))
-    return outputs
-
-
-async def _warn_about_hidden(
-    connection: Connection, task: Task, outputs: Sequence[TaskOutput], shown: Sequence[TaskOutput]
-) -> None:
-    """Name the files of earlier runs that the tree lacks, unless a later run continued them."""
-    versions = {(output.path, output.sha256, output.symlink) for output in shown}
-    paths = {output.path for output in shown}
-    spec = await read_spec(connection, task)
-    exported = OutputPatterns([output.path or "*" for output in spec.outputs if output.uri])
-    hidden: dict[int, set[str]] = {}
-    for output in outputs:
-        if output.directory or (output.path, output.sha256, output.symlink) in versions:
-            continue
-        if not (output.is_continued and (output.path in paths or exported.matching(output.path))):
-            hidden.setdefault(output.run, set()).add(repr(output.path))
-    for n, names in sorted(hidden.items()):
-        _log.warning(
-            "a later run has replaced or left out files of run %d: %s; to get them: %s",
-            n,
-            abbreviated(sorted(names)),
-            f"intertie task outputs {task.id} --run {n} --download DIR",
-        )
 
 
 async def download_outputs(

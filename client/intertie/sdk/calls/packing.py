@@ -20,9 +20,13 @@ from intertie.model.spec import DataItem, FileRef, RunSpec, TaskSpec
 from intertie.model.texts import path_conflicts, relative_path_error
 from intertie.model.units import format_size
 from intertie.model.validate import validate
+from intertie.model.validate.credentials import check_credentials
+from intertie.model.validate.exports import check_exports
 from intertie.model.validate.variants import smallest_disk
 from intertie.sdk.calls.upload import Source
 from intertie.sdk.digest_cache import DigestCache
+from intertie.sdk.gangs.commands import ReadFile, read_below
+from intertie.sdk.gangs.launchers import check_launchers
 from intertie.sdk.git import with_git_commit
 from intertie.sdk.workdir import file_ref, list_directory, pack_entries
 from intertie.tree.packer import PackedTree
@@ -49,8 +53,9 @@ def pack(spec: TaskSpec, base: Path, files: Mapping[str, Path] | None = None) ->
         files: Local files to add, by their path in the task's work directory.
 
     Raises:
-        CallerError: A file is missing or cannot be packed, or the spec is too large.
+        CallerError: A file is missing or cannot be packed, or the spec is invalid.
     """
+    read_file = _local_files(spec.run, base, files or {})
     blobs: dict[FileRef, Source] = {}
     if files:
         blobs |= {file_ref(path, file): file for path, file in files.items()}
@@ -64,7 +69,24 @@ def pack(spec: TaskSpec, base: Path, files: Mapping[str, Path] | None = None) ->
         model_weights=_pack_items("model_weights", spec.model_weights, base, blobs),
     )
     validate(packed)
+    check_credentials(packed)
+    check_exports(packed)
+    check_launchers(packed, read_file)
     return Packed(with_exact_directories(with_size(packed)), blobs)
+
+
+def _local_files(run: RunSpec, base: Path, files: Mapping[str, Path]) -> ReadFile | None:
+    """Return a reader of the task's files, or None if the spec has only their digests."""
+    if not run.workdir and any(ref.sha256 for ref in run.files):
+        return None
+    listed = {ref.path: base / ref.path for ref in run.files} | dict(files)
+
+    def read(name: str) -> bytes | None:
+        if name in listed:
+            return read_below(listed[name].parent, listed[name].name)
+        return read_below(base / run.workdir, name)
+
+    return read
 
 
 def _pack_files(spec: TaskSpec, base: Path, blobs: dict[FileRef, Source]) -> tuple[FileRef, ...]:

@@ -9,7 +9,7 @@ from intertie.errors import IntertieError
 from intertie.formats.sweep import MAX_METRICS_BYTES, METRICS_FILE, SweepMember, parse_metrics
 from intertie.formats.task_record import run_time_ms
 from intertie.model.arrays import parameters_of
-from intertie.model.outputs import runs_with_outputs
+from intertie.model.result_runs import result_runs
 from intertie.model.task import Task
 from intertie.model.units import format_size
 from intertie.sdk.calls.concurrency import run_concurrently
@@ -40,7 +40,7 @@ async def read_sweep(
 
     async def read_pending() -> None:
         for at, member in pending:
-            regions = ", ".join(sorted({run.stored_at for run in runs_with_outputs(member.runs)}))
+            regions = ", ".join(sorted({run.stored_at for run in result_runs(member)}))
             metrics: dict[str, float] = {}
             problem = f"{METRICS_FILE} was not read: {regions} did not answer in time"
             try:

@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 from federation.domain.copies.snapshots import is_superseded
 from federation.domain.regions.registry import RegionRecord
 from intertie.base.values import changed
-from intertie.model.outputs import runs_with_outputs
+from intertie.model.result_runs import result_runs
 from intertie.model.snapshot_choice import as_of_run, written_by
 from intertie.model.spec import CheckpointSpec
 from intertie.model.states import RegionState, RunState
@@ -68,7 +68,7 @@ def listed_items(task: Task) -> Iterator[ListedItem]:
     if task.checkpoint and (live is None or live.token.epoch != task.checkpoint.token.epoch):
         yield _snapshot(task, ItemKind.CHECKPOINT, 0, copies)
     has_final_outputs = task.is_final and not task.is_workspace
-    copied_runs = runs_with_outputs(task.runs) if has_final_outputs else []
+    copied_runs = result_runs(task) if has_final_outputs else []
     for run in task.runs:
         if run.state is not RunState.ENDED:
             continue

@@ -19,7 +19,7 @@ from intertie.errors import IntertieError
 from intertie.model.copies import CopyStatus, ReleaseCopy
 from intertie.model.federation_session import InventoryRequest, RunInventory
 from intertie.model.project import TRUST_ALL, ProjectTrust
-from intertie.model.snapshot_choice import with_selected
+from intertie.model.snapshot_choice import check_resume_source, with_selected
 from intertie.model.spec import CheckpointSpec, Placement, Residency
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.stored_items import ItemKind, StoredItem
@@ -435,3 +435,16 @@ def test_only_an_expired_last_disk_stays_behind(error: str, leaves: bool) -> Non
             status = CopyStatus(id=request.id, done=True, error=code, proof="us")
             scene.harness.receive(status, region)
     assert scene.has_left() is leaves
+
+
+def test_no_task_resumes_from_an_older_copy_of_a_finished_model() -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.answer()
+    scene.save(2)
+    scene.end(Outcome.SUCCEEDED)
+    check_resume_source(scene.shown)
+    scene.remove("eu")
+    assert present(scene.shown.checkpoint).step == 1
+    with pytest.raises(IntertieError, match="Only an older copy"):
+        check_resume_source(scene.shown)

@@ -71,15 +71,15 @@ def test_outputs_can_take_the_space_of_the_tasks_own_checkpoint() -> None:
     assert scene.shown.runs[0].copied_to == ("us",)
 
 
-def test_outputs_that_do_not_fit_leave_the_other_runs_their_turn() -> None:
+def test_only_the_outputs_of_the_last_run_are_copied() -> None:
     scene = Scene()
     scene.end(Outcome.EVICTED, outputs=(OUTPUT,))
     assert scene.harness.place_after_backoff("eu")
     scene.harness.connect("us")
     scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
-    assert scene.answer(error="QUOTA_EXCEEDED").run == 2
-    assert scene.answer().run == 1
-    assert [run.copied_to for run in scene.shown.runs] == [("us",), ()]
+    assert scene.answer().run == 2
+    assert [item.wanted_copies for item in scene.shown.items] == [1, 2]
+    assert [run.copied_to for run in scene.shown.runs] == [(), ("us",)]
 
 
 def test_many_outputs_do_not_delay_a_checkpoint() -> None:

@@ -3,7 +3,10 @@
 import pytest
 
 from intertie.base.values import changed
+from intertie.errors import IntertieError
 from intertie.model.move_cost import RunInterruption
+from intertie.model.run_conditions import ConditionKind, RunCondition
+from intertie.model.snapshot_choice import check_resume_source
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import CheckpointRef, Task, Wait
 from intertie.model.token import Token
@@ -129,3 +132,27 @@ def test_the_cost_of_a_move_is_reported_once(node: str, old_gib: int, ending: st
         harness.update(task, RunState.RUNNING, node=node, started_ms=at_ms, resumed_step=1)
     messages = [event.message for event in harness.events(task) if event.reason == "MOVE_COST"]
     assert messages == [f"after run 1: paused 2s, 1s of work unsaved, {ending}"]
+
+
+def test_a_success_whose_last_snapshot_is_missing_is_no_source_of_a_new_task() -> None:
+    harness = CoreHarness()
+    task = harness.run_task()
+    outdated = RunCondition(kind=ConditionKind.CHECKPOINT_OUTDATED)
+    harness.end(task, Outcome.SUCCEEDED, checkpoint=snapshot(task, 1), conditions=(outdated,))
+    ended = harness.task(task)
+    assert ended.state is TaskState.SUCCEEDED
+    with pytest.raises(IntertieError, match="was not stored") as refusal:
+        check_resume_source(ended)
+    assert f"{task.id}@1" in refusal.value.remedy
+
+
+def test_a_retry_accepts_only_the_uneven_saves_that_the_user_has_seen() -> None:
+    harness = CoreHarness()
+    task = harness.run_task()
+    harness.end(task, Outcome.FAILED, FailureClass.USER, exit_code=1)
+    harness.retry(task)
+    harness.place_after_backoff()
+    task = harness.task(task)
+    uneven = changed(snapshot(task, 1), has_uneven_saves=True)
+    harness.end(task, Outcome.EVICTED, checkpoint=uneven)
+    assert harness.task(task).state is TaskState.HELD

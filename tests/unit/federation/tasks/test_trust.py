@@ -275,3 +275,23 @@ def test_a_later_run_inherits_an_image_digest_only_from_a_trusted_region(
     harness.connect("north")
     (later,) = harness.place_after_backoff("north")
     assert list(later.image_digests.values()) == ([digest] if is_pinned else [])
+
+
+@pytest.mark.parametrize(
+    ("trusted", "accepted", "is_pinned"),
+    [(("north", "south"), (), True), (("north",), (), False), (("north",), ("south",), True)],
+)
+def test_a_later_run_inherits_pins_only_from_a_trusted_region(
+    trusted: tuple[str, ...], accepted: tuple[str, ...], is_pinned: bool
+) -> None:
+    harness = CoreHarness()
+    harness.connect("south")
+    harness.submit(make_spec(accept_writers=accepted))
+    (first,) = harness.place("south")
+    harness.update(first.task, RunState.ENDED, "south", outcome=Outcome.EVICTED, pins="opaque")
+    trust(harness, *trusted)
+    harness.disconnect("south")
+    harness.restart()
+    harness.connect("north")
+    (later,) = harness.place_after_backoff("north")
+    assert later.pins == (("opaque",) if is_pinned else ())

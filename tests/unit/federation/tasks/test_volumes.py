@@ -7,6 +7,7 @@ import pytest
 from federation.domain.events import SetProjectHome
 from intertie.errors import CallerError
 from intertie.model.spec import DataItem, Placement, Residency, TaskSpec
+from intertie.model.validate import validate
 from tests.support.federation import PROJECT, CoreHarness, make_node_class, make_spec
 
 
@@ -75,7 +76,7 @@ def test_a_volume_that_only_another_region_offers_needs_a_choice() -> None:
     with pytest.raises(CallerError, match=r"placement\.only: is required, because us has"):
         _admit_with_home(harness)
     assert _admit_with_home(harness, only=("us",)).placement.only == ("us",)
-    assert _admit_with_home(harness, never=("eu",)).placement.only == ()
+    assert _admit_with_home(harness, never=("eu",)).placement.only == ("us",)
 
 
 def test_a_task_that_prefers_another_region_needs_a_choice() -> None:
@@ -92,3 +93,35 @@ def test_a_task_whose_residency_excludes_its_home_needs_a_choice() -> None:
     assert _admit_with_home(harness, Residency(within=("DE",))).placement.only == ("eu",)
     with pytest.raises(CallerError, match=r"home \(eu\), which its residency does not allow"):
         _admit_with_home(harness, Residency(within=("CN",)))
+
+
+def _admit_without_home(harness: CoreHarness, **placement: Any) -> TaskSpec:
+    data = (DataItem(name="home", uri="volume:home"),)
+    spec = make_spec(data=data, placement=Placement(**placement))
+    return harness.core.admission.with_volume_placement(PROJECT, spec)
+
+
+@pytest.mark.parametrize("prefer", [(), ("us",)])
+def test_a_waiting_task_without_a_home_keeps_the_volume_that_it_was_submitted_for(
+    prefer: tuple[str, ...],
+) -> None:
+    harness = CoreHarness()
+    harness.connect("eu", classes=(WITH_VOLUME,))
+    harness.connect("us", classes=())
+    spec = _admit_without_home(harness, prefer=prefer)
+    validate(spec)
+    task = harness.submit(spec)
+    harness.connect("us", classes=(WITH_VOLUME,))
+
+    plan = harness.core.explainer.explain(task, harness.clock.now())
+    assert [verdict.region for verdict in plan.verdicts if verdict.feasible] == ["eu"]
+
+
+def test_a_volume_that_no_region_offers_needs_a_choice_if_there_is_one() -> None:
+    harness = CoreHarness()
+    harness.connect("eu", classes=())
+    assert _admit_without_home(harness).placement.only == ("eu",)
+    harness.connect("us", classes=())
+    with pytest.raises(CallerError, match=r"no region offers .* \(home\)"):
+        _admit_without_home(harness)
+    assert _admit_without_home(harness, never=("eu",)).placement.only == ("us",)

@@ -2,6 +2,7 @@
 
 import pytest
 
+from edge_agent.domain.run import End
 from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.evidence import Evidence
 from intertie.model.states import FailureClass, Outcome, Party, RunState
@@ -139,3 +140,20 @@ def test_missing_executable_has_a_clear_message() -> None:
             _update(evidence={Evidence.ERRNO: "ENOENT"}), None, federation_was_down=False
         ).message
     )
+
+
+@pytest.mark.parametrize("name", [Evidence.THREADS, Evidence.UNKILLABLE, Evidence.LEFTOVERS])
+def test_the_node_collects_the_result_of_a_run_that_the_region_lets_succeed(name: Evidence) -> None:
+    """Otherwise its exports are skipped, and missing outputs are no error."""
+    cause = classify(_update(0, evidence={name: "1"}), None, federation_was_down=False)
+    assert cause.outcome is Outcome.SUCCEEDED
+    assert End(at_ms=0, run_ms=0, exit_code=0, evidence={name: "1"}).succeeded
+
+
+@pytest.mark.parametrize("stop", [STOP, None])
+@pytest.mark.parametrize("name", [Evidence.STOPPED, Evidence.OOM])
+def test_exit_code_0_after_a_stop_or_a_killed_child_is_no_success(
+    name: Evidence, stop: StopIntent | None
+) -> None:
+    cause = classify(_update(0, evidence={name: "1"}), stop, federation_was_down=False)
+    assert cause.outcome is not Outcome.SUCCEEDED

@@ -123,21 +123,18 @@ def test_outputs_alone_are_no_checkpoint(region: Region) -> None:
     assert job.offer({"starts_clean": True}).checkpoint is not None
 
 
-def test_a_restart_in_the_region_names_what_it_drops(region: Region) -> None:
+def test_a_restart_in_the_region_keeps_the_last_disk_and_no_outputs(region: Region) -> None:
     job = Job(region, nodes=1)
     job.offer()
     job.offer(is_torn=True, final=True)
-    files = (
-        OutputTree(sha256=FULL, size=1),
-        OutputTree(sha256=FULL, size=1, is_saved=True),
-    )
+    files = (OutputTree(sha256=FULL, size=1, is_saved=True),)
     lost = {Evidence.LOST: "the supervisor has restarted"}
     job.start(
         region.report_ended(*job.starts.popitem(), exit_code=None, evidence=lost, outputs=files)
     )
     assert present(region.run(job.task).last_disk).step == 2
     region.report_ended(*job.starts.popitem())
-    assert region.run(job.task).message.endswith("not kept: 1B of outputs")
+    assert region.run(job.task).result.outputs == ()
 
 
 @pytest.mark.parametrize("nodes", [1, 2])

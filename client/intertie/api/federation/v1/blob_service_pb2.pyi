@@ -102,7 +102,7 @@ class ReadBlobResponse(_message.Message):
     def __init__(self, data: _Optional[bytes] = ..., offset: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., size_bytes: _Optional[int] = ..., fetched_bytes: _Optional[int] = ..., batch: _Optional[_Iterable[_Union[BatchedBlob, _Mapping]]] = ...) -> None: ...
 
 class BlobScope(_message.Message):
-    __slots__ = ("task", "run", "claim", "tree", "fail_if_full", "headroom_bytes", "remaining_bytes")
+    __slots__ = ("task", "run", "claim", "tree", "fail_if_full", "headroom_bytes", "remaining_bytes", "replaces_snapshots")
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     CLAIM_FIELD_NUMBER: _ClassVar[int]
@@ -110,6 +110,7 @@ class BlobScope(_message.Message):
     FAIL_IF_FULL_FIELD_NUMBER: _ClassVar[int]
     HEADROOM_BYTES_FIELD_NUMBER: _ClassVar[int]
     REMAINING_BYTES_FIELD_NUMBER: _ClassVar[int]
+    REPLACES_SNAPSHOTS_FIELD_NUMBER: _ClassVar[int]
     task: str
     run: int
     claim: str
@@ -117,7 +118,8 @@ class BlobScope(_message.Message):
     fail_if_full: bool
     headroom_bytes: int
     remaining_bytes: int
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., claim: _Optional[str] = ..., tree: _Optional[str] = ..., fail_if_full: bool = ..., headroom_bytes: _Optional[int] = ..., remaining_bytes: _Optional[int] = ...) -> None: ...
+    replaces_snapshots: bool
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., claim: _Optional[str] = ..., tree: _Optional[str] = ..., fail_if_full: bool = ..., headroom_bytes: _Optional[int] = ..., remaining_bytes: _Optional[int] = ..., replaces_snapshots: bool = ...) -> None: ...
 
 class ReserveSpaceRequest(_message.Message):
     __slots__ = ("scope", "size_bytes", "replace")

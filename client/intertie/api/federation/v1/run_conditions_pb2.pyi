@@ -32,6 +32,10 @@ class ConditionKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     CONDITION_KIND_UNEVEN_SAVES: _ClassVar[ConditionKind]
     CONDITION_KIND_ONLY_SERVING: _ClassVar[ConditionKind]
     CONDITION_KIND_CUT_OUTPUTS: _ClassVar[ConditionKind]
+    CONDITION_KIND_RESULT_NOT_STORED: _ClassVar[ConditionKind]
+    CONDITION_KIND_RESTORE_UNUSED: _ClassVar[ConditionKind]
+    CONDITION_KIND_RESTORE_INCOMPLETE: _ClassVar[ConditionKind]
+    CONDITION_KIND_CHECKPOINT_OUTDATED: _ClassVar[ConditionKind]
     CONDITION_KIND_NODE_RESERVED: _ClassVar[ConditionKind]
 
 class ProgressStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
@@ -69,6 +73,10 @@ CONDITION_KIND_SHARED_LOCK: ConditionKind
 CONDITION_KIND_UNEVEN_SAVES: ConditionKind
 CONDITION_KIND_ONLY_SERVING: ConditionKind
 CONDITION_KIND_CUT_OUTPUTS: ConditionKind
+CONDITION_KIND_RESULT_NOT_STORED: ConditionKind
+CONDITION_KIND_RESTORE_UNUSED: ConditionKind
+CONDITION_KIND_RESTORE_INCOMPLETE: ConditionKind
+CONDITION_KIND_CHECKPOINT_OUTDATED: ConditionKind
 CONDITION_KIND_NODE_RESERVED: ConditionKind
 PROGRESS_STEP_UNSPECIFIED: ProgressStep
 PROGRESS_STEP_RESOLVING: ProgressStep

@@ -208,7 +208,7 @@ class Parameter(_message.Message):
     def __init__(self, name: _Optional[str] = ..., values: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RunSpec(_message.Message):
-    __slots__ = ("command", "shell", "image", "entrypoint", "image_pull_secret", "python", "build", "setup", "variants", "workdir", "cwd", "user", "caches", "files", "env", "secrets", "secret_scope", "network", "timeout")
+    __slots__ = ("command", "shell", "image", "entrypoint", "image_pull_secret", "python", "build", "setup", "variants", "workdir", "cwd", "user", "caches", "files", "env", "public_env", "secrets", "secret_scope", "network", "timeout")
     class EnvEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -231,6 +231,7 @@ class RunSpec(_message.Message):
     CACHES_FIELD_NUMBER: _ClassVar[int]
     FILES_FIELD_NUMBER: _ClassVar[int]
     ENV_FIELD_NUMBER: _ClassVar[int]
+    PUBLIC_ENV_FIELD_NUMBER: _ClassVar[int]
     SECRETS_FIELD_NUMBER: _ClassVar[int]
     SECRET_SCOPE_FIELD_NUMBER: _ClassVar[int]
     NETWORK_FIELD_NUMBER: _ClassVar[int]
@@ -250,11 +251,12 @@ class RunSpec(_message.Message):
     caches: _containers.RepeatedScalarFieldContainer[str]
     files: _containers.RepeatedCompositeFieldContainer[FileRef]
     env: _containers.ScalarMap[str, str]
+    public_env: _containers.RepeatedScalarFieldContainer[str]
     secrets: _containers.RepeatedScalarFieldContainer[str]
     secret_scope: str
     network: str
     timeout: _duration_pb2.Duration
-    def __init__(self, command: _Optional[_Iterable[str]] = ..., shell: bool = ..., image: _Optional[str] = ..., entrypoint: _Optional[_Iterable[str]] = ..., image_pull_secret: _Optional[str] = ..., python: _Optional[_Union[PythonSpec, _Mapping]] = ..., build: _Optional[_Union[BuildSpec, _Mapping]] = ..., setup: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[Variant, _Mapping]]] = ..., workdir: _Optional[str] = ..., cwd: _Optional[str] = ..., user: _Optional[str] = ..., caches: _Optional[_Iterable[str]] = ..., files: _Optional[_Iterable[_Union[FileRef, _Mapping]]] = ..., env: _Optional[_Mapping[str, str]] = ..., secrets: _Optional[_Iterable[str]] = ..., secret_scope: _Optional[str] = ..., network: _Optional[str] = ..., timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    def __init__(self, command: _Optional[_Iterable[str]] = ..., shell: bool = ..., image: _Optional[str] = ..., entrypoint: _Optional[_Iterable[str]] = ..., image_pull_secret: _Optional[str] = ..., python: _Optional[_Union[PythonSpec, _Mapping]] = ..., build: _Optional[_Union[BuildSpec, _Mapping]] = ..., setup: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[Variant, _Mapping]]] = ..., workdir: _Optional[str] = ..., cwd: _Optional[str] = ..., user: _Optional[str] = ..., caches: _Optional[_Iterable[str]] = ..., files: _Optional[_Iterable[_Union[FileRef, _Mapping]]] = ..., env: _Optional[_Mapping[str, str]] = ..., public_env: _Optional[_Iterable[str]] = ..., secrets: _Optional[_Iterable[str]] = ..., secret_scope: _Optional[str] = ..., network: _Optional[str] = ..., timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class PythonSpec(_message.Message):
     __slots__ = ("requirements", "file", "version", "extras", "groups", "cache_key")
@@ -388,20 +390,22 @@ class Accelerators(_message.Message):
     def __init__(self, count: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., model: _Optional[_Iterable[str]] = ..., vendor: _Optional[_Iterable[str]] = ..., fraction_millis: _Optional[int] = ..., isolation: _Optional[_Union[Isolation, str]] = ..., min_bandwidth: _Optional[int] = ..., min_tflops: _Optional[int] = ..., min_memory_bandwidth: _Optional[int] = ..., runtime: _Optional[str] = ...) -> None: ...
 
 class Gang(_message.Message):
-    __slots__ = ("nodes", "topology", "rdma", "end_with_rank0", "shared", "directories")
+    __slots__ = ("nodes", "topology", "rdma", "end_with_rank0", "independent", "shared", "directories")
     NODES_FIELD_NUMBER: _ClassVar[int]
     TOPOLOGY_FIELD_NUMBER: _ClassVar[int]
     RDMA_FIELD_NUMBER: _ClassVar[int]
     END_WITH_RANK0_FIELD_NUMBER: _ClassVar[int]
+    INDEPENDENT_FIELD_NUMBER: _ClassVar[int]
     SHARED_FIELD_NUMBER: _ClassVar[int]
     DIRECTORIES_FIELD_NUMBER: _ClassVar[int]
     nodes: int
     topology: Topology
     rdma: bool
     end_with_rank0: bool
+    independent: bool
     shared: StringList
     directories: GangDirectories
-    def __init__(self, nodes: _Optional[int] = ..., topology: _Optional[_Union[Topology, _Mapping]] = ..., rdma: bool = ..., end_with_rank0: bool = ..., shared: _Optional[_Union[StringList, _Mapping]] = ..., directories: _Optional[_Union[GangDirectories, str]] = ...) -> None: ...
+    def __init__(self, nodes: _Optional[int] = ..., topology: _Optional[_Union[Topology, _Mapping]] = ..., rdma: bool = ..., end_with_rank0: bool = ..., independent: bool = ..., shared: _Optional[_Union[StringList, _Mapping]] = ..., directories: _Optional[_Union[GangDirectories, str]] = ...) -> None: ...
 
 class StringList(_message.Message):
     __slots__ = ("values",)
@@ -488,7 +492,7 @@ class DataItem(_message.Message):
     def __init__(self, name: _Optional[str] = ..., uri: _Optional[str] = ..., size_bytes: _Optional[int] = ..., at: _Optional[_Iterable[str]] = ..., data_class: _Optional[str] = ..., mode: _Optional[str] = ..., path: _Optional[str] = ...) -> None: ...
 
 class CheckpointSpec(_message.Message):
-    __slots__ = ("uri", "interval", "write_time", "size_bytes", "settle", "portable", "if_unavailable", "copies", "restore", "shards", "ignore", "max_requeues")
+    __slots__ = ("uri", "interval", "write_time", "size_bytes", "settle", "portable", "if_unavailable", "copies", "restore", "shards", "ignore", "max_requeues", "always_restore")
     URI_FIELD_NUMBER: _ClassVar[int]
     INTERVAL_FIELD_NUMBER: _ClassVar[int]
     WRITE_TIME_FIELD_NUMBER: _ClassVar[int]
@@ -501,6 +505,7 @@ class CheckpointSpec(_message.Message):
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     IGNORE_FIELD_NUMBER: _ClassVar[int]
     MAX_REQUEUES_FIELD_NUMBER: _ClassVar[int]
+    ALWAYS_RESTORE_FIELD_NUMBER: _ClassVar[int]
     uri: str
     interval: _duration_pb2.Duration
     write_time: _duration_pb2.Duration
@@ -513,7 +518,8 @@ class CheckpointSpec(_message.Message):
     shards: _containers.RepeatedScalarFieldContainer[str]
     ignore: _containers.RepeatedScalarFieldContainer[str]
     max_requeues: int
-    def __init__(self, uri: _Optional[str] = ..., interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., write_time: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., size_bytes: _Optional[int] = ..., settle: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., portable: bool = ..., if_unavailable: _Optional[_Union[IfUnavailable, str]] = ..., copies: _Optional[int] = ..., restore: _Optional[_Union[RestoreScope, str]] = ..., shards: _Optional[_Iterable[str]] = ..., ignore: _Optional[_Iterable[str]] = ..., max_requeues: _Optional[int] = ...) -> None: ...
+    always_restore: bool
+    def __init__(self, uri: _Optional[str] = ..., interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., write_time: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., size_bytes: _Optional[int] = ..., settle: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., portable: bool = ..., if_unavailable: _Optional[_Union[IfUnavailable, str]] = ..., copies: _Optional[int] = ..., restore: _Optional[_Union[RestoreScope, str]] = ..., shards: _Optional[_Iterable[str]] = ..., ignore: _Optional[_Iterable[str]] = ..., max_requeues: _Optional[int] = ..., always_restore: bool = ...) -> None: ...
 
 class OutputSpec(_message.Message):
     __slots__ = ("path", "uri")
