@@ -38,7 +38,7 @@ def upgrade(
     If a unit does not start with the new version, all units return to the old one. On the head of
     a lab, the command makes a backup first, and then upgrades the workers that follow the head.
 
-    Example: intertie server upgrade intertie-0.7.0-linux-x86_64.tar.gz
+    Example: intertie server upgrade intertie-0.8.0-linux-x86_64.tar.gz
     """
     installation.own_installation()
     if bool(archives) == bool(config):
