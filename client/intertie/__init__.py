@@ -1,7 +1,7 @@
 """The client of Intertie, a federation of compute pools: the SDK and the command line.
 
-The names in `__all__` are public, and so are `intertie.model`, `intertie.errors` and the protocol
-in `intertie.api`. All other modules are private, and can change in any release
+The names in `__all__` are public, and so are the types that they take or return, `intertie.errors`
+and the protocol in `intertie.api`. Everything else is private, and can change in any release
 (docs/reference/sdk.md).
 
 Each name is imported on first use (PEP 562), so `import intertie` does not load gRPC. Workers of

@@ -6,6 +6,7 @@ import re
 import sys
 import tomllib
 from collections.abc import Iterator
+from functools import cache
 from typing import TYPE_CHECKING, assert_type
 
 import pytest
@@ -14,6 +15,7 @@ import intertie
 from intertie.model.task import Task
 from tests.support.sources import product_modules
 from tools.environment import ROOT
+from tools.public_names import python_paths
 
 PUBLIC_NAMES = """
     AdminClient AuditClient AuditFilter ChangeClient Client CopyResult Cursor Endpoint Executor
@@ -23,7 +25,7 @@ PUBLIC_NAMES = """
     load_policy load_spec parse_record parse_trust pull_log spec_from_dict verify_log
 """
 """Users depend on these. A change of this list belongs in CHANGELOG.md."""
-PUBLIC_MODULES = ("intertie.model", "intertie.errors", "intertie.api", "edge_agent.devices.plugin")
+PUBLIC_MODULES = ("intertie.errors", "intertie.api", "edge_agent.devices.plugin")
 NOT_IMPORTS = {"intertie.cli", "intertie.functions"}
 """Users may run `python -m intertie.cli`, and configure the logger `intertie.functions`."""
 EXEMPT = (ROOT / "docs" / "internals", ROOT / "examples" / "demo")
@@ -50,6 +52,13 @@ if TYPE_CHECKING:
         intertie.SyncKlient()  # type: ignore[attr-defined]  # no such name
 
 
+@cache
+def public_types() -> set[str]:
+    """Return the import paths of the types of public calls, and the modules that they are in."""
+    paths = python_paths()
+    return {path.replace(":", ".") for path in paths} | {path.split(":")[0] for path in paths}
+
+
 def private_names(text: str) -> set[str]:
     """Return the private modules of Intertie that a program or a page imports or mentions."""
     imported = set(re.findall(r"(?m)^[ >]*import ([\w.]+)", text))
@@ -62,6 +71,7 @@ def private_names(text: str) -> set[str]:
         if name != "intertie"
         and ".".join(name.split(".")[:2]) in product_modules()
         and not name.startswith(PUBLIC_MODULES)
+        and name not in public_types()
     }
 
 
@@ -99,6 +109,7 @@ def test_the_sync_client_has_the_methods_of_the_client() -> None:
     [
         "from intertie.sdk.client import Client",
         "from intertie import (\n    Client,\n    sdk,\n)",
+        "from intertie.model.agent_session import StartRun",
         "import serverlib.config",
         "Call `intertie.formats.specfile.load_spec`.",
     ],
