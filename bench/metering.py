@@ -35,6 +35,7 @@ from intertie.model.money import Money
 from intertie.model.units import DAY_MS, MIB, MINUTE_MS
 from regional.domain.rows import PENDING
 from serverlib.store.charges import open_charge_store
+from serverlib.store.open import open_store
 from tests.support.billed_month import READER, billed_month, last_month
 from tests.support.cli_harness import BackgroundLoop
 from tests.support.feed import read_feed, start_feed
@@ -121,6 +122,7 @@ async def _feed_bytes(leaves: Sequence[bytes]) -> tuple[int, int]:
 async def _rating_cpu_s(
     month: Month, logs: Mapping[str, Sequence[bytes]], batch: int, path: Path, *, with_feed: bool
 ) -> float:
+    await open_store(f"sqlite:///{path}").close()
     store = await open_charge_store(f"sqlite:///{path}")
     if with_feed:
         await start_feed(store, month.issuer)

@@ -19,13 +19,15 @@ import msgspec
 
 from devcluster.plan import ClusterPlan, RegionPlan
 from devcluster.ports import free_port
-from intertie.errors import Reason, check_format_version, error
+from intertie.errors import Reason, error
+from serverlib.migrations import JsonStep, Migrations
 
 REGION = "suzhou-core"
 JURISDICTION = "CN/CN-JS/suzhou-park"
 TRUST_DOMAIN = "intertie.example"
 PROJECT = "demo"
-FORMAT = 5
+MIGRATIONS = Migrations[JsonStep](oldest=5)
+"""The steps of the description. Each process migrates its own state."""
 ETCD_MEMBERS = 3
 """Size of etcd in a cluster with several replicas. It tolerates the loss of one member."""
 
@@ -129,7 +131,7 @@ class Description:
     allow_egress: tuple[str, ...] = ()
     host_paths: tuple[str, ...] = ()
     timeout_scale: int = 1
-    format: int = FORMAT
+    format: int = MIGRATIONS.newest
 
     @property
     def replicas(self) -> Mapping[str, Ports]:
@@ -329,7 +331,9 @@ class Layout:
                 f"{self.root} contains no development federation.",
                 remedy="Start one with: intertie dev up",
             ) from None
-        check_format_version(str(self.root), raw["format"], oldest=FORMAT, newest=FORMAT)
+        for version, step in MIGRATIONS.pending(raw["format"], str(self.root)).items():
+            step(raw)
+            raw["format"] = version
         return msgspec.convert(raw, Description)
 
     @classmethod

@@ -373,6 +373,8 @@ class ConfigInput:
     file: Path | None = field(default=None, compare=False)
     text: str = field(default="", compare=False, repr=False)
     values: Mapping[str, Any] = field(default_factory=dict, compare=False, repr=False)
+    ignored: Sequence[str] = field(default=(), compare=False)
+    """The removed settings that the input still has."""
 
 
 class Settings(BaseSettings):
@@ -381,7 +383,10 @@ class Settings(BaseSettings):
     model_config = SettingsConfigDict(extra="forbid", frozen=True, env_nested_delimiter=NESTED)
 
     removed: ClassVar[Mapping[str, str]] = {}
-    """The value that applies in place of each removed setting, by key."""
+    """The value that applies in place of each removed setting, by key.
+
+    The table only grows, so that the configuration of any earlier release starts its server.
+    """
 
     _input: ConfigInput = PrivateAttr(default_factory=ConfigInput)
 
@@ -521,11 +526,12 @@ def load(
     _merge(merged, _from_environment(settings, environment))
     for flag in flags:
         _merge(merged, _from_flag(flag))
+    ignored = [key for key in settings.removed if _delete(merged, key.split("."))]
     try:
         config = settings.model_validate(merged, by_name=True)
     except ValidationError as exc:
         raise _validation_error(settings, exc, file) from None
-    config._input = ConfigInput(file, text, merged)  # noqa: SLF001 - only this function sets it
+    config._input = ConfigInput(file, text, merged, ignored)  # noqa: SLF001 - only set here
     return config
 
 
@@ -584,6 +590,19 @@ def _merge(into: dict[str, Any], overrides: Mapping[str, Any]) -> None:
             into[key] = value
 
 
+def _delete(values: dict[str, Any], path: Sequence[str]) -> bool:
+    """Delete a key, and the sections that this empties. Return whether it was there."""
+    name, *rest = path
+    if not rest:
+        return values.pop(name, None) is not None
+    section = values.get(name)
+    if not isinstance(section, dict) or not _delete(section, rest):
+        return False
+    if not section:
+        del values[name]
+    return True
+
+
 def _refuse_unknown_variables(
     settings: type[Settings], prefix: str, environment: Mapping[str, str]
 ) -> None:
@@ -591,10 +610,9 @@ def _refuse_unknown_variables(
     for name in sorted(environment):
         if name.startswith(prefix.upper()) and name not in known:
             key = name[len(prefix) :].lower().replace(NESTED, ".")
-            problem = (
-                explain_removal(settings, key) or f"is not a known setting{_nearest(name, known)}"
-            )
-            raise _invalid(f"{name} {problem}.", "Correct or unset it.")
+            if key not in settings.removed:
+                message = f"{name} is not a known setting{_nearest(name, known)}."
+                raise _invalid(message, "Correct or unset it.")
 
 
 def _keys(model: type[BaseModel], separator: str, prefix: str = "") -> Iterable[str]:
@@ -613,10 +631,7 @@ def _validation_error(
     for detail in exc.errors(include_url=False, include_context=False):
         key = ".".join(str(part) for part in detail["loc"])
         if detail["type"] == "extra_forbidden":
-            problem = (
-                explain_removal(settings, key) or f"is not a known setting{_nearest(key, known)}"
-            )
-            fields.append(FieldViolation(key, problem))
+            fields.append(FieldViolation(key, f"is not a known setting{_nearest(key, known)}"))
         else:
             text = detail["msg"].removeprefix("Value error, ")
             fields.append(FieldViolation(key, text[:1].lower() + text[1:]))

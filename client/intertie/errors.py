@@ -402,39 +402,3 @@ def invalid(field: str, description: str, *, remedy: str = "") -> IntertieError:
         remedy=remedy,
         fields=[FieldViolation(field, description)],
     )
-
-
-def check_format_version(location: str, found: int, *, oldest: int, newest: int) -> None:
-    """Refuse stored state whose format this version cannot read.
-
-    Args:
-        location: The directory, file or database, for the error message.
-        found: The format version of the stored state.
-        oldest: The oldest format version that can be read or migrated.
-        newest: The format version that this software writes.
-
-    Raises:
-        IntertieError: STATE_DIR_OLDER or STATE_DIR_NEWER.
-    """
-    if found < oldest:
-        raise older_state_error(location)
-    if found > newest:
-        raise error(
-            Reason.STATE_DIR_NEWER,
-            f"{location} has format version {found}; this software reads up to {newest}.",
-            remedy="Run the version of Intertie that wrote it, or a newer one.",
-            metadata={"found": str(found), "newest_known": str(newest), "path": location},
-        )
-
-
-def older_state_error(location: str) -> IntertieError:
-    """Return the STATE_DIR_OLDER error for a directory, file or database."""
-    return error(
-        Reason.STATE_DIR_OLDER,
-        f"{location} was written by an older version of Intertie and cannot be migrated.",
-        remedy=(
-            "It is unchanged. If it is from 0.5, run 0.6.1 with it first, and then this version. "
-            "If it is older, start with an empty directory or database (docs/operate/upgrade.md)."
-        ),
-        metadata={"path": location},
-    )

@@ -13,8 +13,6 @@ from edge_agent.data.region_volumes import RegionVolumes
 from edge_agent.data.volumes import PathMonitor
 from edge_agent.devices.monitor import DeviceMonitor
 from edge_agent.domain.settings import AgentSettings
-from edge_agent.domain.state import COMMAND, SHARD
-from edge_agent.drivers.supervisor_process import check_supervisor_format
 from edge_agent.fingerprint.runner import apply_declarations, apply_limits, probe
 from edge_agent.run_files.chunk_cache import ChunkCache
 from edge_agent.run_files.directories import Directories
@@ -30,13 +28,10 @@ from edge_agent.selftest.yielding import yield_problems
 from edge_agent.telemetry.probes import with_performance
 from edge_agent.telemetry.reporter import TelemetryReporter
 from intertie.base.background import cancel_and_wait
-from intertie.base.codec import decoder
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
 from intertie.model.pool import Device, NodeCapability
-from intertie.model.sharing import unfinished_gangs_error
 from intertie.rules.capability.simulated import Simulation
 from serverlib.store.journal import JournalStore, check_journal_format
 
@@ -85,15 +80,13 @@ class LocalNode:
     async def open_state(self) -> JournalStore:
         """Prepare the state directory, and open and lock its journal."""
         directories = self.directories
-        # The state of another version must stay unchanged, so the formats are checked first.
+        # The state of another version must stay unchanged, so its format is checked first.
         await asyncio.to_thread(check_journal_format, directories.journal)
-        await asyncio.to_thread(check_supervisor_format, directories.supervisor)
         await asyncio.to_thread(directories.claim)
         await asyncio.to_thread(read_with_ballast, directories, self.settings.disk_reserve)
         await asyncio.to_thread(directories.prepare)
         store = await asyncio.to_thread(JournalStore, directories.journal)
         self._stops.base.push_async_callback(store.close)
-        await _refuse_merged_gangs(store)
         await asyncio.to_thread(self.directory_cache.load)
         return store
 
@@ -200,11 +193,3 @@ class LocalNode:
         trials = TrialSettings.of(self.settings)
         directory = self.directories.selftest
         return await quick_computation(trials, self.monitor.devices, self.support, directory, idle)
-
-
-async def _refuse_merged_gangs(store: JournalStore) -> None:
-    """Raise WRONG_STATE if the node has a run that only the agent of 0.6.1 can finish."""
-    decode = decoder(StartRun)
-    commands = [decode(row.body) async for row in store.scan(SHARD, COMMAND)]
-    if tasks := {command.task for command in commands if command.is_merged_gang}:
-        raise unfinished_gangs_error(tasks)

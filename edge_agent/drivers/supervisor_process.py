@@ -5,29 +5,18 @@ The agent never stops a supervisor that has tasks, because that would kill them.
 
 import asyncio
 import hashlib
-import json
 import os
 import signal
 from contextlib import suppress
 from pathlib import Path
 
 from edge_agent.supervisor import launch
-from edge_agent.supervisor.disk.journal import SCHEMA, SCHEMA_NAME
 from edge_agent.supervisor.main import EXIT_ALREADY_RUNNING, EXIT_LOCKED, EXIT_SCHEMA
 from intertie.base.programs import python_variables
-from intertie.errors import IntertieError, Reason, check_format_version, error
+from intertie.errors import IntertieError, Reason, error
 
 LOG_NAME = "supervisor.log"
 MAX_LOG_BYTES = 8 << 20
-
-
-def check_supervisor_format(directory: Path) -> None:
-    """Raise STATE_DIR_OLDER or STATE_DIR_NEWER for the state of another version. Blocks."""
-    try:
-        found = int(json.loads((directory / SCHEMA_NAME).read_bytes())["schema"])
-    except (OSError, ValueError, KeyError, TypeError):
-        return  # The supervisor creates a missing file, and reports a damaged one.
-    check_format_version(str(directory), found, oldest=SCHEMA, newest=SCHEMA)
 
 
 class SupervisorProcess:
@@ -75,7 +64,7 @@ class SupervisorProcess:
         an error.
 
         Raises:
-            IntertieError: STATE_DIR_NEWER if the supervisor cannot read the directory, or
+            IntertieError: CONFIG_INVALID if the supervisor cannot read the directory, or
                 SESSION_TAKEN if this node has a supervisor with another directory.
         """
         if self._pid:
@@ -84,9 +73,9 @@ class SupervisorProcess:
                 return
             if status == EXIT_SCHEMA:
                 raise error(
-                    Reason.STATE_DIR_NEWER,
+                    Reason.CONFIG_INVALID,
                     f"The supervisor cannot read {self._directory}; see {LOG_NAME} in it.",
-                    remedy="Run the version that wrote it, or start with an empty directory.",
+                    remedy="Restore the directory, or start with an empty one.",
                 )
             if status == EXIT_ALREADY_RUNNING:
                 raise self._taken_error()

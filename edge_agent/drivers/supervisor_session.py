@@ -27,7 +27,7 @@ from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.base.values import changed
-from intertie.transport.versions import old_supervisor_error
+from intertie.errors import Reason, error
 
 _MIN_BACKOFF_S = 0.02
 _MAX_BACKOFF_S = 1.0
@@ -152,10 +152,11 @@ class SupervisorSession:
                 backoff.reset()
             except (OSError, TimeoutError):
                 self._process.ensure_running()
-            except ProtocolError as error:
-                if error.reason == protocol.UNSUPPORTED_VERSION and self.hello is None:
-                    raise old_supervisor_error("this node") from None
-                _log.error("cannot use the supervisor", reason=error.reason, error=error.message)
+            except ProtocolError as exc:
+                if exc.reason == protocol.UNSUPPORTED_VERSION and self.hello is None:
+                    remedy = "Stop the supervisor with SIGTERM. That ends its tasks."
+                    raise error(Reason.VERSION_UNSUPPORTED, exc.message, remedy=remedy) from None
+                _log.error("cannot use the supervisor", reason=exc.reason, error=exc.message)
                 await asyncio.sleep(_MAX_BACKOFF_S)
             await backoff.wait()
 

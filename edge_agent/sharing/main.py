@@ -1,6 +1,5 @@
 """The helper's main loop. `edge_agent.supervisor.container.sharing` describes its inputs."""
 
-import io
 import json
 import os
 import signal
@@ -91,11 +90,8 @@ def main() -> int:
         listener_fd, gate_fd = fds
         _serve(node, DirectoryServer(settings, socket.socket(fileno=listener_fd), gate_fd))
         return 0
-    host, port, *devices = json.loads(message)
-    # A supervisor of 0.6.0 stays until its node is empty. It sends no devices and no list of locks.
-    locks = LockDetector(io.BytesIO(), b"")
-    if devices:
-        locks = LockDetector(os.fdopen(fds.pop(), "rb", buffering=0), devices[0].encode())
+    host, port, device = json.loads(message)
+    locks = LockDetector(os.fdopen(fds.pop(), "rb", buffering=0), device.encode())
     problem = _mount(node, settings, (host, port), fds, locks)
     if problem:
         sys.stderr.write(f"intertie: lost the shared directory of rank 0: {problem}\n")

@@ -166,9 +166,6 @@ func (s *session) atGateway(ctx context.Context, region, scope, name string, ste
 		return err
 	}
 	anchors := parsePEM([]byte(access.Gateway.TrustPem))
-	for _, anchor := range anchors {
-		anchor.PermittedURIDomains = nil // only for regions of version 0.6; see Gateway.trust_pem
-	}
 	conn, err := dial(access.Gateway.Address, "scheduler."+region+"."+s.trustDomain, anchors, s.certificate)
 	if err != nil {
 		return err

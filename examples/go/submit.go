@@ -155,12 +155,7 @@ func upload(ctx context.Context, server *grpc.ClientConn, spec *pb.TaskSpec, dir
 			first := &pb.UploadBlobRequest{
 				Sha256: file.Sha256, SizeBytes: file.SizeBytes, Offset: stat.SizeBytes, Residency: spec.Residency,
 			}
-			err = uploadFile(ctx, blobs, local, first)
-			if errorInfo(err).GetReason() == "UNKNOWN_FIELD" { // a server of version 0.6.1
-				first.Residency = nil
-				err = uploadFile(ctx, blobs, local, first)
-			}
-			if err != nil {
+			if err := uploadFile(ctx, blobs, local, first); err != nil {
 				return err
 			}
 		}

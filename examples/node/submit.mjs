@@ -49,11 +49,8 @@ async function upload(server, residency, root, name = "") {
     chunks.push({ ...blob, offset, data: data.subarray(offset, offset + CHUNK_BYTES) });
   }
   if (!stored.exists) {
-    // With the residency, a server in the wrong place refuses the file. Version 0.6.1 does not know that field.
-    await server.UploadBlob([{ ...chunks[0], residency }, ...chunks.slice(1)]).catch((error) => {
-      if (!error.metadata?.get("grpc-status-details-bin")[0]?.includes("UNKNOWN_FIELD")) throw error;
-      return server.UploadBlob(chunks);
-    });
+    // With the residency, a server in the wrong place refuses the file.
+    await server.UploadBlob([{ ...chunks[0], residency }, ...chunks.slice(1)]);
   }
   return [{ path: name, mode: stat.mode & 0o777, ...blob }];
 }

@@ -24,6 +24,7 @@ from federation.domain import events
 from federation.domain.components import Component, ComponentList, TickPhase
 from federation.domain.copies.controller import CopyController
 from federation.domain.copies.queues import CopyQueue
+from federation.domain.copies.unlisted import UnlistedTask
 from federation.domain.deletions import change_secrets, confirm_deletion, delete_tasks
 from federation.domain.effects import GLOBAL_SHARD, Effect, EffectBuffer
 from federation.domain.members import ProjectMembers
@@ -666,6 +667,7 @@ class FederationCore:
             rows={
                 StoredSecret: copies.departures.secrets.on_change,
                 CopyQueue: copies.queues.load,
+                UnlistedTask: copies.unlisted.load,
             },
             timer=copies,
             tick=(TickPhase.REGIONS, copies.tick),

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 
 from federation.domain.copies.queues import COPY_QUEUE, CopyQueue
+from federation.domain.copies.unlisted import UNLISTED, UnlistedTask
 from federation.domain.deletions import DELETION, SECRET, Deletion
 from federation.domain.members import MEMBER
 from federation.domain.notifications.outbox import (
@@ -44,13 +45,14 @@ from intertie.model.secrets import StoredSecret
 from intertie.model.services import Service
 
 UNCACHED_KINDS = frozenset(
-    {CATALOG, COPY_QUEUE}
+    {CATALOG, COPY_QUEUE, UNLISTED}
     | {DONE, INDEX, GRANT, SECRET, DECISION, HISTORY, RESERVATION, SETTLEMENT, SPENT}
 )
 """Row kinds that are written to the store but not cached in memory."""
 DECODERS: Mapping[str, Callable[[bytes], object]] = {
     LIVE: decode_task,
     COPY_QUEUE: decoder(CopyQueue),
+    UNLISTED: decoder(UnlistedTask),
     SPEC: decode_spec,
     REGION: decoder(RegionRecord),
     DELETION: decoder(Deletion),

@@ -211,7 +211,7 @@ def _check_assignment(assignment: Assignment, spec: TaskSpec) -> None:
     if not -1 <= assignment.variant < len(resource_requests(spec)):
         raise _invalid(f"assign.variant: the spec has no variant {assignment.variant}")
     if is_merged(spec):
-        # A leader of 0.6.1 still accepts it. This reason fails the task if no region can run it.
+        # Only a stored task can be one. This reason fails the task if no region can run it.
         raise error(Reason.PAYLOAD_INVALID, f"checkpoint.restore {MERGE_REMOVED}")
     if not 0 <= assignment.local_retries <= MAX_RETRIES:
         raise _invalid(f"assign.local_retries: is not between 0 and {MAX_RETRIES}")

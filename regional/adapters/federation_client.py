@@ -52,7 +52,7 @@ from intertie.model.states import RegionState
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_of_call, preserve_status
-from intertie.transport.versions import check_release, negotiate
+from intertie.transport.versions import negotiate
 from intertie.wire.strictness import is_known
 from regional.adapters.assignments import AssignmentVerifier, PayloadLoader
 from regional.adapters.edge.translator import Translator
@@ -257,7 +257,6 @@ class FederationClient:
         hello = federation_message_from_pb(first.messages[0]) if first.messages else None
         if not isinstance(hello, FederationHello):
             raise error(Reason.VERSION_UNSUPPORTED, f"{self._target} did not send a hello.")
-        check_release(self._target, hello.software)
         negotiate(self._target, hello.protocol, hello.protocol)
         self._regions_trust_pem = hello.regions_trust_pem
         if self._deps.federation == OWN_FEDERATION:

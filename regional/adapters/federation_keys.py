@@ -22,7 +22,6 @@ from intertie.billing.metering.succession import (
     encode_statements,
     grant_note_key,
 )
-from intertie.errors import Reason
 from intertie.identity.files import file_error, read_private, write_private
 from intertie.transport.rpc_errors import error_from_rpc
 from serverlib.store.durable import sync_directory
@@ -100,10 +99,7 @@ class FederationKeys:
         try:
             response = await self._stub().ExchangeKeys(request, timeout=CALL_TIMEOUT_S)
         except grpc.aio.AioRpcError as failure:
-            exc = error_from_rpc(failure)
-            if exc.reason is Reason.VERSION_UNSUPPORTED:
-                return ()  # A federation of 0.6.1 cannot rotate its keys.
-            raise exc from failure
+            raise error_from_rpc(failure) from failure
         return list(response.successions)
 
     def _accept(self, texts: Sequence[str]) -> bool:

@@ -35,7 +35,7 @@ from intertie.identity.requests import JoinRequest
 from intertie.identity.spiffe import Role, SpiffeId, parse
 from intertie.model.pilots import MAX_QUEUE_WAIT_MS, PILOT_PREFIX, is_pilot
 from intertie.model.units import HOUR_MS
-from intertie.transport.versions import check_release, negotiate
+from intertie.transport.versions import negotiate
 from intertie.wire.join import credentials_to_pb
 from regional.config import Config
 from regional.server.agent.sessions import pilot_ended_error
@@ -242,7 +242,6 @@ class EnrollmentServicer(pb_grpc.EnrollmentServiceServicer):
                 "server", f"This token is for {intended}, not for nodes of this region."
             )
         await enrollment.registry.token(presented)
-        check_release("the node", request.software)
         negotiate("the node", request.protocol_min, request.protocol_max)
         if len(request.software) > MAX_TEXT:
             raise invalid("software", f"has over {MAX_TEXT} characters.")

@@ -76,11 +76,7 @@ def print_move(lab: LabSettings, old_host: str) -> None:
         "",
         f"Unless {old_host} still leads here, on each worker, as root:",
         f"{command} --dir {SYSTEM_DIRECTORY}/node && systemctl restart 'intertie-agent-*'",
+        "And on each colleague's computer:",
+        f"~/.local/bin/{command}",
     ]
-    if lab.is_first:
-        lines += ["And on each colleague's computer:", f"~/.local/bin/{command}"]
-        lines += [
-            "And on the head of each lab of 0.6 that is inside this federation:",
-            f"{command} --dir {SYSTEM_DIRECTORY}/region && systemctl restart 'intertie-regional-*'",
-        ]
     print_lines([*lines, ""])

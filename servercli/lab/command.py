@@ -11,14 +11,14 @@ import typer
 from intertie.cli.clients import call_api, run
 from intertie.cli.options import Format, Output, Yes, reject_options
 from intertie.cli.printing import print_lines, print_notice, print_result, progress_to_stderr
-from intertie.errors import IntertieError, Reason, error
+from intertie.errors import IntertieError
 from intertie.identity.join_string import parse_join_string
 from intertie.model.units import DAY_MS
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import read_config
 from intertie.sdk.membership.operator import OperatorClient
 from intertie.sdk.membership.ports import describe_accounts
-from servercli.lab import backups, home, installers, restore, sharing, steps, tenants, workers
+from servercli.lab import backups, home, installers, restore, sharing, steps, workers
 from servercli.lab.choice import check_given, find_lab
 from servercli.lab.invitations import invite_colleague
 from servercli.lab.reconcile import bypass_proxy, publish_installers, reconcile
@@ -34,10 +34,6 @@ _NOT_WITH_SHARING = (
     *("--replace", "--services", "--restore", "--host"),
 )
 
-_OldTokens = Annotated[
-    list[str] | None,
-    typer.Argument(metavar="[TOKEN]...", hidden=True, help="An invitation of 0.6 is refused."),
-]
 _Invitations = Annotated[
     list[str] | None, typer.Option(metavar="NAME", help="Print a colleague's line. Repeatable.")
 ]
@@ -75,7 +71,6 @@ _RecoveryKey = Annotated[Path | None, typer.Option(metavar="FILE", help="The rec
 
 def init(
     ctx: typer.Context,
-    old_tokens: _OldTokens = None,
     host: Annotated[str, typer.Option(help="DNS name or IPv4 address of this machine.")] = "",
     jurisdiction: Annotated[str, typer.Option(help="The lab's country, such as DE.")] = "",
     name: Annotated[str, typer.Option(help="The lab's name. Default: lab.")] = "",
@@ -111,8 +106,6 @@ def init(
     systemd.require_systemd("Run it as root. Without systemd, see docs/operate/joining.md.")
     for each in archive or ():
         installers.check_archive(each)
-    if old_tokens:
-        raise tenants.old_invitation_error()
     given = {"host": host.lower(), "jurisdiction": jurisdiction, "name": name}
     directory = steps.find_directory(directory)
     if not backup:
@@ -186,7 +179,7 @@ def _add_members(
 
 
 def _try_to_set_home(lab: LabSettings) -> None:
-    """A lab must be able to add workers while the federation is down, or not upgraded yet."""
+    """A lab must be able to add workers while the federation is down."""
     try:
         run(home.set_home_once(lab))
     except IntertieError as exc:
@@ -197,9 +190,6 @@ def _try_to_set_home(lab: LabSettings) -> None:
 
 
 def _try_to_list_partners(lab: LabSettings) -> dict[str, str]:
-    if not lab.is_first:
-        print_lines(tenants.sharing_commands("REGION").splitlines())
-        return {}
     try:
         partners = run(_list_partners(lab))
     except IntertieError as exc:
@@ -218,12 +208,7 @@ async def _list_partners(lab: LabSettings) -> dict[str, str]:
 
 
 def _change_sharing(lab: LabSettings, request: _SharingRequest) -> dict[str, object]:
-    if not lab.is_first:
-        raise error(
-            Reason.WRONG_STATE,
-            f"{lab.name} is a region of another lab's federation.",
-            remedy=tenants.sharing_commands("REGION"),
-        )
+    lab.check_has_federation()
     bypass_proxy(lab.host)
     token = sys.stdin.readline().strip() if request.token == "-" else request.token  # noqa: S105 - stdin
 

@@ -34,9 +34,8 @@ def ensure_owner(lab: LabSettings) -> None:
     config = lab.config("region")
     operator = config.with_name("operator")
     _ensure_identity(operator, config, f"operator/{OPERATOR}", "")
-    if lab.is_first:
-        subject = f"project/{lab.project}/owner"
-        _ensure_identity(lab.owner, lab.config("federation"), subject, lab.jurisdiction)
+    subject = f"project/{lab.project}/owner"
+    _ensure_identity(lab.owner, lab.config("federation"), subject, lab.jurisdiction)
     settings = read_config(config)
     endpoint = _own_endpoint(lab, "region")
     owner = Context(

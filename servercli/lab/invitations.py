@@ -11,7 +11,7 @@ from servercli.lab.steps import LabSettings
 
 
 def invite_colleague(lab: LabSettings, name: str, client: str) -> str:
-    """Print and return a colleague's line, or "" if only they can add a computer.
+    """Print and return a colleague's line.
 
     `client` is the shell command that installs and runs `intertie`.
     """
@@ -21,10 +21,6 @@ def invite_colleague(lab: LabSettings, name: str, client: str) -> str:
     except IntertieError as exc:
         if exc.reason is not Reason.ALREADY_EXISTS:
             raise
-        if not lab.is_first:
-            print_notice(f"notice: {exc.message} {exc.remedy}")
-            print_lines(["", f"With that token, {name} runs:", f"echo TOKEN | {client} join -"])
-            return ""
         token = _create_token(lab, lab.admin_context, name, lab.jurisdiction)
         option = f" --context {lab.admin_context}"
         print_notice(f"notice: {token.warning}")

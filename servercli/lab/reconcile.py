@@ -18,7 +18,7 @@ from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import edit_config, read_config
 from intertie.sdk.membership.ports import describe_access
 from intertie.transport.proxy import bypassed_in_environment
-from servercli.lab import address, backups, identities, installers, steps, tenants
+from servercli.lab import address, backups, identities, installers, steps
 from servercli.lab.confinement import confine, provide_installers
 from servercli.lab.host import ensure_certificate
 from servercli.lab.steps import LabSettings
@@ -37,25 +37,23 @@ def reconcile(lab: LabSettings, host: str = "") -> LabSettings:
         lab: The stored settings.
         host: A new name or address of the head.
     """
+    lab.check_has_federation()
     print_notice("Starting the lab. If this is interrupted, repeat the command.")
     old_host = address.applied_host(lab)
     host = host or address.wanted_host(lab)
     bypass_proxy(host)
     is_moving = {old_host, lab.host, address.configured_host(lab)} != {host}
-    if not lab.is_first:
-        tenants.check_certified(lab, host)
     if is_moving:
         lab = address.begin_move(lab, host)
     fingerprint = _ensure_certificates(lab)
-    if lab.is_first:
-        steps.ensure_federation(lab)
-        identities.ensure_administrator(lab)
-        _start(lab, "federation")
-        if not lab.has_joined:
-            steps.join_federation(lab)
-            make_private_directory(lab.state("region"))
-        elif is_moving:
-            steps.join_again(lab)
+    steps.ensure_federation(lab)
+    identities.ensure_administrator(lab)
+    _start(lab, "federation")
+    if not lab.has_joined:
+        steps.join_federation(lab)
+        make_private_directory(lab.state("region"))
+    elif is_moving:
+        steps.join_again(lab)
     identities.ensure_owner(lab)
     _link_installers(lab)
     _start(lab, "region")
@@ -65,8 +63,6 @@ def reconcile(lab: LabSettings, host: str = "") -> LabSettings:
     with suppress(OSError):  # It exists, or the user is not root.
         Path("/usr/local/bin/intertie").symlink_to(commands_directory() / "intertie")
     backups.ensure_timer(lab)
-    if not lab.is_first:
-        tenants.keep_owner_signed_in(lab)
     if is_moving:
         address.print_move(lab, old_host)
     address.record_host(lab)

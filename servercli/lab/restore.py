@@ -31,7 +31,7 @@ from serverlib.store.backup.archive import (
     read_backup,
 )
 from serverlib.store.backup.losses import restore_warning
-from serverlib.store.backup.restore import SQLITE, configure, open_backup, write_file
+from serverlib.store.backup.restore import SQLITE, configure, migrate_store, open_backup, write_file
 from serverlib.store.backup.workspace import workspace
 from serverlib.store.durable import sync_directory
 from serverlib.store.open import is_postgres
@@ -77,6 +77,7 @@ def restore_lab(
             if is_postgres(read_config(staged.config(part)).get("store", "")):
                 print_notice(f"notice: the {part} now uses SQLite instead of PostgreSQL.")
             configure(files / part, directory, replace(manifest, settings=settings), SQLITE)
+            migrate_store(files / part / STATE)
             write_private(files / part / STATE / RESTORED, b"")
         _extract_blobs(staged, FileMirror(Path(location).parent, manifest.owner.series), key_file)
         subprocess.run(["sync", "--file-system", files], check=True)
@@ -105,7 +106,7 @@ def mark_joint_restore(lab: LabSettings) -> None:
 def finish(lab: LabSettings) -> None:
     """If the lab has just started from a backup, print what it has lost."""
     if (lab.directory / _COMMITTED).exists():
-        print_notice("\n".join(restore_warning(LAB if lab.is_first else "regional")))
+        print_notice("\n".join(restore_warning(LAB)))
         (lab.directory / _COMMITTED).rmdir()
 
 

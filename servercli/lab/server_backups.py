@@ -19,8 +19,7 @@ def lab_of_servers(directory: Path) -> LabSettings | None:
     if "console.url" not in region:
         return None
     host = host_of(region["enrollment.endpoints"][0])
-    is_first = (directory / "federation" / CONFIG_FILE).exists()
-    if not is_first and host_of(region["federation.endpoints"][0]) == host:
+    if not (directory / "federation" / CONFIG_FILE).exists():
         remedy = f"Restore its backup too, with --dir {directory / 'federation'}."
         raise invalid("--dir", f"{directory} lacks the lab's federation.", remedy=remedy)
     return LabSettings(
@@ -29,5 +28,4 @@ def lab_of_servers(directory: Path) -> LabSettings | None:
         host=host,
         jurisdiction=region["jurisdiction"],
         port_offset=region.get("data_port", DATA_PORT) - DATA_PORT,
-        is_first=is_first,
     )

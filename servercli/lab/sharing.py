@@ -33,7 +33,7 @@ from intertie.sdk.metering.grants import parse_keys
 from intertie.sdk.pool import PoolClient
 from intertie.sdk.projects import ProjectClient
 from intertie.sdk.resources import Region
-from servercli.lab import policies, tenants
+from servercli.lab import policies
 from servercli.lab.steps import DEFAULT_NAME, LabSettings
 
 _INVITED_FILE = "sharing.toml"
@@ -104,7 +104,7 @@ def suggested_name(lab: LabSettings) -> str:
 
 @asynccontextmanager
 async def open_sharing(lab: LabSettings) -> AsyncIterator["LabSharing"]:
-    """Connect to the region and the federation of a lab that is not a tenant."""
+    """Connect to the region and the federation of a lab."""
     async with (
         PoolClient.from_context(lab.name) as pool,
         AdminClient.from_context(lab.admin_context) as admin,
@@ -220,7 +220,11 @@ class LabSharing:
         other = current_lab(await self.other_labs(), name)
         if other.is_member and not other.is_invited:
             problem = f"{other.name} is an ordinary region of this lab's federation."
-            raise invalid(option, problem, remedy=tenants.sharing_commands(other.name))
+            remedy = (
+                "To lend to it, list its project in: intertie pool lend FILE --reason TEXT\n"
+                f"To borrow from it: intertie project trust --add {other.name}"
+            )
+            raise invalid(option, problem, remedy=remedy)
         return other
 
     async def _find_for_start(self, option: str, name: str) -> OtherLab:
@@ -268,9 +272,9 @@ class LabSharing:
         # If this lab lends there, the other lab has named it already, and must not invite it again.
         known_as = other.partner.region if other.partner else ""
         own_name = f"{known_as} --lend-only" if known_as else suggested_name(lab)
-        # The pipe hides the token from `ps`. Version 0.6 refuses the line, as it lacks --token.
+        # The pipe hides the token from `ps`.
         line = f"echo {token.token} | intertie server init --token - --share-with {own_name}"
-        title = f"On the head of {other.name}, which needs Intertie 0.7, as root, within an hour"
+        title = f"On the head of {other.name}, as root, within an hour"
         if not known_as:
             title += ". If it is behind NAT, or does not want to borrow, add --lend-only"
         print_lines(

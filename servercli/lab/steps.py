@@ -20,7 +20,7 @@ from intertie.cli.joining.features import optional_services
 from intertie.cli.joining.terms import LendingOptions, apply_terms
 from intertie.cli.joining.user import join_as_user
 from intertie.cli.printing import print_lines, print_notice
-from intertie.errors import invalid
+from intertie.errors import Reason, error, invalid
 from intertie.identity.files import file_error, write_private
 from intertie.identity.join_string import Purpose
 from intertie.model.site_network import DATA_PORT
@@ -59,7 +59,8 @@ _PORTS = {
 class LabSettings:
     """What the first run has chosen. `name` is the region's ID, and the owner's context.
 
-    `is_first` is false only in a tenant lab, which has no federation of its own (`tenants.py`).
+    `is_first` is false in a directory that 0.6 has created inside another lab's federation. That
+    is an ordinary region, which only the commands for backups still treat as a lab.
     """
 
     directory: Path
@@ -115,6 +116,16 @@ class LabSettings:
         options = () if self.directory == find_directory(None) else ("--dir", str(self.directory))
         return shlex.join(("intertie", "server", "init", *options))
 
+    def check_has_federation(self) -> None:
+        """Raise WRONG_STATE if the directory has only a region."""
+        if not self.is_first:
+            raise error(
+                Reason.WRONG_STATE,
+                f"{self.directory} has an ordinary region of another lab's federation.",
+                remedy="Manage it as docs/operate/run-a-region.md describes. If it does not run, "
+                f"start it: intertie server region serve --config {self.config('region')}",
+            )
+
     def state(self, part: str) -> Path:
         """Return the state directory of the `federation` or the `region`."""
         return Path(read_config(self.config(part))["state_dir"])
@@ -148,7 +159,7 @@ class LabSettings:
 
     def ports(self) -> list[InboundPort]:
         """Return the ports that the lab's servers open."""
-        federation = federation_ports(self.listeners("federation")) if self.is_first else []
+        federation = federation_ports(self.listeners("federation"))
         region = {**self.listeners("region"), "data_port": self.data_port}
         if self.config("region").exists():
             configured = read_config(self.config("region"))
@@ -161,7 +172,8 @@ def installed_labs() -> list[Path]:
     """Return the directories of the labs whose regions have a unit of this user."""
     regions = (config.parent for config in systemd.configs_of("regional"))
     files = (each.with_name(SETTINGS_FILE) for each in regions if each.name == "region")
-    return [file.parent for file in files if file.exists() and file.lstat().st_uid == os.geteuid()]
+    own = (file.parent for file in files if file.exists() and file.lstat().st_uid == os.geteuid())
+    return [directory for directory in own if (directory / "federation").exists()]
 
 
 def find_directory(given: Path | None) -> Path:

@@ -46,7 +46,10 @@ class RuntimeSettings(Generic[S]):
         """Read the overrides, and apply them if they are new."""
         body = await self.store.rows.get(GATE_SHARD, OVERRIDES, OVERRIDES)
         if body is not None and (stored := _decode(body)).revision > self.overrides.revision:
-            self.overrides, self.config = stored, self.resolve(stored)
+            removed = type(self.config).removed
+            values = {name: text for name, text in stored.values.items() if name not in removed}
+            self.overrides = changed(stored, values=values)
+            self.config = self.resolve(self.overrides)
             self._on_change(self.config)
 
     def resolve(self, overrides: Overrides) -> S:

@@ -12,11 +12,12 @@ from serverlib.telemetry.cpu import ChargingExecutor
 
 
 async def open_charge_store(url: str) -> ChargeStore:
-    """Connect to the database at a store's URL (see `serverlib.store.open`)."""
+    """Connect to the database at a store's URL. `open_store` must have migrated it."""
+    if url == "memory:":
+        return await ChargeStore.create(SqliteConnection(":memory:", ChargingExecutor))
     if url.startswith("postgres"):
-        return await ChargeStore.open(_PostgresConnection(url))
-    path = ":memory:" if url == "memory:" else url.removeprefix("sqlite:///")
-    return await ChargeStore.open(SqliteConnection(path, ChargingExecutor))
+        return ChargeStore(_PostgresConnection(url))
+    return ChargeStore(SqliteConnection(url.removeprefix("sqlite:///"), ChargingExecutor))
 
 
 class _PostgresConnection:
@@ -36,7 +37,6 @@ class _PostgresConnection:
             async with self._connection.transaction():
                 for sql, rows in writes:
                     exact = re.sub(r"exact_add\((\S+), (\S+)\)", r"\1::numeric + \2::numeric", sql)
-                    exact = exact.replace("WITHOUT ROWID", "").replace(" TEXT", ' TEXT COLLATE "C"')
                     await self._connection.executemany(exact, rows)
 
         await self._run(commit)

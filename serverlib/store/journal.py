@@ -8,17 +8,19 @@ guarantees are those of every store: a commit is durable when it returns.
 
 A crash can leave an incomplete last line. That commit was never acknowledged, so the line is
 dropped. Any other invalid line is corruption, and the store refuses to open. The journal is
-compacted into a snapshot at startup, and whenever it is much larger than the live data.
+compacted into a snapshot at startup, and whenever it is much larger than the live data. An older
+journal is migrated in memory, so it stays unchanged until that first snapshot replaces it.
 """
 
 import asyncio
 import os
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -32,14 +34,18 @@ from intertie.base.interfaces import (
     ShardHead,
     StoreUnavailableError,
 )
-from intertie.errors import Reason, check_format_version, error
+from intertie.errors import Reason, error
+from serverlib.migrations import Migrations
 from serverlib.store.commit import claims_of, last_changes
 from serverlib.store.durable import sync_directory, write_all
 from serverlib.store.lock import StateDirLock
 from serverlib.store.memory import MemoryStore, _Shard
 
-SCHEMA_VERSION = 4
-"""Covers the JSON in row bodies too, and the rest of an agent's state directory."""
+JournalStep = Callable[[str, Any], None]
+"""Gets the kind of a row and its JSON, which it changes in place."""
+
+MIGRATIONS = Migrations[JournalStep](oldest=4)
+"""The version covers the JSON in row bodies too, and the rest of an agent's state directory."""
 COMPACT_FROM_BYTES = 4 << 20
 COMPACT_FACTOR = 4
 """Compact when the journal is this many times the size of the last snapshot."""
@@ -206,6 +212,7 @@ class JournalStore(MemoryStore):
         except FileNotFoundError:
             return
         lines.pop()  # empty, or an incomplete last line
+        steps = MIGRATIONS.pending(check_journal_format(self._path.parent), str(self._path))
         for number, line in enumerate(lines[1:], start=2):
             body = _body(line)
             try:
@@ -213,6 +220,8 @@ class JournalStore(MemoryStore):
             except msgspec.DecodeError:
                 entries = None
             if entries is not None:
+                for entry in entries if steps else ():
+                    entry.puts = [_migrated(put, steps.values()) for put in entry.puts]
                 self._apply(entries)
             elif number < len(lines):
                 raise _corruption_error(self._path, f"line {number} is invalid")
@@ -229,8 +238,15 @@ class JournalStore(MemoryStore):
                 super().commit([commit]).send(None)
 
 
-def check_journal_format(directory: Path) -> None:
-    """Check the header of the journal in `directory`, if there is one. Changes no file. Blocks.
+def _migrated(put: Put, steps: Iterable[JournalStep]) -> Put:
+    row = msgspec.json.decode(put.body)
+    for step in steps:
+        step(put.kind, row)
+    return Put(put.kind, put.key, _encode(row), put.scope, put.ord)
+
+
+def check_journal_format(directory: Path) -> int:
+    """Return the version of the journal in `directory`. Changes no file. Blocks.
 
     Raises:
         IntertieError: STATE_DIR_OLDER, STATE_DIR_NEWER, or CONFIG_INVALID if it is corrupt.
@@ -241,7 +257,7 @@ def check_journal_format(directory: Path) -> None:
     with _translate_os_errors(), suppress(FileNotFoundError), path.open("rb") as file:
         line = file.readline()
     if not line.endswith(b"\n"):
-        return
+        return MIGRATIONS.newest
     body = _body(line[:-1])
     try:
         version = -1 if body is None else msgspec.json.decode(body, type=dict[str, int])["v"]
@@ -249,7 +265,8 @@ def check_journal_format(directory: Path) -> None:
         version = -1
     if version < 1:
         raise _corruption_error(path, "its header is invalid")
-    check_format_version(str(path), version, oldest=SCHEMA_VERSION, newest=SCHEMA_VERSION)
+    MIGRATIONS.check(version, str(path))
+    return version
 
 
 def _corruption_error(path: Path, what: str) -> Exception:
@@ -274,7 +291,7 @@ def _entry(commit: ShardCommit) -> _Entry:
 
 
 def _header() -> bytes:
-    return _encode({"v": SCHEMA_VERSION})
+    return _encode({"v": MIGRATIONS.newest})
 
 
 def _line(body: bytes) -> bytes:

@@ -45,7 +45,7 @@ def move_to_postgres(
     if not source.exists():
         remedy = "A server that has never started has nothing to move: set `store` and start it."
         raise error(Reason.NOT_FOUND, f"The store {source} does not exist.", remedy=remedy)
-    SqliteDatabase(source).check_not_older()
+    SqliteDatabase(source).check_version()
     lock = StateDirLock(source.parent)
     try:
         with (

@@ -58,7 +58,7 @@ def _open(url: str, *, shared: bool) -> Store:
 
 def _open_sqlite(path: Path) -> SqliteStore:
     database = SqliteDatabase(path)
-    database.check_not_older()
+    database.check_version()
     with translate_errors(str(path)):
         lock = StateDirLock(path.parent)
         try:

@@ -9,9 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from sqlalchemy import NullPool, create_engine
 
-from serverlib.store.sql.migrations import MIGRATIONS, migrate
 from tests.support.cluster import make_cluster
 from tests.support.sweeps import commit_all
 from tests.support.upgrade import (
@@ -62,14 +60,14 @@ def test_a_new_field_needs_no_compatibility_code(federation: MixedFederation) ->
         return " ".join((result.stdout + result.stderr).split())
 
     for verb in ("submit", "plan"):
-        assert "federation has version 0.6.1, which lacks `run.invented`" in printed(
+        assert "federation has version 0.7.0, which lacks `run.invented`" in printed(
             verb, *invented
         )
     federation.upgrade("federation", to=newer)
     newer.cli("submit", *invented, "--name", "new", old=True)
     newer.cli("submit", *east, "--wait", old=True)
     for command in (("plan", *invented), ("task", "explain", "new")):
-        assert "east has version 0.6.1, which lacks `run.invented`" in printed(*command)
+        assert "east has version 0.7.0, which lacks `run.invented`" in printed(*command)
 
     federation.upgrade("east", to=newer)
     newer.cli("submit", *east, "--wait", old=True)
@@ -120,30 +118,6 @@ def test_the_last_release_works_beside_this_one(federation: MixedFederation) -> 
     script += "until [ -e 0 -a -e 1 ]; do sleep 1; done"
     gang = {"run": {"command": ["sh", "-c", script]}, "gang": {"nodes": 2}}
     (federation.files / "gang.yaml").write_text(json.dumps(gang))
-    merged = federation.run(["submit", "gang.yaml", "--set", "checkpoint.restore=all"], old=True)
-    assert "gang.shared" in merged.stderr
     for name, is_old_client in (("east-2", False), ("east", True)):
         federation.upgrade(name)
         federation.cli("submit", "gang.yaml", "--wait", old=is_old_client)
-
-
-def test_a_merged_gang_from_an_old_leader_fails_with_the_remedy(
-    federation: MixedFederation,
-) -> None:
-    federation.start_old(OLD_COMMIT)
-    # An upgraded standby migrates the store while the old leader serves.
-    (database,) = federation.cluster.layout.process("federation").rglob("store.sqlite")
-    with create_engine(f"sqlite:///{database}", poolclass=NullPool).connect() as connection:
-        migrate(connection, MIGRATIONS, "the store")
-    federation.cluster.processes.stop("east")
-    gang = "{name: gang, run: {command: ['true']}, gang: {nodes: 2}, checkpoint: {restore: all}}"
-    (federation.files / "gang.yaml").write_text(gang)
-    federation.cli("submit", "gang.yaml", old=True)
-
-    federation.upgrade("federation")
-    federation.cluster.start("east")
-    assert federation.run(["task", "wait", "gang"], old=False).returncode
-    task = json.loads(federation.cli("task", "show", "gang", "-o", "json"))
-    assert task["state"].endswith("FAILED")
-    assert "gang.shared" in task["message"]
-    federation.cli("task", "rerun", "gang", "--wait")

@@ -1,4 +1,4 @@
-"""A store of 0.5.0 passes through the last release to this version, and loses nothing."""
+"""Rows that 0.5.0 has written into a store of 0.6.1 are migrated, and nothing is lost."""
 
 import json
 import os
@@ -23,11 +23,13 @@ from tests.e2e.test_copies import destroy
 from tests.e2e.test_mixed_versions import federation, pytestmark
 from tests.e2e.test_workspaces import Lab
 from tests.support.cluster import RealCluster, User
-from tests.support.upgrade import OLD_COMMIT, REFUSED_COMMIT, TIMEOUT_S, MixedFederation
+from tests.support.upgrade import TIMEOUT_S, MixedFederation
 from tests.support.waiting import eventually, eventually_sync
 
 __all__ = ["federation", "pytestmark"]
 
+RELEASE_0_5_0 = "6dd758804c6f138317aa6f9a7a94ee275551d477"
+RELEASE_0_6_1 = "eca36288f203bd1a370880ef49c7a85b7251cc65"
 SMALL = {"cpu": 0.1, "memory": "128MiB", "disk": "64MiB"}
 WAIT = 'while [ ! -e "$FILES/finish" ]; do sleep 1; done'
 WRITE = 'echo a log; echo weights > "$INTERTIE_OUTPUT_DIR/model"'
@@ -46,14 +48,15 @@ DIE_AFTER_ONE_ROW = """
 import os, runpy, signal
 from serverlib.store.sql import migration_6
 
-encoded = []
-def encode(value, encode=migration_6.encode):
-    if encoded:
+rewritten = []
+def with_items(body, with_items=migration_6._with_items):
+    if rewritten:
         os.kill(os.getpid(), signal.SIGKILL)
-    encoded.append(value)
-    return encode(value)
+    rewritten.append(body)
+    return with_items(body)
 
-migration_6.encode = encode
+migration_6._PAGE_ROWS = 1
+migration_6._with_items = with_items
 runpy.run_module("federation", run_name="__main__")
 """
 
@@ -188,20 +191,17 @@ def closed_invoice(cli: Callable[..., str]) -> str:
 
 
 async def upgrade_twice(first: MixedFederation, last: MixedFederation, work: Workload) -> None:
-    """Go from 0.5.0 to this version, through each refusal and through a crash."""
+    """Go from 0.5.0 to this version, through a crash."""
     gang = await work.submit(work.file("gang", SAVE_SHARDS, gang={"nodes": 2}), old=True)
     await work.user.wait_running(gang, TIMEOUT_S)
     assert "too new" in first.run(["task", "list"], old=False).stderr
-    assert "run 0.6.1 with it first" in failed_start(first, "federation", "federation").stderr
+    assert "start 0.6.1 with it once" in failed_start(first, "federation", "federation").stderr
     for name in SERVICES:
         first.upgrade(name, to=last)
 
-    modules = {"federation": "federation", "east": "regional", "east-1": "edge_agent"}
-    for name, module in modules.items():
-        assert gang.id in failed_start(last, name, module).stderr
+    assert "SIGTERM" in failed_start(last, "west-1", "edge_agent").stderr
     (work.files / "fail").touch()
     await work.user.wait(gang, TIMEOUT_S)
-    assert "supervisor of this node is too old" in failed_start(last, "west-1", "edge_agent").stderr
     replace_supervisors(last.cluster, *AGENTS)
 
     specs = stored_specs(last)
@@ -232,9 +232,9 @@ def check_invoices(work: Workload, old: str) -> None:
 async def test_a_store_of_0_5_keeps_its_logs_checkpoints_and_invoices(
     federation: MixedFederation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    federation.start_old(REFUSED_COMMIT)
+    federation.start_old(RELEASE_0_5_0)
     last = federation.beside()
-    last.install(OLD_COMMIT)
+    last.install(RELEASE_0_6_1)
     # The test's own client must be able to watch the tasks of 0.5.0.
     monkeypatch.setattr("intertie.transport.client.PROTOCOL_MIN", 3)
     async with Client.from_context("dev", config=federation.cluster.layout.context_file) as client:
@@ -246,14 +246,12 @@ async def test_a_store_of_0_5_keeps_its_logs_checkpoints_and_invoices(
         check_merged_gang_continues(work, federation)
         check_invoices(work, invoice)
 
-        work.cli = last.cli  # From here on, the old client is that of the last release.
         work.cli(*REGION, "drain", "west", "--leave", "--reason=test")
         destroy(federation.cluster, "west")
         for index, name in enumerate(("moved", "copied", "single", "sweep[1]")):
-            old = bool(index % 2)
-            work.cli("task", "outputs", name, "--download", f"out{index}", old=old)
+            work.cli("task", "outputs", name, "--download", f"out{index}")
             assert (work.files / f"out{index}/model").read_text() == "weights\n"
-            assert work.cli("task", "logs", name, old=not old) == "a log\n"
+            assert work.cli("task", "logs", name) == "a log\n"
         assert "1 (east); no other region may store it" in work.cli("task", "show", "copied")
         work.cli("task", "checkpoint", "disk", "--download", "disk")
         assert [path.read_text() for path in work.files.glob("disk/**/notes")] == ["undeclared\n"]

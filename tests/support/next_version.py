@@ -97,7 +97,7 @@ def add_information(message: Any) -> None:
     add_field(message)
     for part in _children(message):
         add_information(part)
-    if hasattr(message, "all_conditions"):
+    if hasattr(message, "conditions") and hasattr(message, "progress"):
         message.conditions.add(kind=NEXT_VALUE)
         message.progress.step = NEXT_VALUE
 

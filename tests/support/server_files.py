@@ -14,7 +14,6 @@ from intertie.base.interfaces import Put, ShardCommit
 from intertie.cli.app import app
 from intertie.formats.toml_edit import edit_toml
 from serverlib.config import load
-from serverlib.store.charges import open_charge_store
 from serverlib.store.open import open_store
 
 SHARD = 3
@@ -62,11 +61,10 @@ class ServerFiles:
         return self.cli(*arguments, fails=fails, stderr=True)
 
     def put(self, rows: Mapping[str, bytes]) -> None:
-        """Commit rows, with the tables of a federation that has run."""
+        """Commit rows."""
 
         async def commit(url: str) -> None:
             store = open_store(url)
-            await (await open_charge_store(url)).close()
             head = await store.acquire(SHARD)
             puts = [Put("test", key, body) for key, body in rows.items()]
             await store.commit([ShardCommit(SHARD, head.epoch, head.last_seq + 1, puts, [])])

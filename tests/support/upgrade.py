@@ -15,10 +15,8 @@ import pytest
 from tests.support.cluster import RealCluster
 from tools.environment import ROOT
 
-REFUSED_COMMIT = "6dd758804c6f138317aa6f9a7a94ee275551d477"
-"""Release 0.5.0, whose peers are refused, and whose state must first pass through `OLD_COMMIT`."""
-OLD_COMMIT = "eca36288f203bd1a370880ef49c7a85b7251cc65"
-"""Release 0.6.1, from which an upgrade is tested."""
+OLD_COMMIT = "6cf731121f8e30817868a3a91be8d3f9610711aa"
+"""Release 0.7.0, from which an upgrade is tested."""
 
 TIMEOUT_S = 120
 PLAN = """

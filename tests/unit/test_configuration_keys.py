@@ -7,9 +7,19 @@ from pathlib import Path
 
 import pytest
 
-from intertie.errors import IntertieError
 from serverlib.config import load
 from tools.docs.configuration import SERVICES, keys_of
+
+REQUIRED = {
+    "node": "n1",
+    "region": "east",
+    "jurisdiction": "DE",
+    "scheduler": "localhost:1",
+    "federation": "localhost:1",
+    "trust_domain": "example.org",
+    "state_dir": "/state",
+    "identity_dir": "/identity",
+}
 
 TESTS = Path(__file__).resolve().parents[1]
 
@@ -65,11 +75,22 @@ def test_there_are_at_most_318_settings() -> None:
 
 
 @pytest.mark.parametrize("package", SERVICES.values())
-def test_a_removed_setting_is_refused_with_its_replacement(package: str) -> None:
+def test_a_removed_setting_is_ignored_wherever_it_is_set(package: str, tmp_path: Path) -> None:
     settings = import_module(f"{package}.config").Config
-    for key, value in settings.removed.items():
+    file = tmp_path / "config.toml"
+    required = [
+        f"{name}={REQUIRED[name]}"
+        for name, field in settings.model_fields.items()
+        if field.is_required()
+    ]
+    clean = load(settings, flags=required, environment={})
+    for key in settings.removed:
         variable = settings.model_config["env_prefix"] + key.replace(".", "__").upper()
-        with pytest.raises(IntertieError, match=f"{key}: was removed.*{value}"):
-            load(settings, flags=[f"{key}=1"], environment={})
-        with pytest.raises(IntertieError, match=f"{variable} was removed.*{value}"):
-            load(settings, environment={variable: "1"})
+        file.write_text(f"{key} = 1")
+        for loaded in (
+            load(settings, file=file, flags=required, environment={}),
+            load(settings, flags=[*required, f"{key}=1"], environment={}),
+            load(settings, flags=required, environment={variable: "1"}),
+        ):
+            assert loaded.model_dump() == clean.model_dump()
+            assert loaded.loaded_from.ignored == [key]

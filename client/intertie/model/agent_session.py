@@ -64,9 +64,8 @@ class AgentHello(Value, frozen=True, kw_only=True):
     service_port: int = 0
     telemetry: NodeTelemetry | None = None
     pilot: PilotStatus | None = None
-    has_home_lease: bool = True
     changes_time_limits: bool = True
-    """Both are always set, because a region of 0.6.1 reads them. Add no flags (ADR 71)."""
+    """Always set, because a region of 0.7 requires it. Add no flags (ADR 71)."""
 
 
 class Heartbeat(Value, frozen=True, kw_only=True):
@@ -352,7 +351,7 @@ class StartRun(Value, frozen=True, kw_only=True):
 
     @property
     def is_merged_gang(self) -> bool:
-        """Whether an older region has sent a gang that this version cannot run."""
+        """Whether it is a rank of a stored gang that this version cannot start (`is_merged`)."""
         return self.nodes > 1 and self.sharing is None
 
 

@@ -70,9 +70,6 @@ class RegionHello(Value, frozen=True, kw_only=True):
     coordinates: str = ""
     gateway: Gateway | None = None
     copy_bytes: int | None = None
-    takes_last_disks: bool = True
-    changes_runs: bool = True
-    """Both are always set, because a federation of 0.6.1 reads them. Add no flags (ADR 71)."""
     max_project_bytes: int = 0
     features: tuple[str, ...] = ()
     only_lends: bool = False

@@ -59,7 +59,6 @@ NODE_KINDS = FINAL_KINDS | {
     ConditionKind.CHECKPOINT_BEHIND,
     ConditionKind.IDLE,
     ConditionKind.ONLY_SERVING,
-    ConditionKind.SHARED_OVERWRITE,  # Only agents of 0.6.0 report it.
     ConditionKind.DISK_FULL,
     ConditionKind.OOM_KILLED,
 }

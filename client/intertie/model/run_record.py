@@ -13,7 +13,7 @@ from intertie.model.task import ArrayStatus, Task
 GIT_COMMIT_ANNOTATION = "intertie.io/git-commit"
 """The commit that was checked out. The uploaded files may differ from it."""
 GIT_COMMIT_VARIABLE = "TASK_GIT_COMMIT"
-"""Gives the commit to a run. Clients of 0.6.1 record it in `run.env` under this name."""
+"""Gives the commit to a run. Specs that 0.6 has stored have it in `run.env` under this name."""
 CONSTRAINTS_FILE = ".intertie-constraints.txt"
 """In `run.files` of a rerun: the package versions of the earlier run."""
 MAX_POINTS = 120

@@ -4,12 +4,10 @@ A shared directory lives on rank 0's disk, and the other ranks mount it. All els
 """
 
 import posixpath
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 
 from intertie.base.values import Value, changed
-from intertie.errors import IntertieError, Reason, error
 from intertie.model.spec import Gang, GangDirectories, RestoreScope, TaskSpec
-from intertie.model.texts import abbreviated
 from intertie.model.variants import max_nodes, variant_specs
 
 CHECKPOINT_DIRECTORY = "$INTERTIE_CHECKPOINT_DIR"
@@ -64,7 +62,7 @@ def describe_sharing(spec: TaskSpec) -> Iterator[str]:
 
 
 def with_exact_directories(spec: TaskSpec) -> TaskSpec:
-    """Mark the gangs of a new task. A peer of 0.6.1 would merge the files of an unmarked one."""
+    """Mark the gangs of a new task. An unmarked one counts as `is_merged`."""
     return _with_gangs(spec, _marked)
 
 
@@ -74,17 +72,6 @@ def is_merged(spec: TaskSpec) -> bool:
     Each rank of such a gang expects the files of the other ranks when it resumes.
     """
     return any(max_nodes(each) > 1 and not sharing_of(each.gang) for each in variant_specs(spec))
-
-
-def unfinished_gangs_error(tasks: Iterable[str]) -> IntertieError:
-    """Return the refusal of stored state in which these tasks are unfinished and `is_merged`."""
-    return error(
-        Reason.WRONG_STATE,
-        "This version cannot merge the files of a gang's ranks, which these unfinished tasks "
-        f"need: {abbreviated(sorted(tasks))}.",
-        remedy="The state is unchanged. Start 0.6.1 again, let them finish or cancel them, and "
-        "repeat the upgrade (docs/operate/upgrade.md).",
-    )
 
 
 def without_merge_options(spec: TaskSpec) -> TaskSpec:

@@ -160,7 +160,7 @@ class Topology(Value, frozen=True, kw_only=True):
 
 
 class GangDirectories(StrEnum):
-    """A peer of 0.6.1 needs `exact` on each gang. Only stored specs have `merged`."""
+    """Each new gang has `exact`, which tells it from a stored one whose files were merged."""
 
     EXACT = "exact"
     MERGED = "merged"

@@ -3,7 +3,7 @@
 CLOCK_KEY = "intertie-utc-ms"
 """Request metadata: the client's UTC time in milliseconds and its range of protocol versions, as
 in `1800000000000;protocol=2-2`. It is optional. Both share a key so that a server of protocol 1,
-which accepts only a number here, refuses the call (ADR 36)."""
+which accepts only a number here, refuses the call."""
 
 CAPABILITY_KEY = "intertie-capability-bin"
 """Request metadata: the signed capability."""

@@ -11,7 +11,6 @@ from intertie.errors import IntertieError, Reason, error
 
 PROTOCOL_MIN = 4
 PROTOCOL_MAX = 4
-_UPGRADE_PATH = "Upgrade it to 0.6.1 first, and then to this version (docs/operate/upgrade.md)."
 
 
 @cache
@@ -51,38 +50,17 @@ def negotiate(peer: str, lowest: int, highest: int) -> int:
 
 def version_error(peer: str, lowest: int, highest: int) -> IntertieError:
     """Return VERSION_UNSUPPORTED for a peer that supports only this range of protocol versions."""
-    age = "new"
-    remedy = "Install the same release on both sides (docs/operate/upgrade.md)."
-    if highest < PROTOCOL_MIN:
-        age = "old"
-        remedy = _UPGRADE_PATH
+    age = "old" if highest < PROTOCOL_MIN else "new"
     return error(
         Reason.VERSION_UNSUPPORTED,
         f"{peer} is too {age} for Intertie {software()}: it supports protocol {lowest} to "
         f"{highest}, not {PROTOCOL_MIN} to {PROTOCOL_MAX}.",
-        remedy=remedy,
+        remedy="Install the same release on both sides (docs/operate/upgrade.md).",
         metadata={"local": f"{PROTOCOL_MIN}-{PROTOCOL_MAX}", "peer": f"{lowest}-{highest}"},
     )
 
 
-def check_release(peer: str, version: str) -> None:
-    """Raise VERSION_UNSUPPORTED for 0.6.0, the only older release that has our protocol version."""
-    if version.partition("-")[0] == "0.6.0":
-        message = f"{peer} is too old for Intertie {software()}: it has version 0.6.0."
-        raise error(Reason.VERSION_UNSUPPORTED, message, remedy=_UPGRADE_PATH)
-
-
-def old_supervisor_error(node: str) -> IntertieError:
-    """Return VERSION_UNSUPPORTED for a node whose supervisor has outlived two upgrades."""
-    return error(
-        Reason.VERSION_UNSUPPORTED,
-        f"The supervisor of {node} is too old for Intertie {software()}.",
-        remedy="With the agent of 0.6.1, empty the node and stop the supervisor with SIGTERM "
-        "(docs/operate/upgrade.md).",
-    )
-
-
 def release_number(version: str) -> tuple[int, ...]:
-    """Return the numbers with which a version such as `0.6.1-1a2b3c4d` starts, to compare them."""
+    """Return the numbers with which a version such as `0.8.0-1a2b3c4d` starts, to compare them."""
     found = re.match(r"\d+(\.\d+)*", version)
     return tuple(map(int, found[0].split("."))) if found else ()

@@ -15,7 +15,6 @@ from google.protobuf.message import Message
 
 from intertie.base.partial import upgrade_error
 from intertie.errors import IntertieError, Reason, invalid
-from intertie.wire.compatibility import with_all_conditions
 from intertie.wire.generate import Read, Write, generate_reader, generate_writer
 from intertie.wire.matching import Match, Override, match_fields
 from intertie.wire.scalars import FieldError, UnknownStateError
@@ -44,16 +43,13 @@ class Converters:
     @cached_property
     def read(self) -> Read:
         """Converts a message to a value."""
-        read = generate_reader(
+        return generate_reader(
             self.model,
             self.matches,
             self.overrides,
             lambda match: self.nested(match).read,
             strict=self.strict,
         )
-        if self.message.fields_by_name.get("all_conditions"):
-            return with_all_conditions(read)
-        return read
 
     @cached_property
     def write(self) -> Write:

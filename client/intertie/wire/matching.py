@@ -141,9 +141,9 @@ def match_fields(
         if field.name not in taken
     )
     found = {match.pb for match in matches} | {override.pb for override in overrides}
-    # A deprecated field stays declared for older peers, and is neither read nor written.
+    # A deprecated field keeps its name and number, and is neither read nor written.
     current = {field.name for field in message.fields if not field.GetOptions().deprecated}
-    left = current - found - {"all_conditions"}  # See `compatibility`.
+    left = current - found
     assert not left, f"{message.full_name} has {sorted(left)}, but {model.__name__} does not"
     return matches
 

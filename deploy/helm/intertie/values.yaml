@@ -3,7 +3,7 @@
 # Each part has `config`, which takes the settings of docs/reference/configuration.md and overrides those
 # that the chart sets. `envSecret` names a Secret whose keys become environment variables.
 
-# Required: an image built from the Containerfile, such as registry.example.net/intertie:0.6.
+# Required: an image built from the Containerfile, such as registry.example.net/intertie:0.8.
 image: ""
 imagePullSecrets: []
 # The DNS domain of the cluster.

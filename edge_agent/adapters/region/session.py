@@ -33,7 +33,7 @@ from intertie.base.backoff import Backoff
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.errors import IntertieError, PeerError, Reason, error, invalid
+from intertie.errors import IntertieError, PeerError, Reason, error
 from intertie.model.agent_session import (
     AgentHello,
     AgentRead,
@@ -50,14 +50,13 @@ from intertie.model.agent_session import (
 )
 from intertie.model.debug import DialBack
 from intertie.model.health import CheckDevices
-from intertie.model.sharing import MERGE_REMOVED
 from intertie.model.site_network import SiteNetwork
 from intertie.model.task import KeepSnapshots
 from intertie.model.telemetry import NodeTelemetry
 from intertie.model.unix_accounts import RegionVolume
 from intertie.transport.client import clock_metadata
 from intertie.transport.rpc_errors import error_of_call, preserve_status
-from intertie.transport.versions import check_release, negotiate
+from intertie.transport.versions import negotiate
 from serverlib.rpc.outbox import Outbox
 from serverlib.rpc.tunnels import DialBacks
 from serverlib.wire.agent import FROM_SCHEDULER, agent_message_to_pb, scheduler_message_from_pb
@@ -244,7 +243,6 @@ class SessionToRegion:
                 raise PeerError(
                     Reason.INVALID_FIELD, "The region's first message is not a welcome."
                 )
-            check_release("The region", welcome.software)
             negotiate("The region", welcome.protocol, welcome.protocol)
             margin = self._margin.negotiate(welcome.kill_ms, welcome.delta_ms)
             if self.on_network is not None and welcome.network is not None:
@@ -348,13 +346,10 @@ class SessionToRegion:
             _log.error("ALARM: the region has sent an unsafe command", error=problem)
             self._on_refused(envelope, error(Reason.INVALID_FIELD, problem))
             return None
-        if isinstance(command, StartRun) and command.is_merged_gang:
-            self._on_refused(envelope, invalid("checkpoint.restore", MERGE_REMOVED))
-            return None
         return message
 
     def _on_refused(self, envelope: session_pb2.SchedulerMessage, exc: IntertieError) -> None:
-        """Answer a command that has an unknown or a removed part, or an unsafe path."""
+        """Answer a command that has an unknown part or an unsafe path."""
         if envelope.HasField("stop_run"):
             # The region records its own outcome. An eviction stops the run and loses no work.
             envelope.stop_run.outcome = OUTCOME_EVICTED

@@ -1,6 +1,6 @@
 """The supervisor's state on disk: an append-only log that is compacted when it grows.
 
-    DIR/schema.json     {"schema": 4, "supervisor": "<random id>"}
+    DIR/schema.json     {"schema": 5, "supervisor": "<random id>"}
     DIR/journal.log     one record per line: its CRC-32 in hex, a space, a JSON array
                         ["run", {...}]  ["gone", mark, task, g, n, s]  ["fence", task, g, n, s]
 
@@ -10,6 +10,9 @@ work for the run.
 
 A crash can leave a torn last line. It is ignored, because it was never acknowledged. Any other line
 with a wrong checksum is corruption, and a copy of the log is kept for inspection.
+
+The log needs no migrations. A supervisor's runs end with it, so the next one discards a log of
+another version. It keeps the ID, by which it finds and empties the old cgroups.
 """
 
 import json
@@ -65,21 +68,19 @@ class Journal:
         path = os.path.join(self._directory, SCHEMA_NAME)
         try:
             body = _read_json(path)
-            version, supervisor_id = body["schema"], body.get("supervisor")
+            version, supervisor_id = body["schema"], body["supervisor"]
         except FileNotFoundError:
-            body = {"schema": SCHEMA, "supervisor": new_id}
-            _replace(path, [json.dumps(body, separators=(",", ":")).encode("ascii")])
-            return new_id
+            version, supervisor_id = None, new_id
         except (ValueError, KeyError, TypeError) as error:
             raise SchemaError(
                 f"{path} is damaged ({error}): restore it or use an empty directory"
             ) from None
-        if version != SCHEMA or not isinstance(supervisor_id, str):
-            raise SchemaError(
-                f"{self._directory} has schema {version}, this supervisor reads {SCHEMA}: "
-                "use the version that wrote it, or an empty state directory"
-            )
-        return supervisor_id
+        if version != SCHEMA:
+            if version is not None:
+                _replace(self._path, [])
+            body = {"schema": SCHEMA, "supervisor": supervisor_id}
+            _replace(path, [json.dumps(body, separators=(",", ":")).encode("ascii")])
+        return str(supervisor_id)
 
     def load(self) -> JournalState:
         """Read all runs and fences. Call `rewrite` next, to remove a torn last line."""

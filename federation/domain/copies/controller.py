@@ -26,6 +26,7 @@ from federation.domain.copies.queues import DAY_MS, CopyQueues
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.restores import RestoredRegions
 from federation.domain.copies.transfers import BACKOFF_NS, CopyTransfer, CopyTransfers
+from federation.domain.copies.unlisted import UnlistedTasks
 from federation.domain.copies.view import CatalogView
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import CatalogRead, DataLost
@@ -67,6 +68,9 @@ class CopyController:
             effects, tasks, regions, lambda key, task, item: self.queues.add(key, task, item)
         )
         self.queues: CopyQueues = CopyQueues(effects, catalog, regions)
+        self.unlisted = UnlistedTasks(
+            effects, catalog, lambda task: self.on_task_change(task, task)
+        )
         self.departures = Departures(effects, registry, tasks, catalog, regions, transfers)
         self._restored = RestoredRegions(registry, catalog, regions)
         self.fallback = CopyFallback(effects, timing, fleet, tasks, regions)
@@ -255,8 +259,10 @@ class CopyController:
                 self._reconcile(task_id)
             if not self.catalog.dirty and self._may_read:
                 self._may_read = False
-                self.departures.advance()
-                self._restored.advance()
+                self.unlisted.advance()
+                if self.unlisted.is_done:  # A walk of the catalog would miss the other tasks.
+                    self.departures.advance()
+                    self._restored.advance()
                 self.queues.advance()
             if not self.catalog.dirty:
                 self.inputs.advance()

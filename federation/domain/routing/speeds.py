@@ -178,6 +178,6 @@ def _model_used(run: Run, request: ResourceRequest, fleet: Fleet) -> DeviceModel
     """Return the only model of a run's region that agrees with the request and with its report."""
     member = fleet.members.get(run.region)
     nodes = [node for node in (member.classes if member else ()) if fitting.fits(request, node)]
-    # A region of 0.6 reports no model.
+    # A run that 0.6 has stored names no model.
     models = {model_of(node) for node in nodes if run.device_model in ("", node.model)}
     return models.pop() if len(models) == 1 else None

@@ -30,7 +30,7 @@ from intertie.identity.spiffe import parse
 from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.members import MemberRole
 from intertie.model.validate.iso3166 import code_error
-from intertie.transport.versions import check_release, negotiate
+from intertie.transport.versions import negotiate
 from intertie.wire.join import credentials_to_pb, purpose_to_pb, request_to_pb
 from serverlib.enrollment.registry import Bearer, Redeemed
 from serverlib.enrollment.tokens import StoredJoinToken, invalid_token_error
@@ -183,7 +183,6 @@ class JoinHandler:
         return message
 
     def _validate(self, request: pb.RequestJoinRequest, token: StoredJoinToken) -> None:
-        check_release("the joining client", request.software)
         negotiate("the joining client", request.protocol_min, request.protocol_max)
         if len(request.software) > MAX_TEXT:
             raise invalid("software", f"has over {MAX_TEXT} characters.")

@@ -21,7 +21,7 @@ from intertie.identity.public_keys import key_digest, key_to_text
 from intertie.identity.requests import JoinRequest, JoinState
 from intertie.identity.spiffe import region_trust_domain
 from intertie.model import names
-from intertie.transport.versions import check_release, negotiate
+from intertie.transport.versions import negotiate
 from intertie.wire.join import credentials_to_pb, request_to_pb
 
 _log = logger(__name__)
@@ -36,7 +36,6 @@ class RejoinHandler:
     async def request(self, request: pb.RequestJoinRequest, address: str) -> join_pb2.Join:
         """Issue a CA certificate for the CSR's key, if the proof covers that key."""
         enrollment, proof = self._enrollment, request.log_key_proof
-        check_release("the region", request.software)
         negotiate("the region", request.protocol_min, request.protocol_max)
         record = self._record(proof.region)
         key = public_key_of_csr(request.csr_pem)

@@ -50,7 +50,7 @@ from intertie.model.token import Token
 from intertie.model.validate.limits import MAX_GANG
 from intertie.rules.latency import MAX_RTT_US
 from intertie.rules.residency.cache_keys import is_valid_summary
-from intertie.transport.versions import check_release, negotiate
+from intertie.transport.versions import negotiate
 from serverlib.blobs.root import is_digest
 
 MAX_INCARNATION = 64
@@ -122,7 +122,6 @@ def check_hello(hello: RegionHello, peer: Identity, trust_domain: str) -> int:
         raise invalid("hello.log_key_rotations", f"has more than {MAX_ROTATIONS} entries")
     if hello.log_vkey:
         _check_log_key(hello.log_vkey, origin_of(trust_domain, hello.region))
-    check_release(hello.region, hello.software)
     return negotiate(hello.region, hello.protocol_min, hello.protocol_max)
 
 

@@ -123,9 +123,6 @@ class ManualRecovery:
         event = changed(event, upstream=await self._check_inputs(task, event.workspace))
         if request.HasField("code"):
             event = changed(event, code=await self._checked_code(task, request.code))
-        # Compatibility with 0.6.0, whose clients send this for every step of a pipeline.
-        if request.repeat_lost and not has_changes and not task.has_failed_work:
-            return task
         task = await self._retry(event)
         await self._retry_dependents(task, event)
         return task

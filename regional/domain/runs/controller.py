@@ -85,7 +85,6 @@ class RunController:
         node = self.pool.nodes.get(run.node)
         if node is not None:
             command = with_pins(command, run, node.hello.capability)
-        # An agent of 0.6.1 would refuse the field.
         if node is not None and ACCOUNTS_SOFTWARE in node.hello.capability.software:
             command = changed(command, account=account_of(run, self.site))
         self.pool.send(run.node, command)

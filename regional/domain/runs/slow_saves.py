@@ -1,7 +1,4 @@
-"""Warn a running task if some way of stopping it leaves too little time for its saves.
-
-The warning is a field and not a run condition, because older peers refuse an unknown kind.
-"""
+"""Warn a running task if some way of stopping it leaves too little time for its saves."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -37,7 +37,7 @@ from intertie.model.token import Token
 from intertie.model.validate.limits import MAX_BYTES, MAX_CPU, MAX_OUTPUTS
 from intertie.rules.capability.topology import topology_error
 from intertie.rules.residency.cache_keys import is_valid_summary
-from intertie.transport.versions import check_release, negotiate, old_supervisor_error
+from intertie.transport.versions import negotiate
 from regional.domain.runs.usage import MAX_INSTANT_MS, sample_error
 from regional.domain.scheduler.resources import device_kind
 
@@ -88,11 +88,7 @@ def check_hello(hello: AgentHello, peer: Identity, jurisdiction: str) -> int:
     for run in hello.runs:
         TaskName.parse(run.task, "hello.runs.task")
         _check_token(run.token)
-    version = negotiate(hello.node, hello.protocol_min, hello.protocol_max)
-    if not hello.changes_time_limits:  # An agent of 0.6.1 reports so that its supervisor is older.
-        raise old_supervisor_error(hello.node)
-    check_release(hello.node, hello.software)
-    return version
+    return negotiate(hello.node, hello.protocol_min, hello.protocol_max)
 
 
 def _check_site(site: str, jurisdiction: str) -> None:

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from intertie.errors import IntertieError
 from intertie.identity.sudo import working_as_server
-from serverlib.config import NetworkSection, Settings, load
+from serverlib.config import NetworkSection, Settings, explain_removal, load
 from serverlib.runtime.process.checks import check_listeners
 from serverlib.runtime.process.site_network import use_site_network
 
@@ -39,6 +39,8 @@ def main(
     options = parser(name).parse_args(arguments)
     try:
         loaded = load(config, file=options.config, flags=options.set)
+        for key in loaded.loaded_from.ignored:
+            sys.stderr.write(f"notice: {key} {explain_removal(config, key)}.\n")
         if isinstance(section := getattr(loaded, "network", None), NetworkSection):
             state_dir = None if options.check else vars(loaded)["state_dir"]
             use_site_network(section.as_settings(), state_dir)

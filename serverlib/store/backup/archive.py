@@ -11,11 +11,14 @@ from typing import IO, Any
 
 import msgspec
 
-from intertie.errors import IntertieError, Reason, error, older_state_error
-from serverlib.store.sql.migrations import FIRST_VERSION
+from intertie.errors import IntertieError, Reason, error
+from serverlib.migrations import JsonStep, Migrations
+from serverlib.store.sql.migrations import MIGRATIONS as STORE_MIGRATIONS
 
-FORMAT = "intertie.backup/v5"
-_OLD_FORMATS = tuple(f"intertie.backup/v{number}" for number in (1, 2, 3, 4))
+MIGRATIONS = Migrations[JsonStep](oldest=5)
+"""The steps of the manifest. The store in a backup has its own version."""
+_FORMAT_PREFIX = "intertie.backup/v"
+FORMAT = f"{_FORMAT_PREFIX}{MIGRATIONS.newest}"
 MANIFEST = "manifest.json"
 CONFIG = "config.toml"
 STATE = "state"
@@ -107,17 +110,18 @@ class BackupManifest:
     def decode(cls, data: bytes) -> "BackupManifest":
         """Parse a manifest. Raises KeyError, TypeError or ValueError if it is invalid.
 
-        A manifest from before Intertie 0.6 raises STATE_DIR_OLDER.
+        A version that this program cannot open raises STATE_DIR_OLDER or STATE_DIR_NEWER.
         """
         body: dict[str, Any] = dict(json.loads(data))
-        format_name = body.pop("format")
-        if format_name in _OLD_FORMATS:
-            raise older_state_error("This backup")
-        if format_name != FORMAT:
+        format_name = str(body.pop("format"))
+        version = format_name.removeprefix(_FORMAT_PREFIX)
+        if version == format_name or not version.isdecimal():
             raise ValueError(f"its format is {format_name!r}, not {FORMAT}")
+        for step in MIGRATIONS.pending(int(version), "This backup").values():
+            step(body)
         manifest = msgspec.convert(body, cls)
-        if 0 < manifest.schema < FIRST_VERSION:
-            raise older_state_error("This backup")
+        if manifest.schema:
+            STORE_MIGRATIONS.check(manifest.schema, "The store in this backup")
         for path in (*manifest.by_path, *manifest.settings.values()):
             _check_path(path)
         return manifest

@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from io import BufferedReader
 from pathlib import Path
 
+from intertie.base.sqlite_errors import translate_errors
 from intertie.errors import Reason, error, invalid
 from intertie.formats.toml_edit import edit_toml, nest_settings
 from intertie.identity.files import PRIVATE, make_private_directory, write_private
@@ -30,6 +31,7 @@ from serverlib.store.backup.progress import OnStep, ignore_step, size_of
 from serverlib.store.backup.workspace import PREFIX, workspace
 from serverlib.store.durable import sync_directory
 from serverlib.store.open import import_postgres, is_postgres
+from serverlib.store.sql.sqlite import SqliteDatabase
 
 SQLITE = "sqlite"
 """As `store`, this selects an SQLite file in the restored state directory."""
@@ -198,6 +200,7 @@ def _install(
         sync_directory(directory.parent)
 
     if manifest.store is not None and not keep_store:
+        migrate_store(state)
         write_private(state / RESTORED, b"")
         sync_directory(state)
     if manifest.store is None or not url:
@@ -208,6 +211,13 @@ def _install(
     else:
         load = import_postgres("transfer").load
         asyncio.run(load(state / STORE, url, manifest.owner.series, on_copied=move_files))
+
+
+def migrate_store(state: Path) -> None:
+    """Bring the store in an extracted state directory, if any, to the newest version."""
+    if (state / STORE).exists():
+        with translate_errors(str(state / STORE)):
+            SqliteDatabase(state / STORE).migrate()
 
 
 def write_file(root: Path, file: File, chunks: Iterator[bytes]) -> None:

@@ -35,7 +35,7 @@ def snapshot_store(source: BackupSource, target: Path) -> tuple[int, tuple[Shard
             _check_space(target.parent, asyncio.run(transfer.size_bytes(source.store_url)))
             asyncio.run(transfer.dump(source.store_url, target))
         elif database.exists():
-            SqliteDatabase(database).check_not_older()
+            SqliteDatabase(database).check_version()
             _check_space(target.parent, database.stat().st_size)
             uri = f"{database.absolute().as_uri()}?mode=ro"
             with (

@@ -1,80 +1,87 @@
-"""The migration from the store of 0.6.1, for a federation and for a region (ADR 71).
+"""Version 6 of the SQL store: a task lists the locations of its data in `items`. Frozen.
 
-1. Refuse a store with work that only 0.6.1 can finish.
-2. Move the locations that old task rows have in their runs into `items`. 0.6.1 did that at each
-   read. All other parts of a row keep their bytes, so a spec that a grant has signed cannot change.
+Rows that were last written by 0.5 have the locations in their runs. All other parts of such a row
+keep their bytes, so a spec that a grant has signed cannot change.
 
-The caller commits both steps with the new version number, so a crash leaves the store as it was.
-The names of row kinds and fields are those of 0.6.1, and do not follow later changes of the code.
+Version 0.6 added those tasks to the catalog in the background. If it has not finished, each task
+that it has missed gets an `unlisted` row, and the federation adds it when it starts.
 """
 
 import json
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 import msgspec
-from sqlalchemy import Connection, Row, select, update
+from sqlalchemy import Connection, Row, bindparam, delete, func, insert, select, update
 
-from intertie.base.codec import encode
-from intertie.errors import Reason, error
-from intertie.model.sharing import is_merged, unfinished_gangs_error
-from intertie.model.spec import TaskSpec
-from intertie.model.stored_items import ItemKind, LocationState, StoredItem
 from serverlib.store.sql.schema_1 import rows, shards
 
 _PAGE_ROWS = 500
+_TASK_KINDS = ("task", "done")
 _OLD_RUN_FIELDS = ("holders", "copied_to", "asked_to_copy")
 _OLD_KEYS = tuple(f'"{name}":'.encode() for name in (*_OLD_RUN_FIELDS, "moved_payload"))
 
-
-def migrate_rows(connection: Connection) -> None:
-    """Check and rewrite the rows. Raises WRONG_STATE before it changes anything."""
-    if tasks := set(_merged_gangs(connection)):
-        raise unfinished_gangs_error(tasks)
-    if not all(json.loads(row.body).get("is_cataloged") for row in _scan(connection, "region")):
-        raise error(
-            Reason.WRONG_STATE,
-            "Version 0.6.1 has not finished listing the data from before its own upgrade.",
-            remedy="The store is unchanged. Let 0.6.1 run for some minutes, and repeat the "
-            "upgrade (docs/operate/upgrade.md).",
-        )
-    for kind in ("task", "done"):
-        for row in _scan(connection, kind):
-            if any(key in row.body for key in _OLD_KEYS) and (body := _with_items(row.body)):
-                # A leader of 0.6.1 may still run. What it has written since needs no change.
-                is_same_row = (rows.c.shard == row.shard, rows.c.kind == kind)
-                is_unchanged = (rows.c.key == row.key, rows.c.body == row.body)
-                connection.execute(
-                    update(rows).where(*is_same_row, *is_unchanged).values(body=body)
-                )
+# Another replica may still write. A row that it has replaced since our read needs no change.
+_REPLACE_BODY = (
+    update(rows)
+    .where(rows.c.shard == bindparam("in_shard"), rows.c.kind == bindparam("of_kind"))
+    .where(rows.c.key == bindparam("with_key"), rows.c.body == bindparam("old"))
+    .values(body=bindparam("new"))
+)
 
 
-def _scan(connection: Connection, kind: str) -> Iterator[Row[Any]]:
-    """Yield all rows of a kind, without holding more than a page in memory."""
+def move_locations(connection: Connection, report: Callable[[int, int], None]) -> None:
+    """Rewrite the rows of tasks."""
+    regions = connection.execute(select(rows).where(rows.c.kind == "region")).all()
+    is_cataloged = all(json.loads(row.body).get("is_cataloged") for row in regions)
+    total = connection.execute(
+        select(func.count()).where(rows.c.kind.in_(_TASK_KINDS))
+    ).scalar_one()
+    finished = 0
+    for kind in _TASK_KINDS:
+        for page in _pages(connection, kind):
+            _rewrite(connection, page)
+            if kind == "done" and not is_cataloged:
+                _mark_unlisted(connection, page)
+            finished += len(page)
+            report(finished, total)
+    # These duplicate the final tasks that lacked a copy. The catalog has replaced them.
+    connection.execute(delete(rows).where(rows.c.kind == "copying"))
+
+
+def _pages(connection: Connection, kind: str) -> Iterator[Sequence[Row[Any]]]:
+    """Yield all rows of a kind. The rows of a page are of one shard, and in order."""
     for (shard,) in connection.execute(select(shards.c.shard)).all():
         of_kind = select(rows).where(rows.c.shard == shard, rows.c.kind == kind)
         first_page = of_kind.order_by(rows.c.key).limit(_PAGE_ROWS)
         page = connection.execute(first_page).all()
         while page:
-            yield from page
+            yield page
             page = connection.execute(first_page.where(rows.c.key > page[-1].key)).all()
 
 
-def _merged_gangs(connection: Connection) -> Iterator[str]:
-    """Yield the names of the unfinished merged gangs of a federation, or of a region."""
-    shared = {row.key for row in _scan(connection, "spec") if _is_merged(json.loads(row.body))}
-    for row in _scan(connection, "task"):
-        task = json.loads(row.body)
-        if task.get("spec_ref") in shared or _is_merged(task.get("spec")):
-            yield f"projects/{task['project']}/tasks/{task.get('group') or task['id']}"
-    for row in _scan(connection, "run"):
-        rank = json.loads(row.body)
-        if rank.get("state") != "ENDED" and _is_merged(rank["request"]["spec"]):
-            yield rank["task"]
+def _rewrite(connection: Connection, page: Sequence[Row[Any]]) -> None:
+    changes = []
+    for row in page:
+        if any(key in row.body for key in _OLD_KEYS) and (body := _with_items(row.body)):
+            place = {"in_shard": row.shard, "of_kind": row.kind, "with_key": row.key}
+            changes.append({**place, "old": row.body, "new": body})
+    if changes:
+        connection.execute(_REPLACE_BODY, changes)
 
 
-def _is_merged(spec: object) -> bool:
-    return spec is not None and is_merged(msgspec.convert(spec, TaskSpec))
+def _mark_unlisted(connection: Connection, page: Sequence[Row[Any]]) -> None:
+    entries = select(rows.c.key).where(rows.c.shard == page[0].shard, rows.c.kind == "catalog")
+    of_page = entries.where(rows.c.key >= page[0].key, rows.c.key <= page[-1].key)
+    listed = {row.key for row in connection.execute(of_page)}
+    marks = []
+    for row in page:
+        if row.key not in listed:
+            body = msgspec.json.encode({"project": json.loads(row.body)["project"], "id": row.key})
+            place = {"shard": row.shard, "kind": "unlisted", "key": row.key}
+            marks.append({**place, "scope": "", "ord": "", "body": body})
+    if marks:
+        connection.execute(insert(rows), marks)
 
 
 def _with_items(body: bytes) -> bytes | None:
@@ -83,8 +90,8 @@ def _with_items(body: bytes) -> bytes | None:
     runs = task.get("runs", [])
     items = [_results_of(run) for run in runs if any(map(run.get, _OLD_RUN_FIELDS))]
     if payload := task.get("moved_payload"):
-        item = StoredItem(kind=ItemKind.PAYLOAD, sha256=payload["sha256"])
-        items.append(_with_locations(item, payload.get("regions", ()), LocationState.ORIGINAL))
+        states = dict.fromkeys(payload.get("regions", ()), "ORIGINAL")
+        items.append({"kind": "PAYLOAD", "sha256": payload["sha256"], "locations": _listed(states)})
     if not items:
         return None
     new: dict[str, object] = dict(msgspec.json.decode(body, type=dict[str, msgspec.Raw]))
@@ -93,23 +100,22 @@ def _with_items(body: bytes) -> bytes | None:
     new["runs"] = [
         {name: value for name, value in run.items() if name not in _OLD_RUN_FIELDS} for run in runs
     ]
-    return encode(new)
+    return msgspec.json.encode(new)
 
 
-def _results_of(run: dict[str, Any]) -> StoredItem:
-    """The last of a run's `holders` has taken its results over from the others."""
+def _results_of(run: dict[str, Any]) -> dict[str, object]:
+    """The last of a run's `holders` has taken its results over from the others, and comes first."""
     region = run["region"]
     holders = run.get("holders", [])
-    item = StoredItem(kind=ItemKind.RESULTS, run=run["n"])
-    item = _with_locations(item, [region, *run.get("asked_to_copy", ())], LocationState.REQUESTED)
-    item = _with_locations(item, [region, *holders], LocationState.RETIRED)
-    item = _with_locations(item, run.get("copied_to", ()), LocationState.SPARE)
+    states = dict.fromkeys([*holders[-1:], region, *run.get("asked_to_copy", ())], "REQUESTED")
+    states |= dict.fromkeys([region, *holders], "RETIRED")
+    states |= dict.fromkeys(run.get("copied_to", ()), "SPARE")
     if holders:
-        return item.with_location(holders[-1], LocationState.PROVEN)
-    return item.with_location(region, LocationState.ORIGINAL)
+        states[holders[-1]] = "PROVEN"
+    else:
+        states[region] = "ORIGINAL"
+    return {"kind": "RESULTS", "run": run["n"], "locations": _listed(states)}
 
 
-def _with_locations(item: StoredItem, regions: Iterable[str], state: LocationState) -> StoredItem:
-    for region in regions:
-        item = item.with_location(region, state)
-    return item
+def _listed(states: dict[str, str]) -> list[dict[str, str]]:
+    return [{"region": region, "state": state} for region, state in states.items()]

@@ -1,47 +1,32 @@
-"""Schema migrations: a list of steps, each committed together with its version number.
+"""Bring an SQL store to the newest version. Each step is committed with its version number.
 
-The first step creates `FIRST_VERSION` in an empty database, and each later step adds one. The
-version also covers the JSON in row bodies. Never edit a step after it was released.
+One version covers all tables of a database, also those of charges and of the feed, and the JSON in
+their rows. So a kill loses only the work of the current step, which the next start repeats.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 
-from sqlalchemy import Connection, insert, inspect, select, update
+from sqlalchemy import Connection, inspect, select, update
 
-from intertie.errors import Reason, check_format_version, error
-from serverlib.store.sql import migration_6, schema_1
+from intertie.base.logs import logger
+from intertie.errors import Reason, error
+from serverlib.migrations import Migrations
+from serverlib.store.sql import migration_6, migration_7, schema_1
 
-Migration = Callable[[Connection], None]
+SqlStep = Callable[[Connection, Callable[[int, int], None]], None]
+"""Gets an open transaction, and a function to which it reports its finished and total rows."""
 
-FIRST_VERSION = 5
-"""The schema of Intertie 0.6. Earlier ones are not migrated (ADR 71)."""
+MIGRATIONS = Migrations[SqlStep](
+    oldest=5, steps=(migration_6.move_locations, migration_7.create_charge_tables)
+)
 
 MOVED_TO = "moved_to"
 """A row of `meta` in an SQLite file that was moved to PostgreSQL. It names the database."""
 INCOMPLETE = "incomplete"
 """A row of `meta` in a database that a migration or a restore has not finished filling."""
 
-_VERSION = "schema_version"
-
-
-def _create_tables(connection: Connection) -> None:
-    if connection.dialect.name == "postgresql":
-        schema_1.rows_listed.dialect_options["postgresql"]["where"] = schema_1.LISTED
-    schema_1.metadata.create_all(connection)
-    connection.execute(insert(schema_1.meta).values(name=_VERSION, value="0"))
-
-
-MIGRATIONS: tuple[Migration, ...] = (_create_tables, migration_6.migrate_rows)
-
-
-def schema_version(connection: Connection) -> int:
-    """Return the stored schema version, or 0 for an empty database."""
-    if not inspect(connection).has_table(schema_1.meta.name):
-        return 0
-    value: str = connection.execute(
-        select(schema_1.meta.c.value).where(schema_1.meta.c.name == _VERSION)
-    ).scalar_one()
-    return int(value)
+_ROWS_PER_LOG_LINE = 10_000
+_log = logger(__name__)
 
 
 def check_usable(meta: Mapping[str, str], location: str) -> None:
@@ -61,26 +46,33 @@ def check_usable(meta: Mapping[str, str], location: str) -> None:
         )
 
 
-def migrate(connection: Connection, migrations: Sequence[Migration], location: str) -> None:
-    """Run the missing steps. `location` names the database in errors.
+def migrate(connection: Connection, migrations: Migrations[SqlStep], location: str) -> None:
+    """Create the tables of an empty database, and run the missing steps.
 
     Raises:
         IntertieError: STATE_DIR_OLDER, STATE_DIR_NEWER or WRONG_STATE. The database is unchanged.
     """
-    stored_version = schema_version(connection)
-    meta = connection.execute(select(schema_1.meta)).all() if stored_version else ()
-    connection.rollback()
-    if stored_version:
-        check_usable({row.name: row.value for row in meta}, location)
-        newest = FIRST_VERSION + len(migrations) - 1
-        check_format_version(location, stored_version, oldest=FIRST_VERSION, newest=newest)
-    for version, step in enumerate(migrations, start=FIRST_VERSION):
-        if version <= stored_version:
-            continue
+    with connection.begin():
+        is_new = not inspect(connection).has_table(schema_1.meta.name)
+        if is_new:
+            schema_1.create_tables(connection)
+        meta = {row.name: row.value for row in connection.execute(select(schema_1.meta))}
+    check_usable(meta, location)
+    is_version = schema_1.meta.c.name == schema_1.VERSION
+    for version, step in migrations.pending(int(meta[schema_1.VERSION]), location).items():
+        if not is_new:
+            _log.info("migrating the store", store=location, to_version=version)
         with connection.begin():
-            step(connection)
-            connection.execute(
-                update(schema_1.meta)
-                .where(schema_1.meta.c.name == _VERSION)
-                .values(value=str(version))
-            )
+            step(connection, _ProgressLog(version).report)
+            connection.execute(update(schema_1.meta).where(is_version).values(value=str(version)))
+
+
+class _ProgressLog:
+    def __init__(self, version: int) -> None:
+        self._version = version
+        self._logged_rows = 0
+
+    def report(self, rows: int, total: int) -> None:
+        if rows >= self._logged_rows + _ROWS_PER_LOG_LINE:
+            self._logged_rows = rows
+            _log.info("migrating the store", to_version=self._version, rows=rows, total=total)

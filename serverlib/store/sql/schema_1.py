@@ -1,4 +1,4 @@
-"""The SQL tables. After a release, changes go into a new migration instead of this file.
+"""The SQL tables of version 5. Frozen: a change goes into a new step of the migrations.
 
 Text is compared bytewise (BINARY in SQLite, "C" in PostgreSQL). For UTF-8 this matches the order of
 Python's `str`, so all stores sort the same way.
@@ -7,15 +7,19 @@ Python's `str`, so all stores sort the same way.
 from sqlalchemy import (
     BigInteger,
     Column,
+    Connection,
     Index,
     Integer,
     LargeBinary,
     MetaData,
     Table,
     Text,
+    insert,
     text,
 )
 
+VERSION = "schema_version"
+"""The row of `meta` that has the version of the database."""
 _TEXT = Text().with_variant(Text(collation="C"), "postgresql")
 
 metadata = MetaData()
@@ -59,7 +63,7 @@ rows_listed = Index(
     rows.c.ord,
     rows.c.shard,
     rows.c.key,
-    sqlite_where=LISTED,  # `migrations` sets this for PostgreSQL, whose dialect takes 3 MiB
+    sqlite_where=LISTED,  # `create_tables` sets this for PostgreSQL, whose dialect takes 3 MiB
 )
 
 events = Table(
@@ -84,3 +88,11 @@ claims = Table(
     sqlite_with_rowid=False,
 )
 claims_by_age = Index("claims_by_age", claims.c.space, claims.c.utc_ms)
+
+
+def create_tables(connection: Connection) -> None:
+    """Fill an empty database."""
+    if connection.dialect.name == "postgresql":
+        rows_listed.dialect_options["postgresql"]["where"] = LISTED
+    metadata.create_all(connection)
+    connection.execute(insert(meta).values(name=VERSION, value="5"))

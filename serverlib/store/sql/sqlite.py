@@ -11,9 +11,9 @@ from sqlalchemy.dialects.sqlite import dialect as sqlite_dialect
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.pool import NullPool
 
-from intertie.errors import older_state_error
+from serverlib.migrations import Migrations
 from serverlib.store.sql import bulk
-from serverlib.store.sql.migrations import FIRST_VERSION, MIGRATIONS, Migration, migrate
+from serverlib.store.sql.migrations import MIGRATIONS, SqlStep, migrate
 from serverlib.store.sql.statements import Statements
 
 _BUSY_TIMEOUT_S = 5.0
@@ -35,25 +35,25 @@ class SqliteDatabase:
     def __init__(self, path: Path) -> None:
         self.path = path
 
-    def check_not_older(self) -> None:
-        """Raise STATE_DIR_OLDER if the file is too old to migrate. Changes no file.
+    def check_version(self) -> None:
+        """Raise STATE_DIR_OLDER or STATE_DIR_NEWER if the file cannot be opened. Changes no file.
 
         Even a read-only connection writes the -shm file, so this one is `immutable` and ignores the
         WAL. `migrate` reports whatever cannot be read in this way.
         """
         uri = f"{self.path.absolute().as_uri()}?mode=ro&immutable=1"
-        # After a crash, the migration of the previous version can still be only in the WAL.
-        oldest = FIRST_VERSION - 1 if Path(f"{self.path}-wal").exists() else FIRST_VERSION
         with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as connection:
             meta = dict(connection.execute("SELECT name, value FROM meta"))
-            if int(meta.get("schema_version", FIRST_VERSION)) < oldest:
-                raise older_state_error(str(self.path))
+            found = int(meta.get("schema_version", MIGRATIONS.oldest))
+            if found == MIGRATIONS.oldest - 1 and Path(f"{self.path}-wal").exists():
+                return  # After a crash, the step to the oldest version can be only in the WAL.
+            MIGRATIONS.check(found, str(self.path))
 
     def create(self) -> None:
         """Create the file with mode 0600. SQLite uses the same mode for -wal and -shm."""
         os.close(os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
 
-    def migrate(self, migrations: tuple[Migration, ...] = MIGRATIONS) -> None:
+    def migrate(self, migrations: Migrations[SqlStep] = MIGRATIONS) -> None:
         """Migrate to the current schema."""
         engine = self._engine()
         try:

@@ -318,7 +318,20 @@ def test_manifest_path_outside_the_directory_is_refused(backup: Path, path: str)
         BackupManifest.decode(json.dumps(body).encode())
 
 
-def test_backup_of_intertie_0_4_is_refused() -> None:
+@pytest.mark.parametrize(
+    ("change", "reason"),
+    [
+        ({"format": "intertie.backup/v4"}, Reason.STATE_DIR_OLDER),
+        ({"format": "intertie.backup/v99"}, Reason.STATE_DIR_NEWER),
+        ({"schema": 4}, Reason.STATE_DIR_OLDER),
+        ({"schema": 99}, Reason.STATE_DIR_NEWER),
+    ],
+)
+def test_a_backup_of_another_version_is_refused_as_such(
+    backup: Path, change: dict[str, object], reason: Reason
+) -> None:
+    with tarfile.open(backup) as archive:
+        body = json.load(archive.extractfile(MANIFEST) or io.BytesIO())
     with pytest.raises(IntertieError) as caught:
-        BackupManifest.decode(b'{"format": "intertie.backup/v4"}')
-    assert caught.value.reason is Reason.STATE_DIR_OLDER
+        BackupManifest.decode(json.dumps(body | change).encode())
+    assert caught.value.reason is reason

@@ -1,6 +1,7 @@
 """The journal file: incomplete lines, corruption, format versions, full disks and compaction."""
 
 import itertools
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -71,6 +72,24 @@ async def test_a_journal_of_a_newer_version_is_refused(tmp_path: Path) -> None:
     with pytest.raises(IntertieError) as refusal:
         JournalStore(tmp_path)
     assert refusal.value.reason is Reason.STATE_DIR_NEWER
+
+
+async def test_a_step_rewrites_the_rows_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def add_one(kind: str, row: dict[str, int]) -> None:
+        row[kind] += 1
+
+    store = JournalStore(tmp_path)
+    await store.acquire(0)
+    await store.commit([ShardCommit(0, 1, 0, [Put("n", "key", b'{"n":1}')])])
+    await store.close()
+    steps = (*journal.MIGRATIONS.steps, add_one)
+    monkeypatch.setattr(journal, "MIGRATIONS", replace(journal.MIGRATIONS, steps=steps))
+    for _ in range(2):
+        store = JournalStore(tmp_path)
+        assert [row.body async for row in store.scan(0, "n")] == [b'{"n":2}']
+        await store.close()
 
 
 async def test_file_without_a_journal_header_is_refused(tmp_path: Path) -> None:

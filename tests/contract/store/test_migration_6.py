@@ -1,4 +1,4 @@
-"""The migration from the store of 0.6.1, on SQLite and PostgreSQL."""
+"""The migration from the store of 0.6, on SQLite and PostgreSQL."""
 
 import json
 from collections.abc import Callable, Mapping
@@ -14,34 +14,36 @@ from intertie.base.codec import decoder
 from intertie.errors import IntertieError
 from intertie.model.stored_items import LocationState
 from intertie.model.task import Task
+from serverlib.migrations import Migrations
 from serverlib.store.open import import_postgres
 from serverlib.store.sql import migration_6, schema_1
-from serverlib.store.sql.migrations import MIGRATIONS, Migration
+from serverlib.store.sql.migrations import MIGRATIONS, SqlStep
 from serverlib.store.sql.sqlite import SqliteDatabase
 
 Rows = Mapping[tuple[str, str], bytes]
 SPEC = b'{"run":{"command":["\\u00e9"]}, "checkpoint":{"restore":"own"},"later":1.50}'
 """Decoding and encoding it would change its bytes."""
 GANG = {"run": {"command": ["a"]}, "gang": {"nodes": 2}}
-EXACT = {**GANG, "gang": {"nodes": 2, "directories": "exact"}}
 RUN = {"n": 1, "token": {"epoch": {"generation": 1, "n": 1}, "sub": 1}, "region": "eu"}
 
 
 class OldStore:
     """A database with the schema of 0.6.1."""
 
-    def __init__(self, migrate: Callable[[tuple[Migration, ...]], None]) -> None:
+    def __init__(self, migrate: Callable[[Migrations[SqlStep]], None]) -> None:
         self._migrate = migrate
 
     def create(self, rows: Rows) -> None:
-        def create_and_fill(connection: Connection) -> None:
-            MIGRATIONS[0](connection)
+        def fill(connection: Connection, _report: object) -> None:
             connection.execute(insert(schema_1.shards).values(shard=3, epoch=1, last_seq=0))
             for (kind, key), body in rows.items():
                 values = {"kind": kind, "key": key, "scope": "", "ord": "", "body": body}
                 connection.execute(insert(schema_1.rows).values(shard=3, **values))
+            connection.commit()  # The version stays, because the step fails.
+            raise LookupError
 
-        self._migrate((create_and_fill,))
+        with suppress(LookupError):
+            self._migrate(Migrations(MIGRATIONS.oldest, (fill,)))
 
     def migrate(self) -> None:
         self._migrate(MIGRATIONS)
@@ -50,13 +52,14 @@ class OldStore:
         """Read the rows in a step that fails. It runs only if the version is as expected."""
         found = {}
 
-        def read(connection: Connection) -> None:
+        def read(connection: Connection, _report: object) -> None:
             for row in connection.execute(select(schema_1.rows)):
                 found[row.kind, row.key] = row.body
             raise LookupError
 
+        steps = MIGRATIONS.steps if is_migrated else ()
         with suppress(LookupError, IntertieError):
-            self._migrate((*(MIGRATIONS if is_migrated else MIGRATIONS[:1]), read))
+            self._migrate(Migrations(MIGRATIONS.oldest, (*steps, read)))
         return found
 
 
@@ -90,22 +93,22 @@ def test_old_rows_are_rewritten_once_even_after_a_crash(
     untouched = {
         ("done", "merged"): task("merged", spec=GANG, runs=[RUN]),
         ("spec", "of-a-finished-array"): body(**GANG),
-        ("task", "gang"): task("gang", spec=EXACT),
-        ("run", "ended"): body(task="t", state="ENDED", request={"spec": GANG}),
+        ("task", "unfinished"): task("unfinished", spec=GANG),
+        ("run", "unfinished"): body(task="t", request={"spec": GANG}),
         ("region", "eu"): body(id="eu", is_cataloged=True),
     }
     old = {(kind, key): old_task(key) for kind in ("task", "done") for key in "abc"}
     store.create(untouched | old)
     monkeypatch.setattr(migration_6, "_PAGE_ROWS", 2)
     with monkeypatch.context() as crash:
-        crash.setattr(migration_6, "encode", lambda _, left=[b"{}"] * 4: left.pop())
+        crash.setattr(migration_6, "_with_items", lambda _, left=[b"{}"] * 4: left.pop())
         with pytest.raises(IndexError):
             store.migrate()
     assert store.rows(is_migrated=False) == untouched | old
 
     store.migrate()
     rows = store.rows(is_migrated=True)
-    assert {key: rows[key] for key in untouched} == untouched
+    assert {key: row for key, row in rows.items() if key not in old} == untouched
     for key in old:
         assert SPEC in rows[key]
         migrated = decoder(Task)(rows[key])
@@ -119,26 +122,16 @@ def test_old_rows_are_rewritten_once_even_after_a_crash(
         assert (migrated.moved_payload, migrated.runs[0].holders) == (None, ())
 
 
-@pytest.mark.parametrize(
-    ("rows", "message"),
-    [
-        ({("task", "g"): task("g", spec=GANG)}, "projects/p/tasks/g"),
-        (
-            {("task", "m"): task("m", group="array", spec_ref="s"), ("spec", "s"): body(**GANG)},
-            "projects/p/tasks/array",
-        ),
-        ({("run", "r"): body(task="projects/eu/tasks/n", request={"spec": GANG})}, "tasks/n"),
-        ({("region", "eu"): body(id="eu")}, "has not finished listing"),
-    ],
-)
-def test_unfinished_work_is_named_and_nothing_changes(
-    store: OldStore, rows: Rows, message: str
+def test_tasks_that_the_catalog_lacks_are_marked(
+    store: OldStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rows = {**rows, ("done", "a"): old_task("a")}
-    store.create(rows)
-    with pytest.raises(IntertieError, match=message):
-        store.migrate()
-    assert store.rows(is_migrated=False) == rows
+    monkeypatch.setattr(migration_6, "_PAGE_ROWS", 2)
+    kept = {("done", key): task(key) for key in "abcde"}
+    kept |= {("catalog", "b"): body(), ("catalog", "e"): body(), ("region", "eu"): body(id="eu")}
+    store.create(kept | {("copying", "a"): task("a")})
+    store.migrate()
+    marks = {("unlisted", key): b'{"project":"p","id":"%s"}' % key.encode() for key in "acd"}
+    assert store.rows(is_migrated=True) == kept | marks
 
 
 @pytest.mark.parametrize("store", ["postgres"], indirect=True)

@@ -12,14 +12,15 @@ from sqlalchemy import Connection, text
 
 from intertie.base.interfaces import Put, ShardCommit
 from intertie.errors import IntertieError, Reason
+from serverlib.migrations import Migrations
 from serverlib.store.erase import RowEraser
 from serverlib.store.lock import StateDirLock
 from serverlib.store.open import open_store
-from serverlib.store.sql.migrations import FIRST_VERSION, MIGRATIONS
+from serverlib.store.sql.migrations import MIGRATIONS, SqlStep
 from serverlib.store.sql.sqlite import SqliteDatabase
 from tests.support.canaries import files_that_keep
 
-NEWEST = FIRST_VERSION + len(MIGRATIONS) - 1
+NEWEST = MIGRATIONS.newest
 
 
 async def test_files_are_private(tmp_path: Path) -> None:
@@ -98,13 +99,17 @@ async def test_newer_schema_is_refused_with_both_versions(tmp_path: Path) -> Non
         assert "newer" in caught.value.remedy
 
 
-def _add_column(connection: Connection) -> None:
+def _add_column(connection: Connection, _report: object) -> None:
     connection.execute(text("ALTER TABLE claims ADD COLUMN note TEXT NOT NULL DEFAULT 'old'"))
 
 
-def _break_half_way(connection: Connection) -> None:
+def _break_half_way(connection: Connection, _report: object) -> None:
     connection.execute(text("CREATE TABLE half (x INTEGER)"))
     connection.execute(text("CREATE TABLE half (x INTEGER)"))
+
+
+def _with_steps(*steps: SqlStep) -> Migrations[SqlStep]:
+    return Migrations(MIGRATIONS.oldest, (*MIGRATIONS.steps, *steps))
 
 
 def _query(path: Path, sql: str) -> list[tuple[object, ...]]:
@@ -122,7 +127,7 @@ async def test_migration_keeps_existing_rows(tmp_path: Path) -> None:
     await store.commit([ShardCommit(0, 1, 0, [Put("task", "t", b"kept")])])
     await store.close()
     for _ in range(2):  # the second run does nothing
-        SqliteDatabase(path).migrate((*MIGRATIONS, _add_column))
+        SqliteDatabase(path).migrate(_with_steps(_add_column))
     assert _query(path, "SELECT value FROM meta WHERE name = 'schema_version'") == [
         (str(NEWEST + 1),)
     ]
@@ -135,7 +140,7 @@ def test_failed_migration_is_rolled_back(tmp_path: Path) -> None:
     database = SqliteDatabase(path)
     database.create()
     with pytest.raises(Exception, match="half"):
-        database.migrate((*MIGRATIONS, _add_column, _break_half_way))
+        database.migrate(_with_steps(_add_column, _break_half_way))
     assert _query(path, "SELECT value FROM meta WHERE name = 'schema_version'") == [
         (str(NEWEST + 1),)
     ]
@@ -169,12 +174,17 @@ def test_invalid_url_is_refused_without_its_password(url: str) -> None:
 
 
 @pytest.mark.parametrize("state", ["stopped", "crashed"])
-async def test_an_older_store_is_refused_and_left_unchanged(tmp_path: Path, state: str) -> None:
+@pytest.mark.parametrize(
+    ("version", "reason"), [(3, Reason.STATE_DIR_OLDER), (NEWEST + 1, Reason.STATE_DIR_NEWER)]
+)
+async def test_a_store_of_another_version_is_refused_and_left_unchanged(
+    tmp_path: Path, state: str, version: int, reason: Reason
+) -> None:
     path = tmp_path / "stopped" / "store.db"
     await open_store(f"sqlite:///{path}").close()
     path.with_name("lock").write_text("1\n")
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        connection.execute("UPDATE meta SET value = '3' WHERE name = 'schema_version'")
+        connection.execute("UPDATE meta SET value = ? WHERE name = 'schema_version'", (version,))
         connection.execute("PRAGMA wal_checkpoint").fetchall()
         connection.execute("INSERT INTO meta VALUES ('only in the WAL', '')")
         shutil.copytree(path.parent, tmp_path / "crashed")
@@ -184,7 +194,7 @@ async def test_an_older_store_is_refused_and_left_unchanged(tmp_path: Path, stat
     with pytest.raises(IntertieError) as caught:
         open_store(f"sqlite:///{directory}/store.db")
 
-    assert caught.value.reason is Reason.STATE_DIR_OLDER
+    assert caught.value.reason is reason
     assert str(directory) in caught.value.message
-    assert "empty directory" in caught.value.remedy
+    assert f"format version {version}" in caught.value.message
     assert {file: file.read_bytes() for file in directory.iterdir()} == before

@@ -28,6 +28,7 @@ from intertie.model.account import BillingAccount, Package
 from intertie.model.money import Money
 from intertie.sdk.metering.invoices import InvoiceVerdict, InvoiceVerifier, read_invoice
 from serverlib.store.charges import open_charge_store
+from serverlib.store.open import open_store
 from tests.support.metering import void_record
 from tests.support.month import CPU, DAY_MS, Month, Tamper
 from tests.support.schemas import assert_follows_schema
@@ -38,6 +39,7 @@ MARCH_MS = FEBRUARY_MS + 30 * DAY_MS
 
 @pytest.fixture
 async def store(tmp_path: Path) -> AsyncIterator[ChargeStore]:
+    await open_store(f"sqlite:///{tmp_path}/charges.sqlite").close()
     store = await open_charge_store(f"sqlite:///{tmp_path}/charges.sqlite")
     yield store
     await store.close()

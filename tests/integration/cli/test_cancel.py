@@ -27,7 +27,6 @@ def submit(harness: CliHarness, *settings: str, identity: str = ANN) -> str:
     ("server", "methods"),
     [
         ("current", ["BatchCancelTasks"] * 2),
-        ("without_the_method", ["CancelTask"] * 3),
         (
             "with_a_full_response",
             ["BatchCancelTasks", "GetTask", "GetTask", "BatchCancelTasks", "GetTask"],
@@ -47,8 +46,6 @@ def test_the_sdk_cancels_a_task_before_its_upstream(
     unary = Connection.unary
 
     async def observe(connection: Connection, stub: Any, method: str, request: Any) -> Any:
-        if (server, method) == ("without_the_method", "BatchCancelTasks"):
-            raise error(Reason.VERSION_UNSUPPORTED, "Method not found!")
         called.append(method)
         return await unary(connection, stub, method, request)
 

@@ -6,8 +6,6 @@ from uuid import UUID
 import pytest
 
 from federation.server.blob_access import FederationBlobAccess
-from intertie.api.federation.v1.task_service_pb2 import RetryTaskRequest
-from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import Exit
 from intertie.model.arrays import member_id
 from intertie.model.spec import TaskSpec
@@ -153,14 +151,6 @@ def test_an_unreachable_region_costs_no_checkpoint_and_no_output(
 
     with harness.region_away():
         assert harness.ok("task", "rerun", "train", "--failed", "-o", "name").split() == [train]
-        # A client of 0.6.0 asks to repeat each step whose region is unreachable.
-        request = RetryTaskRequest(name=prepare, request_id=str(UUID(int=1)), repeat_lost=True)
-
-        async def as_old_client() -> None:
-            async with harness.client() as client:
-                await client.connection.unary(TaskServiceStub, "RetryTask", request)
-
-        harness.background.run(as_old_client())
     assert harness.wait_for_run(train, 2).checkpoint == ref
     assert len(harness.wait_until_final(prepare)["runs"]) == 1
     harness.end(train)

@@ -27,35 +27,33 @@ async def test_state_directory_is_locked_by_one_agent(site: Site, agent: Agent) 
     assert refusal.value.reason is Reason.STATE_DIR_IN_USE
 
 
-async def test_newer_supervisor_state_is_rejected(site: Site) -> None:
+@pytest.mark.parametrize("version", [4, 99])
+async def test_the_journal_of_a_dead_supervisor_need_not_open(site: Site, version: int) -> None:
     agent = site.agent()
     supervisor = agent.state / "supervisor"
     supervisor.mkdir(parents=True)
-    (supervisor / "schema.json").write_text('{"schema": 99, "supervisor": "x"}')
-    with pytest.raises(IntertieError) as refusal:
-        await agent.up()
-    assert refusal.value.reason is Reason.STATE_DIR_NEWER
+    (supervisor / "schema.json").write_text(f'{{"schema": {version}, "supervisor": "x{version}"}}')
+    await agent.up()
+    command = site.command("/bin/true")
+    site.region.send("n1", command)
+    assert (await site.region.ended(command)).exit_code == 0
 
 
 @pytest.mark.parametrize(
-    ("name", "content"),
-    [
-        ("journal/journal", journal._line(b'{"v":3}')),
-        ("supervisor/schema.json", b'{"schema":4,"supervisor":"x"}'),
-    ],
-    ids=["agent", "supervisor"],
+    ("version", "reason"), [(3, Reason.STATE_DIR_OLDER), (99, Reason.STATE_DIR_NEWER)]
 )
-async def test_state_of_0_4_is_refused_and_left_unchanged(
-    site: Site, name: str, content: bytes
+async def test_a_journal_of_another_version_is_refused_and_left_unchanged(
+    site: Site, version: int, reason: Reason
 ) -> None:
     agent = site.agent()
-    file = agent.state / name
+    file = agent.state / "journal/journal"
     file.parent.mkdir(parents=True)
+    content = journal._line(b'{"v":%d}' % version)
     file.write_bytes(content)
     before = set(agent.state.rglob("*"))
     with pytest.raises(IntertieError) as refusal:
         await agent.up()
-    assert refusal.value.reason is Reason.STATE_DIR_OLDER
+    assert refusal.value.reason is reason
     assert set(agent.state.rglob("*")) == before
     assert file.read_bytes() == content
 

@@ -307,7 +307,7 @@ async def test_live_log_is_followed_by_offset(site: Site, agent: Agent) -> None:
     await site.region.ended(command)
 
 
-async def test_a_merged_gang_of_an_older_region_is_refused(site: Site, agent: Agent) -> None:
+async def test_a_stored_merged_gang_fails_with_the_remedy(site: Site, agent: Agent) -> None:
     command = site.command("true", nodes=2, master="127.0.0.1:29500")
     site.region.send("n1", command)
     assert "gang.shared" in str((await site.region.ended(command)).evidence)

@@ -258,13 +258,15 @@ def test_second_supervisor_on_same_directory_exits(auto_harness: SupervisorHarne
     assert b"locked" in second.stderr
 
 
-def test_newer_state_directory_is_rejected_with_remedy(auto_harness: SupervisorHarness) -> None:
+def test_damaged_state_directory_is_rejected_with_remedy(auto_harness: SupervisorHarness) -> None:
     auto_harness.up()
     auto_harness.down()
-    (auto_harness.state / "schema.json").write_text(json.dumps({"schema": 99, "supervisor": "x"}))
-    newer = subprocess.run(auto_harness.watchdog.args, capture_output=True, timeout=20, check=False)
-    assert newer.returncode == 4
-    assert b"use the version that wrote it" in newer.stderr
+    (auto_harness.state / "schema.json").write_text("{")
+    second = subprocess.run(
+        auto_harness.watchdog.args, capture_output=True, timeout=20, check=False
+    )
+    assert second.returncode == 4
+    assert b"restore it" in second.stderr
 
 
 def _start_until_refused(

@@ -196,7 +196,7 @@ async def test_client_of_another_protocol_is_refused(
     refusal = error_from_rpc(caught.value)
     assert refusal.reason is Reason.VERSION_UNSUPPORTED
     assert age in refusal.message
-    assert ("0.6.1 first" if age == "too old" else "same release") in refusal.remedy
+    assert "same release" in refusal.remedy
 
 
 async def test_client_without_metadata_is_served(harness: TransportHarness) -> None:

@@ -145,7 +145,7 @@ def test_single_region_has_no_proxy_and_the_format_of_0_3_is_refused(tmp_path: P
     assert layout.load() == description
     assert not description.is_delayed
     layout.description_file.write_text(json.dumps({"format": 3}), encoding="utf-8")
-    with pytest.raises(IntertieError, match="older version"):
+    with pytest.raises(IntertieError, match="format version 3"):
         layout.load()
 
 

@@ -8,10 +8,9 @@ import pytest
 
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.base.clock import SystemClock
-from intertie.model.spec import FileRef, Residency
+from intertie.model.spec import FileRef
 from intertie.sdk.calls import upload
 from intertie.sdk.connection import Timeouts
-from intertie.wire.strictness import unknown_error
 
 
 async def test_a_stalled_upload_resumes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -34,22 +33,3 @@ async def test_a_stalled_upload_resumes(monkeypatch: pytest.MonkeyPatch) -> None
     connection = Mock(unary=stat, send=send, clock=SystemClock(), timeouts=Timeouts())
     await upload.Uploader(connection).upload({ref: content})
     assert received == content
-
-
-async def test_a_server_of_0_6_1_gets_the_upload_without_its_residency() -> None:
-    ref, named = FileRef(path="code", sha256="ab" * 32, size=1), []
-
-    async def stat(*_: object) -> pb.StatBlobsResponse:
-        return pb.StatBlobsResponse(blobs=[pb.BlobStat(sha256=ref.sha256)])
-
-    async def send(
-        _stub: object, _method: str, requests: AsyncIterator[pb.UploadBlobRequest], _: None
-    ) -> None:
-        first = await anext(requests)
-        named.append(list(first.residency.within))
-        if first.HasField("residency"):
-            raise unknown_error("request", "has the unknown field number 7")
-
-    connection = Mock(unary=stat, send=send, clock=SystemClock(), timeouts=Timeouts())
-    await upload.Uploader(connection, residency=Residency(within=("DE",))).upload({ref: b"x"})
-    assert named == [["DE"], []]

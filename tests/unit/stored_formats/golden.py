@@ -17,7 +17,7 @@ from typing import Any, TypeAlias
 import msgspec
 from msgspec import inspect
 
-from devcluster.layout import FORMAT, Description, Layout
+from devcluster.layout import MIGRATIONS, Description, Layout
 from edge_agent.snapshots.snapshot_restore import Restored
 from edge_agent.supervisor import report
 from edge_agent.supervisor.disk.journal import LOG_NAME, Journal
@@ -43,7 +43,7 @@ _FIXED_VALUES: dict[tuple[type, str], Json] = {
     (CompactRange, "size"): 1,
     (CompactRange, "hashes"): ["A" * 43 + "="],
     (SupervisedRun, "state"): report.ENDED,
-    (Description, "format"): FORMAT,
+    (Description, "format"): MIGRATIONS.newest,
     (Money, "currency"): "EUR",
     (PriceList, "currency"): "EUR",
     (PriceList, "minor_digits"): 2,

@@ -21,7 +21,7 @@ REMOVED_FIELDS = {
     *("asked_to_copy", "is_cataloged", "borrowed", "restores_own", "checkpoint_shards"),
     "same_user",  # Only the cluster of the old demo set it.
 }
-"""The migration has moved their values, or refuses the state that needs them."""
+"""The migration has moved their values, or only a merged gang has used them."""
 
 
 def describe_schema(database: str) -> str:
@@ -41,7 +41,7 @@ def test_the_released_tables_are_unchanged(database: str) -> None:
 
 def test_released_rows_keep_all_their_fields() -> None:
     for label, row in json.loads((RELEASE / "rows.json").read_text())["rows"].items():
-        if label == "federation.domain.CopyingTask":  # 0.6.1 has deleted these rows.
+        if label == "federation.domain.CopyingTask":  # The migration deletes these rows.
             continue
         written = round_trip(stored_types()[label], row)
         lost = set(field_paths(row, label)) - set(field_paths(written, label))

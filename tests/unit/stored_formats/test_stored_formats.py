@@ -16,11 +16,7 @@ REGENERATE = "python -m tests.unit.stored_formats.golden"
 INCOMPATIBLE = f"""
 Existing stores would lose these values. Do one of the following:
 - Keep the stored name. For a field, write `new_name: T = field(name="old_name")`.
-- Increase the format version, and then run `{REGENERATE}`.
-    federation and region rows: MIGRATIONS or FIRST_VERSION in serverlib/store/sql/migrations.py
-    agent rows: SCHEMA_VERSION in serverlib/store/journal.py
-    supervisor journal: SCHEMA in edge_agent/supervisor/disk/journal.py
-    dev.json: FORMAT in devcluster/layout.py
+- Add a migration step, as CONTRIBUTING.md describes, and then run `{REGENERATE}`.
 If you only renamed or moved a class, or changed a constant that is not stored, run that command."""
 
 

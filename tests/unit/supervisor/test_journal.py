@@ -4,6 +4,7 @@ import contextlib
 import json
 import os
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -189,13 +190,14 @@ def test_corrupt_record_is_preserved_and_skipped(tmp_path: Path, content: bytes)
     journal.close()
 
 
-@pytest.mark.parametrize("schema", [{"schema": n, "supervisor": "x"} for n in (3, 99)])
-def test_other_schema_version_is_rejected(tmp_path: Path, schema: dict[str, Any]) -> None:
-    (tmp_path / "schema.json").write_text(json.dumps(schema))
-    with pytest.raises(
-        SchemaError, match=f"has schema {schema['schema']}, this supervisor reads 5"
-    ):
-        Journal(str(tmp_path), "id")
+@pytest.mark.parametrize("version", [3, 99])
+def test_a_log_of_another_version_is_discarded(tmp_path: Path, version: int) -> None:
+    (tmp_path / "schema.json").write_text(json.dumps({"schema": version, "supervisor": "x"}))
+    (tmp_path / "journal.log").write_text("another format\n")
+    with closing(Journal(str(tmp_path), "new")) as journal:
+        assert journal.load() == ([], {})
+        assert (journal.supervisor_id, journal.damaged) == ("x", [])
+    assert json.loads((tmp_path / "schema.json").read_text()) == {"schema": 5, "supervisor": "x"}
 
 
 def test_damaged_schema_is_rejected_and_kept(tmp_path: Path) -> None:

@@ -7,7 +7,6 @@ from intertie.transport.versions import (
     PROTOCOL_MAX,
     PROTOCOL_MIN,
     are_compatible,
-    check_release,
     negotiate,
     software,
 )
@@ -35,11 +34,3 @@ def test_software_version_is_not_empty() -> None:
 )
 def test_only_adjacent_releases_are_compatible(other: str, *, expected: bool) -> None:
     assert are_compatible("0.3.0", other) == are_compatible(other, "0.3.0") == expected
-
-
-def test_an_older_peer_is_refused_with_the_upgrade_path() -> None:
-    check_release("n1", "0.6.1")
-    for refuse in (lambda: negotiate("n1", 3, 3), lambda: check_release("n1", "0.6.0-1a2b3c4d")):
-        with pytest.raises(IntertieError, match="n1 is too old") as caught:
-            refuse()
-        assert "to 0.6.1 first" in caught.value.remedy

@@ -20,6 +20,7 @@ from msgspec.structs import astuple
 from intertie.base.codec import decoder, encode
 from intertie.base.values import Value, changed
 from intertie.billing.charges.database import Database, Write
+from intertie.billing.charges.schema_1 import KEYS, STATEMENTS
 from intertie.billing.charges.usage import INFLATED
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.metering.log.merkle import CompactRange
@@ -41,40 +42,7 @@ SignedInvoice = tuple[Invoice, bytes]
 """An invoice or credit note, and its envelope."""
 
 _FIELDS = Charge.__struct_fields__
-_LINE = "project, region, month, kind, meter, sku, price_version, currency, price_nanos"
-_KEYS = {
-    "charges": f"period, payer, task, part, hour_ms, {_LINE}",
-    "charge_totals": f"label, period, payer, part, labels, {_LINE}",
-}
-_COLUMNS = ", ".join(
-    f"{name} {'BIGINT' if name in ('part', 'hour_ms', 'records') or '_seq' in name else 'TEXT'}"
-    for name in (*_FIELDS, "label")
-)
-_SCHEMA = (
-    *(
-        f"TABLE IF NOT EXISTS {table} ({_COLUMNS}, PRIMARY KEY ({key})) WITHOUT ROWID"
-        for table, key in _KEYS.items()
-    ),
-    "TABLE IF NOT EXISTS charge_version (id BIGINT PRIMARY KEY, version BIGINT NOT NULL)",
-    "TABLE IF NOT EXISTS charge_logs (region TEXT PRIMARY KEY, tree TEXT)",
-    "TABLE IF NOT EXISTS charge_grants (sha256 TEXT PRIMARY KEY, is_open BIGINT,"
-    " exceeded_ms BIGINT, state TEXT)",
-    "INDEX IF NOT EXISTS open_grants ON charge_grants (sha256) WHERE is_open = 1",
-    "INDEX IF NOT EXISTS exceeded_grants ON charge_grants (exceeded_ms) WHERE exceeded_ms > 0",
-    "TABLE IF NOT EXISTS closes (period TEXT, part BIGINT, body TEXT, PRIMARY KEY (period, part))",
-    "TABLE IF NOT EXISTS invoices (serial BIGINT PRIMARY KEY, payer TEXT, period TEXT,"
-    " envelope TEXT)",
-    "TABLE IF NOT EXISTS settlement_terms (after_serial BIGINT PRIMARY KEY, body TEXT)",
-    "TABLE IF NOT EXISTS disputes (task TEXT, n BIGINT, body TEXT, open_in TEXT,"
-    " PRIMARY KEY (task, n))",
-    "TABLE IF NOT EXISTS feed_entries (n BIGINT PRIMARY KEY, payer TEXT, payer_n BIGINT,"
-    " region TEXT, region_n BIGINT, series BIGINT, created_ms BIGINT, body TEXT)",
-    "INDEX IF NOT EXISTS feed_of_payer ON feed_entries (payer, payer_n)",
-    "INDEX IF NOT EXISTS feed_of_region ON feed_entries (region, region_n)",
-    "TABLE IF NOT EXISTS feeds (name TEXT PRIMARY KEY, size BIGINT, expired TEXT) WITHOUT ROWID",
-    "TABLE IF NOT EXISTS feed_state (id BIGINT PRIMARY KEY, body TEXT) WITHOUT ROWID",
-)
-"""A copy to or from PostgreSQL knows only these tables, so the charge feed's are here too."""
+"""The columns of `charges` and `charge_totals`, which also have `label`."""
 # A stale version yields NULL, which violates the constraint and aborts the transaction.
 _NEXT_VERSION = "UPDATE charge_version SET version = CASE WHEN version = $1 THEN version + 1 END"
 _PUT_LOG = "INSERT INTO charge_logs VALUES ($1, $2) ON CONFLICT (region) DO UPDATE SET tree = $2"
@@ -124,11 +92,9 @@ class ChargeStore:
         """Called after each `add`, with its `version` and its charges."""
 
     @classmethod
-    async def open(cls, database: Database) -> Self:
-        """Create the tables if they are missing. The store closes the database."""
-        statements = [f"CREATE {each}" for each in _SCHEMA]
-        statements.append("INSERT INTO charge_version VALUES (1, 0) ON CONFLICT DO NOTHING")
-        await database.write([(sql, [()]) for sql in statements])
+    async def create(cls, database: Database) -> Self:
+        """Create the tables in an empty, temporary SQLite database, which the store closes."""
+        await database.write([(sql, [()]) for sql in STATEMENTS])
         return cls(database)
 
     async def close(self) -> None:
@@ -311,7 +277,7 @@ class ChargeStore:
     ) -> AsyncIterator[Charge]:
         """Read in pages by primary key, so that no snapshot stays open."""
         equal = {name: value for name, value in equal.items() if value is not None}
-        key = [name for name in _KEYS[table].split(", ") if name not in equal]
+        key = [name for name in KEYS[table].split(", ") if name not in equal]
         order = ", ".join(key)
         tests = [f"{name} = ${n}" for n, name in enumerate(equal, 1)]
         tests.append(f"kind IN ({', '.join(repr(kind.value) for kind in kinds)})")
@@ -483,7 +449,7 @@ def _marks(count: int, skipped: int = 0) -> str:
 
 
 def _add_sql(table: str) -> str:
-    return _ADD.format(table=table, values=_marks(len(_FIELDS) + 1), key=_KEYS[table])
+    return _ADD.format(table=table, values=_marks(len(_FIELDS) + 1), key=KEYS[table])
 
 
 _AS_TEXT = [_FIELDS.index(name) for name in ("kind", "price_nanos", "quantity", "pricing_nanos")]

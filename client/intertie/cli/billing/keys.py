@@ -100,5 +100,5 @@ def _explain(waiting: RegionWithoutKeys) -> str:
     if not waiting.connected:
         return "it is not connected. Start it, or remove it from the federation."
     if not waiting.reported:
-        return f"it runs {waiting.software}, and reports no keys. Upgrade it to 0.7 or later."
+        return "it has not reported its keys yet. If that lasts for more than 10s, see its log."
     return "it reports other keys. If that lasts for more than 10s, its log says why."

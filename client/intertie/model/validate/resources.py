@@ -91,7 +91,6 @@ def _check_gang(field: str, gang: Gang, violations: Violations) -> None:
 
 def _check_shared(field: str, gang: Gang, spec: TaskSpec, violations: Violations) -> None:
     if gang.directories is GangDirectories.MERGED:
-        # A client of 0.6.1 sends this for `checkpoint.restore: all`.
         violations.add("checkpoint.restore", f"(or gang.directories: merged) {MERGE_REMOVED}")
     elif gang.nodes > 1 and spec.checkpoint and spec.checkpoint.restore is RestoreScope.OWN:
         violations.add("checkpoint.restore", MERGE_REMOVED)

@@ -46,14 +46,7 @@ class BatchCanceller:
         return [results[name] for name in names]
 
     async def _send(self, request: pb.BatchCancelTasksRequest) -> list[Task | IntertieError]:
-        try:
-            response = await self._connection.unary(TaskServiceStub, "BatchCancelTasks", request)
-        except IntertieError as exc:
-            # Compatibility with 0.6, which lacks the method. It also does not allow it to a run.
-            is_denied_to_run = exc.reason is Reason.PERMISSION_DENIED and self._connection.is_in_run
-            if exc.reason is not Reason.VERSION_UNSUPPORTED and not is_denied_to_run:
-                raise
-            return [await self._call("CancelTask", each) for each in request.requests]
+        response = await self._connection.unary(TaskServiceStub, "BatchCancelTasks", request)
         results: list[Task | IntertieError] = []
         for item, result in zip(request.requests, response.results, strict=True):
             if result.HasField("status"):
@@ -61,14 +54,13 @@ class BatchCanceller:
             elif result.HasField("task"):
                 results.append(task_from_pb(result.task))
             else:
-                results.append(await self._call("GetTask", pb.GetTaskRequest(name=item.name)))
+                results.append(await self._get(item.name))
         return results
 
-    async def _call(
-        self, method: str, request: pb.CancelTaskRequest | pb.GetTaskRequest
-    ) -> Task | IntertieError:
+    async def _get(self, name: str) -> Task | IntertieError:
+        request = pb.GetTaskRequest(name=name)
         try:
-            task = task_from_pb(await self._connection.unary(TaskServiceStub, method, request))
+            task = task_from_pb(await self._connection.unary(TaskServiceStub, "GetTask", request))
         except IntertieError as exc:
             if exc.reason not in _ITEM_REASONS:
                 raise

@@ -41,7 +41,6 @@ from intertie.sdk.calls.packing import pack, python_files
 from intertie.sdk.calls.payloads import PayloadSender, read_spec, with_details
 from intertie.sdk.calls.pins import python_of, with_image_digest, with_packages, without_added_pins
 from intertie.sdk.calls.project_residency import read_trust
-from intertie.sdk.calls.status import check_federation_release
 from intertie.sdk.calls.upload import Uploader
 from intertie.sdk.policy.client import current_policy
 from intertie.sdk.resources import Region
@@ -264,7 +263,6 @@ async def repeat_failed(
 async def _upload_code(client: TaskSource, task: Task, changes: Mapping[str, str]) -> TaskSpec:
     """Return the spec of a task with changes to its `run` section, and upload its new files."""
     assert task.spec is not None, "GetTask returns the spec"
-    await check_federation_release(client.connection)
     sender = PayloadSender(client.connection, f"projects/{task.project}")
     if task.spec.payload is not None or not await sender.may_relay(task.spec):
         raise restricted_code_error(task)

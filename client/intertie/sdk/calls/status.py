@@ -13,7 +13,6 @@ from intertie.model.pool_overview import PoolOverview
 from intertie.model.spec import TaskSpec
 from intertie.model.storage import StorageReport
 from intertie.sdk.connection import Connection
-from intertie.transport.versions import check_release
 from intertie.wire.status import POOL_OVERVIEW, STATUS, STORAGE
 
 
@@ -46,11 +45,6 @@ class ServerFeatures:
                 f"{format_features(missing)}.",
                 remedy="Leave that out, or ask for an upgrade (docs/operate/upgrade.md).",
             )
-
-
-async def check_federation_release(connection: Connection) -> None:
-    """Raise VERSION_UNSUPPORTED for a federation that ignores the unknown fields of a request."""
-    check_release("The federation", (await get_status(connection)).software)
 
 
 async def get_storage(connection: Connection, name: str) -> StorageReport:

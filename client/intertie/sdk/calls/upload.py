@@ -122,14 +122,9 @@ class Uploader:
 
         backoff = Backoff(0.1, 2.0)
         while True:
-            names_residency = self._residency is not None
             try:
                 return await attempt()
             except IntertieError as exc:
-                if exc.reason is Reason.UNKNOWN_FIELD and names_residency:
-                    # Version 0.6.1 lacks the field. CheckResidency has chosen this server.
-                    self._residency = None
-                    continue
                 if exc.reason is Reason.DIGEST_MISMATCH and not isinstance(path, bytes):
                     raise _file_changed_error(ref) from exc
                 is_resumable = exc.reason is Reason.OFFSET_MISMATCH or is_retryable(exc)

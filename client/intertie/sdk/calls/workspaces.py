@@ -28,7 +28,6 @@ from intertie.sdk.calls.names import TaskSource, find_task, other_user_error
 from intertie.sdk.calls.packing import Packed
 from intertie.sdk.calls.payloads import PayloadSender, read_spec
 from intertie.sdk.calls.pipelines import standalone
-from intertie.sdk.calls.status import check_federation_release
 from intertie.wire.tasks import WORKSPACE_CHANGES, task_from_pb
 
 _log = logging.getLogger("intertie.files")
@@ -283,7 +282,6 @@ class WorkspaceCalls(ServiceClient):
             IntertieError: WRONG_STATE if it does not wait for such a region, or no copy is
                 reachable; ETAG_MISMATCH if it has changed since it was read.
         """
-        await check_federation_release(self.connection)
         request = pb.RetryTaskRequest(
             name=str(workspace.task.name),
             request_id=self._ids.uuid7(),

@@ -122,7 +122,7 @@ class InvoiceVerifier:
         if errors:
             return InvoiceVerdict(errors)
         with temporary_directory() as temporary:
-            store = await ChargeStore.open(SqliteConnection(f"{temporary}/charges.sqlite"))
+            store = await ChargeStore.create(SqliteConnection(f"{temporary}/charges.sqlite"))
             try:
                 if invoice.previous is not None:
                     await self._rate(store, invoice.previous)

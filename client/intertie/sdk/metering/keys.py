@@ -22,7 +22,7 @@ _NEVER = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)  # RFC 5280, section 4.1
 
 @dataclass(frozen=True, slots=True)
 class RegionWithoutKeys:
-    """A region that has not accepted new keys. Regions of 0.6.1 have never `reported` any."""
+    """A region that has not accepted new keys, or has not yet `reported` any to this leader."""
 
     region: str
     software: str

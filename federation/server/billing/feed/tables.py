@@ -2,7 +2,7 @@
 
 `feed_entries` has one row per entry. The row has a number in each of the feeds that show it: that
 of the federation, of its payer, and of the region that has sold it. `feeds` holds the size of each
-feed, and `feed_state` how far the charge tables are published. `ChargeStore.open` creates them.
+feed, and `feed_state` how far the charge tables are published. `charges.schema_1` defines them.
 """
 
 from collections.abc import AsyncIterator, Iterable, Sequence

@@ -73,7 +73,7 @@ class InvoiceImporter:
             if previous is not None and previous.next_open > await self.store.first_open():
                 closes.append(previous)  # It had no invoice that could bring it back.
             # The store has rated past the close, and hourly charges cannot be split at an entry.
-            replayed = await ChargeStore.open(SqliteConnection(""))  # in a temporary file
+            replayed = await ChargeStore.create(SqliteConnection(""))  # in a temporary file
             try:
                 for close in (*closes, document.close):
                     await self._replay(replayed, close)

@@ -18,7 +18,8 @@ from sqlalchemy.pool import NullPool
 
 from intertie.base.logs import logger
 from intertie.errors import Reason, error
-from serverlib.store.sql.migrations import MIGRATIONS, Migration, migrate
+from serverlib.migrations import Migrations
+from serverlib.store.sql.migrations import MIGRATIONS, SqlStep, migrate
 from serverlib.store.sql.postgres.errors import translate_errors
 from serverlib.store.sql.postgres.statements import ArrayStatements
 
@@ -82,13 +83,13 @@ class PostgresServer:
             raise
         return connection
 
-    def migrate(self, migrations: tuple[Migration, ...] = MIGRATIONS) -> None:
+    def migrate(self, migrations: Migrations[SqlStep] = MIGRATIONS) -> None:
         """Migrate to the current schema. Blocks. Safe to call from several processes."""
         # Use a new thread, because the caller's thread may already run an event loop.
         with ThreadPoolExecutor(1, thread_name_prefix="store-migration") as executor:
             executor.submit(asyncio.run, self._migrate(migrations)).result()
 
-    async def _migrate(self, migrations: tuple[Migration, ...]) -> None:
+    async def _migrate(self, migrations: Migrations[SqlStep]) -> None:
         with translate_errors(self.location):
             await self.check()
             engine = create_async_engine(
@@ -128,9 +129,7 @@ def application_name() -> str:
     return f"intertie {os.getpid()} at {socket.gethostname()}"[:63]
 
 
-def _migrate_locked(
-    connection: Connection, migrations: tuple[Migration, ...], location: str
-) -> None:
+def _migrate_locked(connection: Connection, migrations: Migrations[SqlStep], location: str) -> None:
     """Migrate under an advisory lock, which is released when the connection closes."""
     connection.execute(text("SELECT pg_advisory_lock(:key)"), {"key": MIGRATION_LOCK})
     connection.commit()

@@ -14,18 +14,17 @@ from typing import Any
 
 import asyncpg
 
-from intertie.errors import Reason, check_format_version, error
-from serverlib.store.charges import open_charge_store
+from intertie.errors import Reason, error
 from serverlib.store.owner import OWNER_ROW
-from serverlib.store.sql.migrations import FIRST_VERSION, INCOMPLETE, MIGRATIONS, check_usable
+from serverlib.store.sql.migrations import INCOMPLETE, MIGRATIONS, check_usable
 from serverlib.store.sql.postgres.errors import translate_errors
 from serverlib.store.sql.postgres.lock import DatabaseLock
 from serverlib.store.sql.postgres.server import PostgresServer
 from serverlib.store.sql.sqlite import SqliteDatabase
 
 _ORIGIN = "copied_from"
-_CHARGES = "charge_version"
-"""A table that only a federation has."""
+_WITH_CHARGES = 7
+"""Before this version, a database can have tables of charges that no step has created."""
 _BATCH_ROWS, _BATCH_BYTES = 5_000, 4 << 20
 _PUT_META = "INSERT INTO meta VALUES ($1, $2) ON CONFLICT (name) DO UPDATE SET value = $2"
 _HAS_TABLE = "SELECT to_regclass($1) IS NOT NULL"
@@ -62,15 +61,13 @@ async def dump(url: str, target: Path) -> None:
         meta, location = await _read_meta(connection), PostgresServer(url).location
         check_usable(meta, location)
         version = int(meta["schema_version"])
-        newest = FIRST_VERSION + len(MIGRATIONS) - 1
-        check_format_version(location, version, oldest=FIRST_VERSION, newest=newest)
+        MIGRATIONS.check(version, location)
         database = SqliteDatabase(target)
         database.create()
-        database.migrate(MIGRATIONS[: version - FIRST_VERSION + 1])
-        if await connection.fetchval(_HAS_TABLE, _CHARGES):
-            await (await open_charge_store(f"sqlite:///{target}")).close()
+        database.migrate(MIGRATIONS.up_to(max(version, _WITH_CHARGES)))
         with closing(sqlite3.connect(target)) as copy, copy:
             copy.execute("PRAGMA journal_mode=DELETE").fetchall()
+            copy.execute("UPDATE meta SET value = ? WHERE name = 'schema_version'", (str(version),))
             for table, columns in _tables(copy).items():
                 # A backup made before an upgrade must suit the old version, which has fewer tables.
                 if not await connection.fetchval(_HAS_TABLE, table):
@@ -108,8 +105,6 @@ async def load(
     with closing(sqlite3.connect(source)) as store:
         tables = _tables(store)
         async with _claim(url, origin) as connection:
-            if _CHARGES in tables:
-                await (await open_charge_store(url)).close()
             async with connection.transaction():
                 for table, columns in tables.items():
                     await connection.execute(f"TRUNCATE {table}")

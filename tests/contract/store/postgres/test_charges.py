@@ -13,6 +13,7 @@ from intertie.billing.pricing.charges import ChargeKind
 from intertie.billing.pricing.invoice import CreditBearer, CreditOrder
 from intertie.model.disputes import Dispute, DisputeState
 from serverlib.store.charges import open_charge_store
+from serverlib.store.open import open_store
 from tests.support.feed import assert_adds_up, read_feed, start_feed
 from tests.support.month import DAY_MS, Month
 
@@ -28,6 +29,7 @@ async def results(url: str) -> list[object]:
             b | {"quantity": 2**53 - 1} if "meter" in b else b for b in bodies
         ),
     )
+    await open_store(url).close()
     store = await open_charge_store(url)
     try:
         feed = await start_feed(store, month.issuer)
@@ -88,11 +90,11 @@ async def test_postgres_and_sqlite_agree(
     found = await results(postgres_url)
     assert all(found)
     assert found == await results("memory:")
-    await (await open_charge_store(postgres_url)).close()  # The tables exist already.
 
 
 async def test_a_close_is_adopted_from_a_replay_in_sqlite(postgres_url: str) -> None:
     month = Month(tasks=1, tamper=lambda _, bodies: list(bodies) * 2)
+    await open_store(postgres_url).close()
     store = await open_charge_store(postgres_url)
     replayed = await open_charge_store("memory:")
     try:

@@ -19,7 +19,7 @@ from intertie.base.interfaces import (
 )
 from intertie.errors import IntertieError, Reason
 from serverlib.store.open import open_store
-from serverlib.store.sql.migrations import FIRST_VERSION, MIGRATIONS
+from serverlib.store.sql.migrations import MIGRATIONS
 from serverlib.store.sql.postgres.errors import UnknownOutcomeError
 from serverlib.store.sql.postgres.server import PostgresServer as Database
 from serverlib.store.sql.postgres.store import PostgresStore
@@ -207,7 +207,7 @@ async def test_newer_schema_is_refused(postgres: LocalPostgres, store: Store) ->
     with pytest.raises(IntertieError) as caught:
         open_store(postgres.url())
     assert caught.value.reason is Reason.STATE_DIR_NEWER
-    assert caught.value.metadata["newest_known"] == str(FIRST_VERSION + len(MIGRATIONS) - 1)
+    assert caught.value.metadata["newest_known"] == str(MIGRATIONS.newest)
 
 
 def test_concurrent_migrations_succeed(postgres_url: str) -> None:

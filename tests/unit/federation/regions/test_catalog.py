@@ -4,6 +4,7 @@ import pytest
 
 from federation.domain.copies import attempts, catalog, queues
 from federation.domain.copies.queues import COPY_QUEUE
+from federation.domain.copies.unlisted import UNLISTED, UnlistedTask
 from federation.domain.effects import ReadCatalog
 from federation.domain.events import (
     AdmitRegion,
@@ -13,7 +14,7 @@ from federation.domain.events import (
     PurgeTasks,
     SetProjectTrust,
 )
-from federation.domain.rows import CATALOG, DONE
+from federation.domain.rows import CATALOG, DONE, INDEX
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.copies import CopyStatus, ReleaseCopy
@@ -233,6 +234,23 @@ def test_region_does_not_leave_if_its_successor_fails_during_the_drain() -> None
 def catalog_rows(scene: Scene) -> list[str]:
     listing = scene.harness.listing.items()
     return [key for (kind, key), (scope, _) in listing if kind == CATALOG or scope[:1] == "/"]
+
+
+def test_a_task_that_a_migration_has_marked_is_listed_before_its_region_leaves() -> None:
+    scene = Scene()
+    scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))
+    rows, task = scene.harness.rows, scene.shown
+    for key in catalog_rows(scene):
+        for kind in (CATALOG, INDEX):
+            rows.pop((kind, key), None)
+            scene.harness.listing.pop((kind, key), None)
+    rows[UNLISTED, task.id] = UnlistedTask(project=task.project, id=task.id)
+    restart(scene, "eu", "us")
+    scene.leave()
+    scene.hand_over()
+    assert scene.has_left()
+    assert scene.shown.runs[0].stored_at == "us"
+    assert (UNLISTED, task.id) not in scene.harness.rows
 
 
 def test_retry_keeps_a_handover_that_ended_after_the_server_read_the_task(
