@@ -355,7 +355,7 @@ _HOST_PARTS: Parts = {
     ),
     "lab": ("one lab, and three that share", _files("sites", "lab three_labs")),
     "lab-operations": ("backups, restores and upgrades of a lab", _files("sites", "run_a_lab")),
-    "lab-upgrade": ("two labs upgrade from the last release", _files("sites", "upgrade")),
+    "lab-upgrade": ("two labs skip a release", _files("sites", "upgrade")),
     "slurm": ("pilots on Slurm", _files("e2e", "slurm slurm_bundle")),
     "clusters": ("Kubernetes, and the contract of providers", ("tests/",)),
     "guest-units": ("limits in systemd units", _files("guest", "units")),

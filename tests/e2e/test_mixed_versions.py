@@ -1,4 +1,4 @@
-"""This version beside the last release. tests/sites/test_upgrade.py has a whole upgrade."""
+"""This version beside the last release. tests/sites/test_run_a_lab.py upgrades a whole lab."""
 
 import json
 import os

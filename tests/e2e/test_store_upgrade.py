@@ -23,13 +23,12 @@ from tests.e2e.test_copies import destroy
 from tests.e2e.test_mixed_versions import federation, pytestmark
 from tests.e2e.test_workspaces import Lab
 from tests.support.cluster import RealCluster, User
-from tests.support.upgrade import TIMEOUT_S, MixedFederation
+from tests.support.upgrade import RELEASE_0_6_1, TIMEOUT_S, MixedFederation
 from tests.support.waiting import eventually, eventually_sync
 
 __all__ = ["federation", "pytestmark"]
 
 RELEASE_0_5_0 = "6dd758804c6f138317aa6f9a7a94ee275551d477"
-RELEASE_0_6_1 = "eca36288f203bd1a370880ef49c7a85b7251cc65"
 SMALL = {"cpu": 0.1, "memory": "128MiB", "disk": "64MiB"}
 WAIT = 'while [ ! -e "$FILES/finish" ]; do sleep 1; done'
 WRITE = 'echo a log; echo weights > "$INTERTIE_OUTPUT_DIR/model"'

@@ -1,4 +1,4 @@
-"""Two working labs upgrade from the archive of the last release, as docs/operate/upgrade.md says.
+"""Two working labs of 0.6.1 skip to this version, as docs/operate/upgrade.md says.
 
 `lab` has the federation, and the nodes `head` and `w1`. `east` has one host, which the old version
 makes a region of that federation. Ann keeps the old client on her laptop. Only the devices are
@@ -22,6 +22,7 @@ from tests.support.sites.deployment import PRICES
 from tests.support.sites.host import Host
 from tests.support.sites.network import Bed, Site
 from tests.support.sites.runbook import code_blocks, wait_until_prints
+from tests.support.upgrade import RELEASE_0_6_1
 from tests.support.waiting import eventually_sync
 
 pytestmark = test_lab.pytestmark
@@ -143,7 +144,8 @@ def install_old_labs(bed: Bed) -> Consortium:
     worker = add_node_host(campus, "w1", "A100:1")
     east = add_node_host(bed.add_site("institute"), "east", "H100:1")
     laptop = campus.add_host("laptop", bare=True)
-    shutil.copy(released_bundle(), head.path(released_bundle().name))
+    archive = released_bundle(RELEASE_0_6_1)
+    shutil.copy(archive, head.path(archive.name))
     init = code_blocks(test_lab.PAGE, "Start the head")[0].strip()
     printed = head.run(f"{init} --worker --invite-lab east", INSTALL_S)
     worker.run(f"{line_after('On each worker', printed)} --services", INSTALL_S)
@@ -215,15 +217,17 @@ def test_both_labs_work_and_are_invoiced_with_the_old_version(labs: Consortium) 
         payer.run("intertie bill invoice $(intertie bill invoice -o name) -o json > old.json")
 
 
-def test_the_head_of_the_federation_upgrades_first(labs: Consortium) -> None:
+def test_both_labs_upgrade_while_their_tasks_run(labs: Consortium) -> None:
     upgrade_lab(labs.head)
+    upgrade_lab(labs.east)
     labs.check_undisturbed()
+    assert len({each.path("/opt/intertie/bin").readlink() for each in labs.nodes}) == 1
     wait_until_prints(labs.head, "intertie project show", "AGREED")
     (run,) = labs.head.json("intertie task show training")["runs"]
     assert run["placements"] == 1
 
 
-def test_old_and_new_parts_work_together(labs: Consortium) -> None:
+def test_tasks_run_and_move_in_both_labs(labs: Consortium) -> None:
     labs.move_training(labs.head, labs.east)
     for name in ("queue", "sweep"):
         labs.release(name)
@@ -244,47 +248,11 @@ def test_old_and_new_parts_work_together(labs: Consortium) -> None:
     labs.check_undisturbed()
 
 
-def test_what_an_old_peer_lacks_is_refused_with_a_reason(labs: Consortium) -> None:
-    plan = "intertie plan away.yaml --set objective=latency --set latency.origin=east"
-    assert "east has version 0.6.1, which lacks `objective: latency`" in " ".join(
-        labs.head.run(plan).split()
-    )
-    gang = task_file(labs.laptop, "merged", "true", "lab", gang={"nodes": 2})
-    assert "gang.shared" in refusal(
-        labs.laptop, f"intertie submit {gang} --set checkpoint.restore=all"
-    )
-
-
-def test_an_old_head_refuses_the_new_line(labs: Consortium) -> None:
-    line = line_after("On the head of", labs.head.run("intertie server init --invite-lab south"))
-    assert "No such option" in refusal(labs.east, line)
-    labs.head.run("intertie server init --stop-sharing south")
-
-
-def test_the_second_lab_follows(labs: Consortium) -> None:
-    upgrade_lab(labs.east)
-    labs.check_undisturbed()
-    wait_until_prints(labs.east, "intertie project show", "AGREED")
-    assert len({each.path("/opt/intertie/bin").readlink() for each in labs.nodes}) == 1
-
-
-def test_the_second_lab_stays_an_ordinary_region(labs: Consortium) -> None:
-    for head in (labs.head, labs.east):
-        for option in ("--invite-lab", "--share-with", "--stop-sharing"):
-            assert "project trust --add" in refusal(head, f"intertie server init {option} east")
-    limited = labs.head.run(f"grep home_projects {STATE}/federation/config.toml")
-    assert "lab-team" in limited
-    assert "east-team" not in limited
-
-    labs.east.run(f"rm -r {STATE}/owner .config")
-    for init in ("intertie server init", f"intertie server init --host {labs.east.dns_name}"):
-        done = labs.east.attempt(init)
-        print(printed := " ".join(done.stderr.split()))
-        (create,) = re.findall("intertie (admin token create .*? -o name)", printed)
-        (join,) = re.findall(r"intertie join TOKEN .*? server init(?: --host \S+)?", printed)
-        token = labs.head.run(f"intertie --context lab-admin {create}").strip()
-        labs.east.run(join.replace("TOKEN", token))
-        labs.east.run("systemctl start intertie-renew-east; intertie project show")
+def test_the_second_lab_is_an_ordinary_region(labs: Consortium) -> None:
+    assert "project trust --add" in refusal(labs.head, "intertie server init --invite-lab east")
+    assert "ordinary region" in refusal(labs.east, "intertie server init")
+    labs.east.run("systemctl start intertie-renew-east; intertie project show")
+    labs.east.run("intertie server backup save /var/backups/east; intertie pool node list")
     labs.check_undisturbed()
 
 

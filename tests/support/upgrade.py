@@ -15,6 +15,7 @@ import pytest
 from tests.support.cluster import RealCluster
 from tools.environment import ROOT
 
+RELEASE_0_6_1 = "eca36288f203bd1a370880ef49c7a85b7251cc65"
 OLD_COMMIT = "6cf731121f8e30817868a3a91be8d3f9610711aa"
 """Release 0.7.0, from which an upgrade is tested."""
 

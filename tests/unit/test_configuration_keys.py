@@ -4,10 +4,14 @@ import re
 from collections.abc import Sequence
 from importlib import import_module
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from federation.config import Config as FederationConfig
+from intertie.base.codec import encode
 from serverlib.config import load
+from serverlib.gate.settings import Overrides, RuntimeSettings
 from tools.docs.configuration import SERVICES, keys_of
 
 REQUIRED = {
@@ -94,3 +98,13 @@ def test_a_removed_setting_is_ignored_wherever_it_is_set(package: str, tmp_path:
         ):
             assert loaded.model_dump() == clean.model_dump()
             assert loaded.loaded_from.ignored == [key]
+
+
+async def test_a_removed_setting_in_the_stored_overrides_is_ignored() -> None:
+    stored = Overrides(values={"router.full_share": "1", "router.risk_penalty": "2"}, revision=1)
+    store = Mock(rows=Mock(get=AsyncMock(return_value=encode(stored))))
+    flags = [f"{name}={REQUIRED[name]}" for name in ("trust_domain", "state_dir")]
+    settings = RuntimeSettings(store, load(FederationConfig, flags=flags), ["router"], Mock())
+    await settings.load()
+    assert settings.overrides.values == {"router.risk_penalty": "2"}
+    assert settings.config.router.risk_penalty == 2

@@ -59,14 +59,15 @@ def _source_digest() -> str:
     return digest.hexdigest()[:12]
 
 
-def released_bundle() -> Path:
-    """Build the last release for x86_64 once, unless INTERTIE_TEST_RELEASE names its directory."""
-    directory = Path(os.environ.get("INTERTIE_TEST_RELEASE") or CACHE / f"bundle-{OLD_COMMIT}")
+def released_bundle(commit: str = OLD_COMMIT) -> Path:
+    """Build a release for x86_64 once. INTERTIE_TEST_RELEASE can name the last one's directory."""
+    given = os.environ.get("INTERTIE_TEST_RELEASE") if commit == OLD_COMMIT else None
+    directory = Path(given or CACHE / f"bundle-{commit}")
     if not any(directory.glob("*.sha256")):
         with tempfile.TemporaryDirectory() as sources:
             for command in (
                 ["git", "clone", "--quiet", "--no-checkout", str(ROOT), "."],
-                ["git", "checkout", "--quiet", OLD_COMMIT],
+                ["git", "checkout", "--quiet", commit],
                 [sys.executable, "-m", "tools.bundle", "--arch=x86_64", f"--out={directory}"],
             ):
                 subprocess.run(command, cwd=sources, check=True)

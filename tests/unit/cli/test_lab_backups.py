@@ -14,9 +14,12 @@ from unittest.mock import patch
 
 import pytest
 
+from intertie.errors import IntertieError
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, VARIABLE
 from intertie.sdk.membership.config_file import write_config
 from servercli.lab import backups, missing_files, restore, steps
+from servercli.lab.reconcile import reconcile
+from servercli.server_files import load_server
 from serverlib.blobs.references import References, StorageClass
 from serverlib.blobs.store import BlobHealth
 from serverlib.store.backup.locations import BackupDirectory
@@ -110,6 +113,15 @@ async def head(host: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Hea
     await table.blobs.claim("region lab", region / "state")
     yield Head(steps.load_lab(directory), table, host / "backups")
     await store.close()
+
+
+async def test_a_lab_without_a_federation_is_restored_as_an_ordinary_region(head: Head) -> None:
+    await head.night()
+    lab = head.restore(head.lab.directory.with_name("restored"))
+    with pytest.raises(IntertieError, match="ordinary region") as caught:
+        reconcile(lab)
+    assert caught.value.remedy.endswith(f"serve --config {lab.config('region')}")
+    assert load_server(lab.config("region")).state_dir == lab.directory / "region" / "state"
 
 
 async def test_lost_files_return_and_deleted_ones_do_not(head: Head) -> None:

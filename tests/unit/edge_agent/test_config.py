@@ -79,3 +79,12 @@ def test_check_flag_only_validates(tmp_path: Path) -> None:
     invalid = subprocess.run([*command, str(bad)], capture_output=True, text=True, check=False)
     assert invalid.returncode == 2
     assert "colour" in invalid.stderr
+
+
+def test_a_removed_setting_is_named_and_does_not_stop_the_agent(tmp_path: Path) -> None:
+    file = tmp_path / "agent.toml"
+    settings = {**GOOD, "timing.reconnect": "1s"}
+    file.write_text("".join(f'{key} = "{value}"\n' for key, value in settings.items()))
+    command = [sys.executable, "-m", "edge_agent", "--check", "--config", str(file)]
+    checked = subprocess.run(command, capture_output=True, text=True, check=True)
+    assert "timing.reconnect was removed" in checked.stderr
