@@ -71,6 +71,7 @@ WORKLOADS = (
         "trainer_without_resume", "_checkpoint/model.safetensors", resources=_LARGE, cpu_weight=4
     ),
     Workload("appender", "rows.txt", [f"row {n}" for n in range(16)], is_correct=False),
+    Workload("xgboost_without_resume", "rows.txt", is_correct=False),
     # Between two saves, it repeats rows after any crash, also on one machine.
     Workload("inference", "predictions.jsonl", stop_steps=range(2, 15, 2)),
     Workload("large_model", "_checkpoint/model.npy"),

@@ -43,5 +43,6 @@ def _observe(command: StartRun, disk: TaskDisk) -> RestoreObserver:
     # A deleted file counts against a quota while it is open, and the next save needs space too.
     if command.checkpoint is not None and ProjectQuota.of(directories.checkpoint) is not None:
         spare_bytes = (command.disk - command.checkpoint.size) / 2
-    watched = Restored.read(directories).watched
-    return RestoreObserver(disk.reader, watched, started_ns(command, directories) or 0, spare_bytes)
+    restored = Restored.read(directories)
+    since_ns = started_ns(command, directories) or 0
+    return RestoreObserver(disk.reader, restored.watched, since_ns, spare_bytes, restored.files)

@@ -1,15 +1,12 @@
-"""Notice that a resumed program saves again without having read a restored file. Calls block.
+"""Notice that a resumed program does not continue from its restored files. All calls block.
 
-A restored file starts with an access time from before the run. The first read or mapping advances
-it, also with `relatime` (mount(8)), and the agent's own reads do not. Where that time is unknown,
-as with `noatime`, nothing is noticed.
+One that saves again without having read any of them is noticed at that save. Any other is evaluated
+when it has succeeded. Where access times are unknown, as with `noatime`, nothing is noticed.
 """
 
-import os
 import re
 import threading
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 
 from edge_agent.domain.frameworks import without_numbers
 from edge_agent.domain.save_names import is_save
@@ -17,12 +14,14 @@ from edge_agent.domain.snapshot import ChangedFile, quoted
 from edge_agent.domain.snapshot_paths import prefix_of
 from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.snapshots.file_times import has_access_times
+from edge_agent.snapshots.restore_additions import Additions, find_additions
+from edge_agent.snapshots.restored_reads import RestoredReads
 from intertie.model.spec import FileRef
-from intertie.tree.paths import open_parent
 
+UNUSED_REMEDY = (
+    "make it load its last save, or if it resumes in another way, set checkpoint.always_restore"
+)
 MAX_WATCHED = 10_000
-_MAX_DESCRIPTORS = 64
-_NEVER_NS = 1 << 63
 _CODE = re.compile(r"(^|/)(__pycache__|site-packages|\.git)/|\.(py|sh)$")
 """A program reads these also if it starts from the beginning."""
 _NEW_AT_EACH_START = re.compile(r"\d{8}|\d{4}-\d\d-\d\d|version_\d")
@@ -46,89 +45,88 @@ def files_to_watch(written: Sequence[FileRef]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(entry.path for entry in (saves[0], *files)))
 
 
-def may_be_read(disk: SnapshotReader, path: str, started_ns: int) -> bool:
-    """Return False if the program has certainly not read a restored file. Raises OSError."""
-    return not has_access_times(disk.root.parent) or _status(disk, path).st_atime_ns >= started_ns
+def newest_files(written: Sequence[FileRef]) -> tuple[FileRef, ...]:
+    """Return the files for `find_additions`, given the same entries as `files_to_watch`."""
+    files = [entry for entry in reversed(written) if entry.is_file and not _CODE.search(entry.path)]
+    return tuple(files[:MAX_WATCHED])
 
 
 class RestoreObserver:
-    """Follows the restored files of one run until the program reads one, or saves. Call `close`.
+    """Follows the restored files of one run. Call `close`.
 
     Args:
         disk: The run's disk.
         paths: The result of `files_to_watch`.
         started_ns: A file time between the restore and the start of the program.
         spare_bytes: The most that deleted files may take on the run's disk, until the next check.
+        files: The result of `newest_files`.
     """
 
     def __init__(
-        self, disk: SnapshotReader, paths: Sequence[str], started_ns: int, spare_bytes: float
+        self,
+        disk: SnapshotReader,
+        paths: Sequence[str],
+        started_ns: int,
+        spare_bytes: float,
+        files: Sequence[FileRef] = (),
     ) -> None:
         self._disk = disk
         self._started_ns = started_ns
-        self._lock = threading.RLock()
-        self._paths = list(paths) if paths and has_access_times(disk.root.parent) else []
+        self._lock = threading.Lock()
+        is_observable = bool(paths or files) and has_access_times(disk.root.parent)
+        self._paths = list(paths) if is_observable else []
+        self._files = {entry.path: entry for entry in files if is_observable}
         self._last_save = _series(paths[0]) if paths else ""
-        # A save often replaces the one before, whose access time only a descriptor then shows.
-        self._descriptors: dict[str, int] = {}
-        self._deleted_unread: set[str] = set()
-        for path in self._paths[:_MAX_DESCRIPTORS]:
-            with suppress(OSError):
-                if (size := _status(disk, path).st_size) <= spare_bytes:
-                    spare_bytes -= size
-                    self._descriptors[path] = _open(disk, path)
+        self._shortened: set[str] = set()
+        followed = self._paths or [path for path, entry in self._files.items() if entry.size]
+        self._reads = RestoredReads(disk, followed, started_ns, spare_bytes)
 
     def check(self, written: Mapping[str, ChangedFile], *, has_saved: bool) -> str:
         """Take the `files` of a scan. Return at most once why the restore is unused, or ""."""
         with self._lock:
-            try:
-                return self._check(written, has_saved=has_saved)
-            except OSError:  # A file has gone, and may have been read before.
-                self.close()
+            self._reads.update()
+            for path in written.keys() & self._files.keys():
+                if written[path].entry.size < self._files[path].size:
+                    self._shortened.add(path)
+            if not (self._paths and has_saved):
                 return ""
+            new = (file.entry for file in written.values() if self._is_new_save(file.entry))
+            saves = {entry.path: entry.mtime_ns for entry in new}
+            if not saves:
+                return ""
+            saved_ns = max(saves.values())
+            has_read = any(self._was_loaded(path, saved_ns) for path in self._paths)
+            has_resumed = has_read or self._continues_series(saves)
+            self._paths = []
+        if has_resumed:
+            return ""
+        return (
+            f"the program has saved {quoted([min(saves)])} without reading any restored file, so "
+            f"it has not resumed; {UNUSED_REMEDY}"
+        )
+
+    def additions(self, written: Mapping[str, ChangedFile]) -> Additions:
+        """Take the `files` of the last scan of a run that has succeeded, after `check`."""
+        entries = (file.entry for file in written.values() if file.entry.is_file)
+        new = {entry.path: entry for entry in entries if entry.mtime_ns >= self._started_ns}
+        with self._lock:
+            emptied = self._shortened | self._reads.deleted
+            return find_additions(self._disk, list(self._files.values()), new, self._reads, emptied)
 
     def close(self) -> None:
         """Stop observing."""
         with self._lock:
             self._paths = []
-            while self._descriptors:
-                os.close(self._descriptors.popitem()[1])
+            self._files = {}
+            self._reads.close()
 
-    def _check(self, written: Mapping[str, ChangedFile], *, has_saved: bool) -> str:
-        new = (file.entry for file in written.values() if self._is_new_save(file.entry))
-        saves = {entry.path: entry.mtime_ns for entry in new}
-        saved_ns = max(saves.values(), default=_NEVER_NS)
-        for path, fd in list(self._descriptors.items()):
-            status = os.fstat(fd)
-            if self._was_loaded(path, status, saved_ns):
-                self.close()
-                return ""
-            if not status.st_nlink and status.st_atime_ns < self._started_ns:
-                self._deleted_unread.add(path)
-                os.close(self._descriptors.pop(path))
-        if not (self._paths and has_saved and saves):
-            return ""
-        known = self._deleted_unread.union(self._descriptors)
-        unknown = (path for path in self._paths if path not in known)
-        has_read = any(self._was_loaded(p, _status(self._disk, p), saved_ns) for p in unknown)
-        has_resumed = has_read or self._continues_series(saves)
-        self.close()
-        if has_resumed:
-            return ""
-        return (
-            f"the program has saved {quoted([min(saves)])} without reading any restored file, so "
-            "it has not resumed; make it load its last save, or if it resumes in another way, set "
-            "checkpoint.always_restore"
-        )
-
-    def _was_loaded(self, path: str, status: os.stat_result, saved_ns: int) -> bool:
+    def _was_loaded(self, path: str, saved_ns: int) -> bool:
         """Return whether a restored file was read in time for the program to resume from it.
 
         Another file than a save does not count after the last save, as when rows are compressed.
         """
-        if status.st_atime_ns < self._started_ns:
-            return False
-        return status.st_atime_ns <= saved_ns or _series(path) == self._last_save
+        read_ns = self._reads.read_ns(path)
+        return read_ns is not None and (read_ns <= saved_ns or _series(path) == self._last_save)
 
     def _continues_series(self, saves: Collection[str]) -> bool:
         """Return whether the program skips the files that exist, as in `part-7` after `part-6`.
@@ -137,7 +135,7 @@ class RestoreObserver:
         """
         names = set(map(without_numbers, saves))
         restored = {path for path in self._paths if without_numbers(path) in names}
-        if restored <= self._deleted_unread or not restored.isdisjoint(saves):
+        if restored <= self._reads.deleted or not restored.isdisjoint(saves):
             return False
         if len(names) > 1 or any(map(_NEW_AT_EACH_START.search, saves)):
             return False
@@ -147,16 +145,6 @@ class RestoreObserver:
         """A program may write other files, such as its settings, before it loads its last save."""
         is_new = entry.size > 0 and entry.mtime_ns >= self._started_ns
         return is_new and _series(entry.path) == self._last_save
-
-
-def _open(disk: SnapshotReader, path: str) -> int:
-    with open_parent(disk.root, disk.on_disk(FileRef(path=path)).path) as (parent, name):
-        return os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
-
-
-def _status(disk: SnapshotReader, path: str) -> os.stat_result:
-    with open_parent(disk.root, disk.on_disk(FileRef(path=path)).path) as (parent, name):
-        return os.lstat(name, dir_fd=parent)
 
 
 def _numbers(path: str) -> list[int]:

@@ -15,7 +15,7 @@ from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.shared import is_shared, shared_entries, snapshot_prefix
 from edge_agent.snapshots.disk_rules import exceptions, fingerprint
-from edge_agent.snapshots.restore_use import files_to_watch
+from edge_agent.snapshots.restore_use import files_to_watch, newest_files
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error
 from intertie.model import inputs
@@ -45,6 +45,8 @@ class Restored(Value, frozen=True, kw_only=True):
     """See `DiskNotes` for both. A gap keeps the task from succeeding."""
     watched: tuple[str, ...] = ()
     """See `files_to_watch`. It is emptied when `unused` has the result."""
+    files: tuple[FileRef, ...] = ()
+    """See `newest_files`."""
     unused: str = ""
     """Why the program does not seem to have resumed, if so."""
     home_bytes: int = 0
@@ -185,15 +187,19 @@ def plan_restore(
     doubts = tuple(doubt for rank in ranks[:owned] for doubt in rank.disk.doubts)
     warnings = (*found.warnings, *(f"in an earlier run, {doubt}" for doubt in doubts))
     restored = Restored(cut=cut, warnings=warnings, doubts=doubts, gaps=tuple(found.gaps))
-    return plan, changed(restored, watched=_watched(start, plan))
+    return plan, _with_observed_files(restored, start, plan)
 
 
-def _watched(start: StartRun, plan: RestorePlan) -> tuple[str, ...]:
+def _with_observed_files(restored: Restored, start: StartRun, plan: RestorePlan) -> Restored:
     """Other ranks may get their state from rank 0, whose disk also has the shared directories."""
     if start.rank or start.always_restore:
-        return ()
+        return restored
     uploaded = set(plan.uploaded)
-    return files_to_watch([entry for entry in plan.files if entry.path not in uploaded])
+    written = [entry for entry in plan.files if entry.path not in uploaded]
+    # Adding to another task's files may be the purpose of `resume_from`.
+    is_inherited = start.checkpoint is not None and start.checkpoint.is_inherited
+    files = () if is_inherited else newest_files(written)
+    return changed(restored, watched=files_to_watch(written), files=files)
 
 
 def _without_removed(rank: Manifest) -> Manifest:

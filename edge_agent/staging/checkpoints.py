@@ -58,7 +58,8 @@ from edge_agent.snapshots.disk_scan import MAX_FOLLOWED, DiskScan, DiskScanner
 from edge_agent.snapshots.pinned_disks import PinnedDisks
 from edge_agent.snapshots.pins import PinnedFiles, Spool
 from edge_agent.snapshots.restore_observers import RestoreObservers
-from edge_agent.snapshots.restore_use import RestoreObserver, may_be_read
+from edge_agent.snapshots.restore_use import UNUSED_REMEDY, RestoreObserver
+from edge_agent.snapshots.restored_reads import may_be_read
 from edge_agent.snapshots.snapshot_capture import DiskCapture, Freeze, in_thread_to_end
 from edge_agent.snapshots.snapshot_restore import Restored
 from edge_agent.snapshots.snapshot_upload import SnapshotUploader
@@ -201,6 +202,7 @@ class Snapshotter:
         has_lost_disk: Whether `upload_final` has failed.
         cut_outputs: See `SavedCheckpoint`. They are also known if its upload has failed.
         unused_restore: After `upload_final`, why the program does not seem to have resumed, or "".
+        added_gap: What `upload_final` has added to `Restored.gaps`, also if the disk is full.
     """
 
     def __init__(
@@ -237,6 +239,7 @@ class Snapshotter:
         self._torn = TornSnapshots(self.policy, command.checkpoint_interval_ms, command.checkpoint)
         self.cut_outputs: tuple[str, ...] = ()
         self.unused_restore = ""
+        self.added_gap = ""
         self.kept: KeepSnapshots | None = None
         self.has_lost_disk = False
         self._delete_error = ""
@@ -322,11 +325,33 @@ class Snapshotter:
         has_saved = has_ended or bool(self.policy.completed_ms)
         unused = self._restore_use.check(scan.files, has_saved=has_saved)
         if unused:
-            self.unused_restore = unused
-            restored = changed(Restored.read(self._disk.directories), watched=(), unused=unused)
-            with suppress(OSError):  # A full disk must not cost the last snapshot.
-                restored.write(self._disk.directories)
+            self._note_unused_restore(unused)
         return unused
+
+    def _note_unused_restore(self, reason: str) -> None:
+        self.unused_restore = reason
+        restored = changed(Restored.read(self._disk.directories), watched=(), unused=reason)
+        with suppress(OSError):  # A full disk must not cost the last snapshot.
+            restored.write(self._disk.directories)
+
+    def _check_additions(self, scan: DiskScan) -> None:
+        """Evaluate a run that has succeeded. Blocks.
+
+        Only repeated rows prove that the program has started again. Otherwise it may keep its
+        progress elsewhere, and would skip work on an empty disk, so its user must decide.
+        """
+        if self._restore_use is None or self._disk.is_home or self.unused_restore:
+            return
+        additions = self._restore_use.additions(scan.files)
+        self._restore_use.close()
+        if additions.is_repeated:
+            self._note_unused_restore(f"{additions.reason}; {UNUSED_REMEDY}")
+        elif additions.reason:
+            restored = Restored.read(self._disk.directories)
+            self.added_gap = additions.reason
+            with suppress(OSError):
+                gaps = (*restored.gaps, additions.reason)
+                changed(restored, gaps=gaps, files=()).write(self._disk.directories)
 
     async def _watch(self) -> None:
         """Follow the program between snapshots, and store its first saves without waiting."""
@@ -599,6 +624,8 @@ class Snapshotter:
             scan = self._scan_what_fits(scanner or DiskScanner(self._disk, 0, self._clock))
             is_restorable = scanner is not None and self._disk.has_checkpoint()
             self._check_restore_use(scan, has_ended=True)
+            if end.is_success:
+                self._check_additions(scan)
             restored = Restored.read(self._disk.directories)
             warnings = [] if self._disk.is_home else [*restored.warnings, *restored.gaps]
             if end.is_success and not self._disk.is_home and (restored.cut or end.has_leftovers):

@@ -279,8 +279,8 @@ class Collector:
             # Only the federation holds tasks, so a native one fails.
             texts = outputs.warnings if request.command.is_guest else outputs.errors
             texts.append(f"the end of {quoted(cut)} is cut off")
-        if restored.gaps and request.succeeded and not request.command.always_restore:
-            gaps = "; ".join(restored.gaps)
+        gaps = "; ".join(restored.gaps) or snapshotter.added_gap
+        if gaps and request.succeeded and not request.command.always_restore:
             result = _with_condition(result, ConditionKind.RESTORE_INCOMPLETE, gaps)
             if not request.command.is_guest:
                 outputs.errors.append(f"{gaps}; to accept that, set checkpoint.always_restore")

@@ -31,13 +31,15 @@ async def result(user: User, task: Task, directory: Path, run: int = 0) -> dict[
     return {str(path.relative_to(directory)): path.read_bytes() for path in paths}
 
 
-async def wait_until_held(user: User, task: Task) -> Task:
+async def wait_until_held(
+    user: User, task: Task, code: HoldCode = HoldCode.RESULT_NOT_STORED
+) -> Task:
     def has_stopped(task: Task) -> bool:
         return task.is_final or task.state is TaskState.HELD
 
     held = await user.wait_until(task, has_stopped, "the task is held", 120)
     assert held.held is not None, held.state
-    assert held.held.code == HoldCode.RESULT_NOT_STORED, held.message
+    assert held.held.code == code, held.message
     return held
 
 

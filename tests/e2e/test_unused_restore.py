@@ -1,14 +1,15 @@
-"""A resumed run that saves again without having read a restored file starts with an empty disk."""
+"""A run that does not load its progress must not add to the results of an earlier one."""
 
 from pathlib import Path
 
 import pytest
 
 from intertie.base.values import changed
+from intertie.model.codes import HoldCode
 from intertie.model.spec import CheckpointSpec, Gang
 from intertie.model.states import TaskState
 from tests.e2e.test_checkpoints import CD, OFTEN, cli, evict, start_framework
-from tests.e2e.test_results import result
+from tests.e2e.test_results import result, wait_until_held
 from tests.support.cluster import RealCluster, User
 
 IGNORES_SAVES = """
@@ -24,6 +25,25 @@ done
 """
 LOADS = 'start=$(cat "$INTERTIE_CHECKPOINT_DIR/step" || true)\n'
 TEN_ROWS = "".join(f"{row}\n" for row in range(1, 11)).encode()
+READS_CACHE = "[ -e data.npy ] || seq 9 > data.npy; cat data.npy\n"
+ONLY_APPENDS = """
+for step in $(seq 10); do
+    echo $step >> "$INTERTIE_OUTPUT_DIR/rows"
+    [ $INTERTIE_RUN$step != 15 ] || { echo ready; exec sleep 600; }
+done
+"""
+INSERTS = """python3 -c '
+import os, pathlib, sqlite3, time
+database = sqlite3.connect("rows.db", isolation_level=None)
+database.execute("CREATE TABLE IF NOT EXISTS rows (step)")
+for step in range(10):
+    database.execute("INSERT INTO rows VALUES (?)", [step])
+    pathlib.Path(os.environ["INTERTIE_CHECKPOINT_DIR"], "step").write_text(str(step))
+    if (os.environ["INTERTIE_RUN"], step) == ("1", 6):
+        print("ready", flush=True)
+        time.sleep(600)
+pathlib.Path("count").write_text(str(len(database.execute("SELECT * FROM rows").fetchall())))
+'"""
 
 
 @pytest.mark.parametrize(("loads", "nodes"), [(True, 1), (False, 1), (False, 2)])
@@ -39,6 +59,35 @@ async def test_a_program_that_appends_has_each_row_once(
     assert (await result(user, task, tmp_path))["rows"] == TEN_ROWS
     assert len(ended.runs) == (2 if loads else 3)
     assert ("CHECKPOINT_ABANDONED" in await cli(cluster, "task", "events", task.id)) != loads
+
+
+@pytest.mark.parametrize(
+    ("script", "runs"),
+    [(READS_CACHE + APPENDS, 3), (ONLY_APPENDS, 3), (READS_CACHE + LOADS + APPENDS, 2)],
+    ids=["reads a cache", "never saves", "resumes"],
+)
+async def test_rows_are_not_repeated_whatever_else_a_program_reads(
+    cluster: RealCluster, user: User, tmp_path: Path, script: str, runs: int
+) -> None:
+    task = await user.submit(script, checkpoint=CheckpointSpec())
+    await user.wait_for_log(task, b"ready")
+    await evict(cluster, task)
+    ended = await user.wait(task)
+    assert (await result(user, task, tmp_path))["rows"] == TEN_ROWS
+    assert (ended.state, ended.attempts, len(ended.runs)) == (TaskState.SUCCEEDED, 1, runs)
+
+
+async def test_a_program_that_ignores_its_save_and_inserts_rows_is_held(
+    cluster: RealCluster, user: User, tmp_path: Path
+) -> None:
+    task = await user.submit(INSERTS)
+    await user.wait_for_log(task, b"ready")
+    await evict(cluster, task)
+    held = await wait_until_held(user, task, HoldCode.RESTORE_INCOMPLETE)
+    assert "'rows.db'" in held.message
+    await cli(cluster, "task", "retry", task.id, "--from-start")
+    assert (await user.wait(task)).state is TaskState.SUCCEEDED
+    assert (await result(user, task, tmp_path))["count"] == b"10"
 
 
 async def test_a_user_can_overrule_the_guess(cluster: RealCluster, user: User) -> None:

@@ -27,7 +27,7 @@ class HoldCode(StrEnum):
     CUT_OUTPUTS = "CUT_OUTPUTS"
     """The program succeeded, but the end of one of its outputs is missing."""
     RESTORE_INCOMPLETE = "RESTORE_INCOMPLETE"
-    """The program succeeded, but it did not get back all files of an earlier run."""
+    """The program succeeded, but it did not get back all its files, or did not load them."""
     RESULT_NOT_STORED = "RESULT_NOT_STORED"
     """The program succeeded, but its result cannot be stored, for example for its size."""
     CONSENT_REQUIRED = "CONSENT_REQUIRED"

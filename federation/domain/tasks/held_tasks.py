@@ -123,12 +123,12 @@ def success_hold(task: Task, now_ms: int) -> Held | None:
     accept = f"`{retry} --accept-outputs` lets the task succeed as it is"
     # The details of a restricted task are redacted.
     if gap := find_condition(run.conditions, ConditionKind.RESTORE_INCOMPLETE):
-        why = gap.detail or "it did not get back all its files"
+        why = gap.detail or "it has not continued from all its files"
         return Held(
             code=HoldCode.RESTORE_INCOMPLETE,
             reason=f"the program has succeeded, but its result may be wrong: {why}. "
             f"`{retry} --from-start` runs it again without a checkpoint; {accept}",
-            remedy="set checkpoint.always_restore if the program does not need those files",
+            remedy="set checkpoint.always_restore if the result is right",
             since_ms=now_ms,
         )
     cut = [each.detail for each in run.conditions if each.kind is ConditionKind.CUT_OUTPUTS]

@@ -1,0 +1,163 @@
+"""Find what a run has added to an earlier run's results without loading its progress. Calls block.
+
+A run has loaded its progress if it has read a restored file that it then writes again, or one that
+is named like a checkpoint. A cached data set is neither, and so proves nothing.
+"""
+
+import hashlib
+import os
+import re
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from pathlib import PurePosixPath
+from typing import NamedTuple
+
+from edge_agent.domain.frameworks import without_numbers
+from edge_agent.domain.save_names import is_incidental, is_save
+from edge_agent.domain.snapshot import quoted
+from edge_agent.domain.snapshot_paths import prefix_of
+from edge_agent.run_files.snapshot_tree import SnapshotReader, keep_access_time
+from edge_agent.snapshots.restored_reads import RestoredReads, open_restored
+from intertie.model.chunks import CHUNK_BYTES
+from intertie.model.spec import FileRef
+
+_CHECKPOINT = re.compile(
+    r"ckpt|checkpoint|(?<![a-z])(state|snapshot|last|latest|epoch|step|progress|position|offset"
+    r"|done|study|optuna)(?![a-z])[^/]*$"
+)
+_DATABASE = re.compile(r"\.(db|sqlite3?|duckdb)([-.](wal|shm|journal))?$")
+"""An insert reads such a file too, so a read does not show that a program continues from it."""
+_NAMED_AFTER_START = re.compile(r"tfevents|version_\d|\d{9}|20\d\d-?\d\d-?\d\d\D\d\d\D?\d\d")
+"""A time of day, or what TensorBoard and Lightning create at each start."""
+_COMPARED_BYTES = 4096
+
+
+class Additions(NamedTuple):
+    """Why a run's result may be wrong, or "". If `is_repeated`, it has written old rows again."""
+
+    reason: str = ""
+    is_repeated: bool = False
+
+
+def find_additions(
+    disk: SnapshotReader,
+    restored: Sequence[FileRef],
+    written: Mapping[str, FileRef],
+    reads: RestoredReads,
+    emptied: Collection[str],
+) -> Additions:
+    """Evaluate a run that has succeeded.
+
+    Args:
+        disk: Its disk.
+        restored: The files that it got from earlier runs, the newest first.
+        written: The files that it has written, by path.
+        reads: Which of `restored` it has read.
+        emptied: Those of `restored` that it has deleted, replaced or shortened.
+    """
+    loaded = _loaded(restored, written, reads)
+    databases = {path for path in loaded if _DATABASE.search(path) and not _is_checkpoint(path)}
+    if loaded - databases:
+        return Additions()
+    results = [f for f in restored if not (is_incidental(f.path) or _DATABASE.search(f.path))]
+    changed = [f for f in results if f.size and (f.path in written or f.path in emptied)]
+    kept = [f for f in changed if f.path not in emptied]
+    extended = [f for f in kept if written[f.path].size > f.size and _starts_with(disk, f)]
+    added = {entry.path for entry in extended}
+    ignored_saves = [f.path for f in changed if _is_progress(f) and f.path not in added]
+    joined = _joined(results, written, reads)
+    if ignored_saves:
+        added |= databases | joined
+    elif databases or any(not _NAMED_AFTER_START.search(path) for path in joined):
+        return Additions()  # It continues from its database, or skips the files that exist.
+    is_repeated = any(_repeats(disk, entry) for entry in extended)
+    has_marker = any(_may_be_marker(entry.path, written, reads) for entry in results)
+    if not added or (has_marker and not (ignored_saves or is_repeated)):
+        return Additions()
+    loaded_text = quoted(ignored_saves) if ignored_saves else "any saved progress"
+    return Additions(
+        f"the program has added to {quoted(added)} of an earlier run without loading {loaded_text}",
+        is_repeated,
+    )
+
+
+def _loaded(
+    restored: Sequence[FileRef], written: Mapping[str, FileRef], reads: RestoredReads
+) -> set[str]:
+    """Return the files from which the program may have got its progress."""
+    written_ns: dict[str, int] = {}
+    for path, entry in written.items():
+        series = without_numbers(path)
+        written_ns[series] = max(written_ns.get(series, 0), entry.mtime_ns)
+    loaded = set[str]()
+    for path in (entry.path for entry in restored if entry.size):
+        if (read_ns := reads.read_ns(path)) is None:
+            continue
+        is_written_again = read_ns <= written_ns.get(without_numbers(path), 0)
+        is_changed_database = path in written and _DATABASE.search(path)
+        if is_written_again or is_changed_database or _is_checkpoint(path):
+            loaded.add(path)
+    return loaded
+
+
+def _is_checkpoint(path: str) -> bool:
+    return bool(_CHECKPOINT.search(path.removeprefix(prefix_of(path)).lower()))
+
+
+def _is_progress(entry: FileRef) -> bool:
+    is_in_checkpoint_directory = not prefix_of(entry.path)
+    return is_in_checkpoint_directory or is_save(entry) or _is_checkpoint(entry.path)
+
+
+def _may_be_marker(path: str, written: Mapping[str, FileRef], reads: RestoredReads) -> bool:
+    """Return whether a program may only test that a save exists, or read it after appending."""
+    if (prefix_of(path) and not _is_checkpoint(path)) or _NAMED_AFTER_START.search(path):
+        return False
+    is_read = reads.read_ns(path) is not None
+    return is_read if path in written else not is_read
+
+
+def _joined(
+    restored: Sequence[FileRef], written: Mapping[str, FileRef], reads: RestoredReads
+) -> set[str]:
+    """Return the oldest restored file of each kind that has new files, if it was left alone.
+
+    A program that starts from the beginning writes that file again, unless its names are random.
+    """
+    oldest = {kind: entry.path for entry in restored for kind in _kinds(entry.path)}
+    new = written.keys() - {entry.path for entry in restored}
+    joined = {oldest[kind] for path in new for kind in _kinds(path) if kind in oldest}
+    untouched = joined - written.keys() - reads.deleted
+    return {path for path in untouched if reads.read_ns(path) is None}
+
+
+def _kinds(path: str) -> tuple[str, str]:
+    """Files are of one kind if only their stems differ, or only the names of their directories."""
+    pure = PurePosixPath(without_numbers(path))
+    return f"{pure.parent}/*{pure.suffix}", f"{pure.parent.parent}/*/{pure.name}"
+
+
+def _starts_with(disk: SnapshotReader, old: FileRef) -> bool:
+    """Return whether a file may still begin with its old content. A large one is not hashed."""
+    if old.size > CHUNK_BYTES:
+        return True
+    return hashlib.sha256(_read(disk, old.path, 0, old.size)).hexdigest() == old.sha256
+
+
+def _repeats(disk: SnapshotReader, old: FileRef) -> bool:
+    """Return whether what was appended to a file begins as its old content does."""
+    size = min(old.size, _COMPARED_BYTES)
+    beginning = _read(disk, old.path, 0, size)
+    # A single line may be a header that the program writes at each start.
+    return beginning.count(b"\n") > 1 and beginning == _read(disk, old.path, old.size, size)
+
+
+def _read(disk: SnapshotReader, path: str, offset: int, size: int) -> bytes:
+    with suppress(OSError):
+        fd = open_restored(disk, path, os.O_RDONLY | os.O_NONBLOCK)
+        try:
+            keep_access_time(fd)
+            return os.pread(fd, size, offset)
+        finally:
+            os.close(fd)
+    return b""
