@@ -33,7 +33,7 @@ _COMPARED_BYTES = 4096
 
 
 class Additions(NamedTuple):
-    """Why a run's result may be wrong, or "". If `is_repeated`, it has written old rows again."""
+    """Why a run's result may be wrong, or "". If `is_repeated`, it has clearly started again."""
 
     reason: str = ""
     is_repeated: bool = False
@@ -71,6 +71,7 @@ def find_additions(
     elif databases or any(not _NAMED_AFTER_START.search(path) for path in joined):
         return Additions()  # It continues from its database, or skips the files that exist.
     is_repeated = any(_repeats(disk, entry) for entry in extended)
+    is_repeated |= bool(extended and ignored_saves) and not databases
     has_marker = any(_may_be_marker(entry.path, written, reads) for entry in results)
     if not added or (has_marker and not (ignored_saves or is_repeated)):
         return Additions()

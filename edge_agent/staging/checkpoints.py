@@ -337,8 +337,8 @@ class Snapshotter:
     def _check_additions(self, scan: DiskScan) -> None:
         """Evaluate a run that has succeeded. Blocks.
 
-        Only repeated rows prove that the program has started again. Otherwise it may keep its
-        progress elsewhere, and would skip work on an empty disk, so its user must decide.
+        Unless the program has clearly started again, it may keep its progress elsewhere. It would
+        then skip work on an empty disk, so its user must decide.
         """
         if self._restore_use is None or self._disk.is_home or self.unused_restore:
             return

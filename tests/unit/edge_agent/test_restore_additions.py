@@ -63,6 +63,7 @@ def verdict(root: Path, restored: str, program: str) -> str:
         ("tb/tfevents.1 rows", f"echo > tb/tfevents.2; {AGAIN}", "restart"),
         ("download.done rows", AGAIN, "restart"),
         ("ckpt-1767225600.pt rows", f"echo > ckpt-1767229200.pt; {AGAIN}", "restart"),
+        ("data.npy last.pt rows", "cat data.npy; echo > last.pt; date >> rows", "restart"),
         ("rows", "date >> rows", "hold"),
         ("rows.db last.pt", "cat rows.db; echo >> rows.db; echo > last.pt", "hold"),
         ("data.npy xq.csv last.pt", "cat data.npy; echo > zk.csv; echo > last.pt", "hold"),
