@@ -9,6 +9,7 @@ from edge_agent.data.transfers import Transfers
 from edge_agent.run_files.outputs import Outputs, select_outputs
 from intertie.base.values import changed
 from intertie.model.agent_session import StartRun
+from intertie.model.arrays import INDEX_VARIABLE, array_id_of, member_id
 from intertie.model.manifest import MAX_FILES
 from intertie.model.names import TaskName, created_ms_of_id
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
@@ -47,17 +48,29 @@ async def export_outputs(transfers: Transfers, tree: TreeReader, start: StartRun
 def _writer(start: StartRun) -> ExportWriter:
     task_id = TaskName.parse(start.task).id
     writer = ExportWriter(name=f"{task_id}/{start.rank}", token=start.token)
-    is_first = start.token.epoch.n == 1 and start.token.sub <= 1
     # Each start of a workspace or a replica does other work, so none replaces an earlier one.
-    if is_first or start.workspace is not None or start.service is not None:
+    if start.workspace is not None or start.service is not None:
         return writer
     directories = set()
     for output in start.exports:
         uri = expand_uri("outputs", output.uri, start.execution.env)
         names = takewhile(lambda name: not glob.has_magic(name), output.path.split("/"))
         directories.add(_object_uri(uri, output.path, "/".join(names)))
-    since_ms = created_ms_of_id(task_id) - _CLOCK_MARGIN_MS
-    return changed(writer, directories=tuple(sorted(directories)), since_ms=since_ms)
+    return changed(
+        writer,
+        directories=tuple(sorted(directories)),
+        since_ms=created_ms_of_id(task_id) - _CLOCK_MARGIN_MS,
+        is_first=start.token.epoch.n == 1 and start.token.sub <= 1,
+        has_peers=_has_peers(start, task_id),
+    )
+
+
+def _has_peers(start: StartRun, task_id: str) -> bool:
+    index = start.execution.env.get(INDEX_VARIABLE, "")
+    distinctions = [] if start.nodes == 1 else ["INTERTIE_NODE_RANK"]
+    if index.isdigit() and member_id(array_id_of(task_id), int(index)) == task_id:
+        distinctions.append(INDEX_VARIABLE)
+    return any(f"${{{name}}}" not in each.uri for name in distinctions for each in start.exports)
 
 
 def _list_objects(tree: TreeReader, start: StartRun) -> tuple[list[Object], list[str]]:

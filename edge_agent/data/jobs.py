@@ -66,12 +66,16 @@ class ExportWriter(Value, frozen=True, kw_only=True):
         name: The task's ID and the rank.
         directories: Their URIs.
         since_ms: A UTC time before the task's first run.
+        is_first: Whether the task has had no earlier run.
+        has_peers: Whether other ranks or members may export to the same URIs.
     """
 
     name: str
     token: Token
     directories: tuple[str, ...] = ()
     since_ms: int = 0
+    is_first: bool = False
+    has_peers: bool = False
 
 
 class PutObjects(Value, frozen=True, kw_only=True, tag=True):

@@ -12,7 +12,15 @@ import pytest
 from devcluster.plan import read_plan
 from intertie.base.values import changed
 from intertie.model.lending import Quantity, ReclaimState
-from intertie.model.spec import CheckpointSpec, DataItem, OutputSpec, Placement, TaskSpec, Tolerance
+from intertie.model.spec import (
+    CheckpointSpec,
+    DataItem,
+    Gang,
+    OutputSpec,
+    Placement,
+    TaskSpec,
+    Tolerance,
+)
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
@@ -48,7 +56,7 @@ id = "east"
 jurisdiction = "PL"
 place = "Warsaw"
 coordinates = [52.23, 21.01]
-agents = 1
+agents = 2
 
 [[rtt]]
 between = ["west", "east"]
@@ -177,6 +185,67 @@ async def test_a_later_run_removes_the_parts_that_an_earlier_one_has_exported(
     assert (await user.wait(task)).state is TaskState.SUCCEEDED
     names = ("other", "p-2", "p-large-2", "p-same")
     assert s3.keys(directory) == [f"{directory}/{name}" for name in names]
+
+
+@pytest.mark.parametrize("size", ["1K", "9M"])
+async def test_a_member_does_not_overwrite_the_export_of_another(
+    user: User, s3: S3Server, size: str
+) -> None:
+    script = f"mkdir out; yes $INTERTIE_ARRAY_INDEX | head -c {size} > out/rows"
+    s3.put(f"members-{size}/out/rows", b"of an older task")
+    outputs = (OutputSpec(path="out", uri=s3.uri(f"members-{size}/")),)
+    array = await user.create(spec_for(user, s3, script, outputs=outputs, array=2))
+    await user.wait(array, 180)
+    members = {member.state: member async for member in user.client.list_members(array)}
+    assert members.keys() == {TaskState.SUCCEEDED, TaskState.FAILED}
+    assert "${INTERTIE_ARRAY_INDEX}" in members[TaskState.FAILED].message
+    content = s3.get(f"members-{size}/out/rows")
+    assert content.startswith(f"{members[TaskState.SUCCEEDED].index}\n".encode())
+
+
+@pytest.mark.parametrize(
+    ("content", "uri", "state"),
+    [
+        ("$INTERTIE_NODE_RANK", "ranks-a/", TaskState.FAILED),
+        ("$INTERTIE_NODE_RANK", "ranks-b/${INTERTIE_NODE_RANK}/", TaskState.SUCCEEDED),
+        ("same", "ranks-c/", TaskState.SUCCEEDED),
+    ],
+)
+async def test_ranks_may_export_one_name_only_with_the_same_content(
+    user: User, s3: S3Server, content: str, uri: str, state: TaskState
+) -> None:
+    script = f'echo {content} > "$INTERTIE_OUTPUT_DIR/rows"'
+    fields = {"outputs": (OutputSpec(uri=s3.uri(uri)),), "gang": Gang(nodes=2)}
+    task = await user.wait(await user.create(spec_for(user, s3, script, **fields)), 180)
+    assert task.state is state, task.message
+    assert ("${INTERTIE_NODE_RANK}" in task.message) == (state is TaskState.FAILED)
+
+
+async def test_a_key_that_may_only_write_does_not_mix_the_exports_of_two_runs(
+    user: User, s3: S3Server, cluster: RealCluster
+) -> None:
+    script = f"""
+        [ $INTERTIE_RUN != 1 ] || {{ {WAIT} }}
+        mkdir parts; echo 1 > parts/p-$INTERTIE_RUN; [ $INTERTIE_RUN = 2 ] || touch report
+    """
+    outputs = (OutputSpec(path="parts", uri=s3.uri("blind/")), OutputSpec(path="report"))
+    try:
+        s3.restart_with("Write")
+        task = await user.create(spec_for(user, s3, script, outputs=outputs))
+        await user.wait_for_log(task, b"ready")
+        region = (await user.client.get_task(str(task.name))).region
+        async with PoolClient.from_context(region, config=cluster.layout.context_file) as pool:
+            await pool.evict_run(str(task.name), "test")
+        assert "uploaded 1 file" in (await user.wait(task)).message, "run 1 has exported nothing"
+        await user.client.retry_task(str(task.name))
+        ended = await user.wait(task)
+        assert ended.state is TaskState.FAILED
+        assert "s3:ListBucket" in ended.message
+    finally:
+        s3.restart_with("Admin")
+    await user.client.retry_task(str(task.name))
+    assert (await user.wait(task)).state is TaskState.SUCCEEDED
+    assert s3.keys("blind/parts") == ["blind/parts/p-4"]
 
 
 async def test_changed_prefix_is_not_served_from_the_cache(user: User, s3: S3Server) -> None:

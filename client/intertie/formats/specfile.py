@@ -228,8 +228,8 @@ def _spec(root: YamlNode, source: str) -> TaskSpec:
         raise with_line_numbers(exc, root, source) from None
     for i in shared_exports(spec):
         _log.warning(
-            "all members upload to outputs[%d].uri, so files with the same name overwrite each "
-            "other. Add ${INTERTIE_ARRAY_INDEX} to the URI.",
+            "all members upload to outputs[%d].uri, so a member fails if another has used one of "
+            "its file names. Add ${INTERTIE_ARRAY_INDEX} to the URI.",
             i,
         )
     return spec

@@ -32,8 +32,8 @@ from edge_agent.data.jobs import (
     SourceVersion,
 )
 from edge_agent.data.listing import FILES, ListedFile, read_listing, write_listing
+from edge_agent.data.worker import exports
 from edge_agent.data.worker.errors import name_error, response_error, status_error
-from edge_agent.data.worker.exports import is_from_other_run, recent_keys, writer_metadata
 from edge_agent.data.worker.mounts import check_mount
 from edge_agent.data.worker.prune import superseded_keys
 from edge_agent.data.worker.sources import CHUNK_BYTES, RemoteFile, Sources
@@ -107,9 +107,10 @@ class Transfer:
             case CheckMount():
                 return self._retry(partial(check_mount, self._sources, job.uri))
             case PutObjects():
+                listable = self._prepare_export(job, job.writer) if job.writer else []
                 _each(lambda each: self._retry(partial(self._put, job, each)), job.objects)
-                if job.writer is not None:
-                    self._delete_earlier_exports(job, job.writer)
+                if job.writer is not None and not job.writer.is_first:
+                    self._delete_earlier_exports(job, job.writer, listable)
                 with suppress(exceptions.BaseError, OSError):  # The key may lack that permission.
                     for store, key in map(self._sources.locate, job.delete):
                         store.delete(key)
@@ -273,25 +274,50 @@ class Transfer:
             content = _verified(each, lambda offset, size: data[offset : offset + size])
         chunks = map(self._counted, content)
         part_bytes = max(8 * CHUNK_BYTES, each.size // _MAX_PARTS)
-        attributes = None if job.writer is None else writer_metadata(job.writer)
+        is_small = each.size <= part_bytes
+        sha256 = ""
+        if job.writer is not None and job.writer.has_peers:
+            data = b"".join(chunks) if is_small else b""
+            sha256 = hashlib.sha256(data).hexdigest() if is_small else _sha256_of(job, each)
+            # An upload in parts has no condition, so an empty object takes its name first.
+            exports.put_unless_taken(store, key, data, job.writer, sha256)
+            if is_small:
+                return
+        attributes = None if job.writer is None else exports.writer_metadata(job.writer, sha256)
         put = partial(store.put, key, attributes=attributes)
-        if each.size <= part_bytes:
+        if is_small:
             put(b"".join(chunks), use_multipart=False)
         else:
             put(chunks, chunk_size=part_bytes, max_concurrency=2)
 
-    def _delete_earlier_exports(self, job: PutObjects, writer: ExportWriter) -> None:
+    def _prepare_export(self, job: PutObjects, writer: ExportWriter) -> list[str]:
+        """Return the URIs of the writer's directories that the key may list. Mark the others."""
+        listable = []
+        single_files = {each.uri for each in job.objects}
+        for uri in sorted(set(writer.directories) - single_files):
+            store, directory = self._sources.locate(uri)
+            list_page = partial(exports.list_first_page, store, directory)
+            if exports.is_denied(partial(self._retry, list_page)):
+                self._retry(partial(exports.mark_first_export, store, directory, writer))
+            else:
+                listable.append(uri)
+        return listable
+
+    def _delete_earlier_exports(
+        self, job: PutObjects, writer: ExportWriter, directories: Iterable[str]
+    ) -> None:
         """Parts with random names would otherwise be in the bucket once for each run."""
 
         def delete_if_earlier(store: S3Store, key: str) -> None:
-            if self._retry(partial(is_from_other_run, store, key, writer)):
+            if self._retry(partial(exports.is_from_other_run, store, key, writer)):
                 self._retry(partial(store.delete, key))
 
-        for store, directory in map(self._sources.locate, writer.directories):
+        for store, directory in map(self._sources.locate, directories):
             located = (self._sources.locate(each.uri) for each in job.objects)
             own = {key for bucket, key in located if bucket is store}
-            keys = self._retry(partial(recent_keys, store, directory, writer.since_ms, own))
-            _each(partial(delete_if_earlier, store), keys)
+            keys = self._retry(partial(exports.recent_keys, store, directory, writer.since_ms, own))
+            if exports.is_denied(partial(_each, partial(delete_if_earlier, store), keys)):
+                raise exports.earlier_exports_error(directory)
 
     def _request_blob(self, index: int, size: int) -> bytes:
         """Get a blob from the agent. `edge_agent.data.blob_stream` has the protocol."""
@@ -347,6 +373,14 @@ def _each(work: Callable[[T], None], items: Iterable[T], threads: int = THREADS)
     pool = ThreadPoolExecutor(threads)
     for worker in as_completed([pool.submit(drain) for _ in range(threads)]):
         worker.result()
+
+
+def _sha256_of(job: PutObjects, each: Object) -> str:
+    assert each.file is not None, "an export sends files"
+    digest = hashlib.sha256()
+    for data in _verified(each, partial(TreeReader(Path(job.root), job.uid).read, each.file)):
+        digest.update(data)
+    return digest.hexdigest()
 
 
 def _verified(each: Object, read: Callable[[int, int], bytes]) -> Iterator[bytes]:
