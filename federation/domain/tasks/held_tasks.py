@@ -79,11 +79,13 @@ def fallback_hold(task: Task, now_ms: int) -> Held | None:
 
 
 def uneven_saves_hold(task: Task, now_ms: int) -> Held | None:
-    """Return a hold if a gang's ranks may miss each other's saves. A retry accepts that."""
+    """Return a hold if a gang's ranks may miss each other's saves. Its retry accepts that."""
     saved = task.checkpoint
     if saved is None or not saved.has_uneven_saves or saved.is_inherited:
         return None
-    retried = (run.checkpoint for run in task.runs if run.n <= task.retried_run)
+    # A retry from the start has discarded the saves instead of accepting them.
+    clean = max((run.n for run in task.runs if run.started_ms and not run.resumed_step), default=0)
+    retried = (run.checkpoint for run in task.runs if clean <= run.n <= task.retried_run)
     if any(ref is not None and ref.has_uneven_saves for ref in retried):
         return None
     caveat = ""

@@ -10,12 +10,13 @@ from msgspec.structs import asdict
 
 from federation.domain.events import RetryTask
 from federation.domain.routing.reclaims import has_lost_too_much
-from federation.domain.tasks import lifecycle
+from federation.domain.tasks import held_tasks, lifecycle
 from federation.domain.tasks.fence import fence_advice, is_run_unreachable
 from federation.domain.tasks.lifecycle import is_fetching_checkpoint
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.code import with_code
+from intertie.model.codes import HoldCode
 from intertie.model.retry import RetryLimits
 from intertie.model.sharing import is_merged
 from intertie.model.spec import TaskSpec
@@ -50,7 +51,7 @@ def has_options(event: RetryTask) -> bool:
 
 
 def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
-    """Return the task as PENDING, with the request's new limits and choice of checkpoint.
+    """Return the task as PENDING or HELD, with the request's new limits and choice of checkpoint.
 
     Raises:
         IntertieError: The task cannot be retried in its state, or the request is invalid.
@@ -81,7 +82,19 @@ def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
     if event.from_start:
         after = changed(after, runs=tuple(changed(run, pins="") for run in after.runs))
         return lifecycle.give_up_checkpoint(after, now_ms)
-    return _roll_back_checkpoint(after) if event.previous_checkpoint else after
+    if event.previous_checkpoint:
+        after = _roll_back_checkpoint(after)
+    return _held_for_uneven_saves(task, after, now_ms)
+
+
+def _held_for_uneven_saves(before: Task, after: Task, now_ms: int) -> Task:
+    """Hold a retried gang whose user has not yet been told that its saves are uneven."""
+    is_told = before.held is not None and before.held.code == HoldCode.UNEVEN_SAVES
+    held = held_tasks.uneven_saves_hold(changed(after, retried_run=before.retried_run), now_ms)
+    if held is None or is_told:
+        return after
+    message = held_tasks.format_hold(held)
+    return lifecycle.transition(after, TaskState.HELD, now_ms, held=held, message=message)
 
 
 def change_workspace(task: Task, event: RetryTask, now_ms: int) -> Task:
@@ -156,7 +169,8 @@ def retry_member(member: Task, array: Task, event: RetryTask, now_ms: int) -> Ta
         return apply_retry(member, changed(event, limits=limits), now_ms)
     if member.state is TaskState.PENDING:
         return changed(lifecycle.clear_exclusions(member, now_ms), spec=array.spec)
-    return changed(lifecycle.retry(member, now_ms), spec=array.spec)
+    after = changed(lifecycle.retry(member, now_ms), spec=array.spec)
+    return _held_for_uneven_saves(member, after, now_ms)
 
 
 def with_budget_of(array: Task, member: Task) -> Task:

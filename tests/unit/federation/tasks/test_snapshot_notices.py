@@ -4,6 +4,7 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.errors import IntertieError
+from intertie.model.codes import HoldCode
 from intertie.model.move_cost import RunInterruption
 from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.snapshot_choice import check_resume_source
@@ -155,4 +156,33 @@ def test_a_retry_accepts_only_the_uneven_saves_that_the_user_has_seen() -> None:
     task = harness.task(task)
     uneven = changed(snapshot(task, 1), has_uneven_saves=True)
     harness.end(task, Outcome.EVICTED, checkpoint=uneven)
+    assert harness.task(task).state is TaskState.HELD
+
+
+def fail_with_uneven_saves(harness: CoreHarness) -> Task:
+    task = harness.run_task()
+    uneven = changed(snapshot(task, 1), has_uneven_saves=True)
+    harness.end(task, Outcome.FAILED, FailureClass.USER, exit_code=1, checkpoint=uneven)
+    return task
+
+
+def test_the_retry_of_a_failed_gang_is_held_for_its_uneven_saves() -> None:
+    harness = CoreHarness()
+    task = fail_with_uneven_saves(harness)
+    harness.retry(task)
+    held = harness.task(task).held
+    assert held is not None
+    assert held.code == HoldCode.UNEVEN_SAVES
+    harness.retry(task)
+    assert harness.task(task).state is TaskState.PENDING
+
+
+def test_a_retry_from_the_start_accepts_no_uneven_saves() -> None:
+    harness = CoreHarness()
+    task = fail_with_uneven_saves(harness)
+    harness.retry(task, from_start=True)
+    harness.place_after_backoff()
+    task = harness.task(task)
+    uneven = changed(snapshot(task, 1), has_uneven_saves=True)
+    harness.end(task, Outcome.EVICTED, checkpoint=uneven, started_ms=1)
     assert harness.task(task).state is TaskState.HELD
