@@ -98,6 +98,12 @@ def module_globals(name: str) -> dict[str, Any]:
     return vars(import_module(name))
 
 
+def set_variables(name: str, values: dict[str, object]) -> None:
+    """Repeat the caller's assignments to a module's variables."""
+    with suppress(ImportError):  # A function that needs the module gets this error itself.
+        module_globals(name).update(values)
+
+
 def in_work_directory(path: str) -> str:
     """Return the absolute form of a result of `sources.worker_path`."""
     return str(Path(__file__).parents[3].absolute() / path)  # This file is in the zip application.

@@ -21,12 +21,12 @@ from zipfile import ZipFile, ZipInfo
 import cloudpickle
 
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.functions.assignments import ModuleAssignments
 from intertie.functions.exceptions import WorkerError, inert_subclass
 from intertie.functions.protocol import MAX_VALUE_BYTES
-from intertie.functions.script import in_work_directory, module_globals, with_source
+from intertie.functions.script import in_work_directory, module_globals, set_variables, with_source
 from intertie.functions.sources import (
     SourceSnapshot,
-    constants,
     imports,
     is_local,
     log,
@@ -86,36 +86,61 @@ class Shipment:
         self._imported = {"__main__"}
         self._scanned: set[str] = set()
         self._specs: dict[str, object] = {}
-        self._modules: list[tuple[ModuleType, dict[str, object]]] = []
-        self._reported: set[str] = set()
+        self._modules: dict[str, ModuleAssignments] = {}
+        self._defined: Collection[str] = ()
+        """The modules whose variables the last definition has."""
         self._lock = threading.Lock()
 
     def define(self, target: object, what: str, init: object = None) -> bytes:
         """Pickle a function, or a class with its arguments, and read files that have changed."""
         data, pickler = self._pickle((target, init), what)
+        self._update_sources(check_files=True)
+        self._defined = set(self._modules)
         # A decorated function is pickled by value. If the worker imports its module anyway, it
         # must share its global variables with the other functions there.
-        if shared := pickler.copied_from & pickler.imported:
-            data, _ = self._pickle((target, init), what, shared)
-        self._update_sources(check_files=True)
-        self._report_assignments(pickler.copied_from)
+        shared = pickler.copied_from & pickler.imported
+        assigned = self._assigned(self._modules.keys() - (pickler.copied_from - shared))
+        if shared or assigned:
+            data, _ = self._pickle((target, init), what, shared, assigned)
         return data
 
     def dumps(self, value: object, what: str) -> bytes:
         """Pickle a value. Raises TOO_LARGE or INVALID_FIELD, with `what` as the field."""
         data, _ = self._pickle(value, what)
         self._update_sources(check_files=False)
+        if assigned := self._assigned(self._modules.keys() - self._defined):
+            data, _ = self._pickle(value, what, assigned=assigned)
         return data
+
+    def _assigned(self, modules: Collection[str]) -> list["_OnWorker"]:
+        """Return what repeats each `config.RATE = 2` on a worker, and add the files for that."""
+        calls = []
+        for module in sorted(modules):
+            for name, value in self._modules[module].values().items():
+                what = f"{module}.{name}, which differs from the value in its file"
+                remedy = "If the module sets it by itself, start its name with an underscore."
+                self._pickle(value, what, remedy=f"Set it inside the function. {remedy}")
+                calls.append(_OnWorker(functools.partial(set_variables, module), {name: value}))
+        if calls:
+            self._update_sources(check_files=False)
+        return calls
 
     def files(self) -> list[str]:
         """Return the local paths of `sources`, relative to `base`."""
         return sorted({os.path.relpath(path, self.base) for path in self.sources.origins.values()})
 
     def _pickle(
-        self, value: object, what: str, shared: Collection[str] = ()
+        self,
+        value: object,
+        what: str,
+        shared: Collection[str] = (),
+        assigned: Sequence["_OnWorker"] = (),
+        remedy: str = "Create it inside the function.",
     ) -> tuple[bytes, "_Pickler"]:
         file = _LimitedFile()
         pickler = _Pickler(file, self, shared)
+        if assigned:
+            pickler.script_names["__assigned__"] = assigned
         try:
             pickler.dump((value, pickler.script_names))  # Pickling the value collects the names.
         except IntertieError:
@@ -127,7 +152,7 @@ class Shipment:
             )
             raise error(Reason.TOO_LARGE, message, remedy=remedy) from None
         except Exception as exc:
-            raise invalid(what, f"{exc}.", remedy="Create it inside the function.") from exc
+            raise invalid(what, f"{exc}.", remedy=remedy) from exc
         return file.getvalue(), pickler
 
     def record(self, value: Any, *, by_value: bool) -> None:
@@ -205,11 +230,7 @@ class Shipment:
                 log.warning(text, reason, abbreviated(names, 10))
         loaded = _loaded_modules() if self.sources.files else {}
         specs = {path: vars(module).get("__spec__") for path, module in loaded.items()}
-        self._modules = [
-            (loaded[str(path)], constants(self.sources.files[name][0]))
-            for name, path in self.sources.origins.items()
-            if str(path) in loaded
-        ]
+        self._follow_modules(loaded)
         for name in old.files.keys() & self.sources.files.keys():
             path = str(self.sources.origins[name])
             # A reload gives a module a new spec.
@@ -219,17 +240,19 @@ class Shipment:
                 log.warning(text, path)
         self._specs = specs
 
-    def _report_assignments(self, copied_from: Collection[str]) -> None:
-        """Warn once about each `config.RATE = 2`, which a worker's own import does not see."""
-        for module, values in self._modules:
-            if module.__name__ in copied_from:  # The function brings the values that it uses.
+    def _follow_modules(self, loaded: Mapping[str, ModuleType]) -> None:
+        modules = dict(self._modules)
+        for name, path in self.sources.origins.items():
+            module = loaded.get(str(path))
+            if module is None or module.__name__ == "__main__":
                 continue
-            for name, value in values.items():
-                is_changed = _differs(vars(module).get(name, value), value)
-                if is_changed and (variable := f"{module.__name__}.{name}") not in self._reported:
-                    self._reported.add(variable)
-                    text = "%s differs from the value in its file, which workers use. %s"
-                    log.warning(text, variable, "Pass it as an argument.")
+            source = self.sources.files[name][0]
+            known = modules.get(module.__name__)
+            if known is not None and known.spec is vars(module).get("__spec__"):
+                known.source = source
+            else:
+                modules[module.__name__] = ModuleAssignments(module, source)
+        self._modules = modules
 
 
 @functools.lru_cache(maxsize=4_096)
@@ -246,13 +269,6 @@ def _source_of(code: CodeType, filename: str) -> str:
     # The arguments of a decorator are not in the bytecode, and may contain a password.
     decorators = f"{definition[1]}@...\n" * source.count("\n", 0, definition.start())
     return decorators + source[definition.start() :]
-
-
-def _differs(value: object, literal: object) -> bool:
-    try:
-        return type(value) is not type(literal) or value != literal
-    except Exception:  # noqa: BLE001 - a container now holds something like an array
-        return True
 
 
 def _loaded_modules() -> dict[str, ModuleType]:
@@ -273,8 +289,8 @@ def _is_local_module(name: str) -> bool:
 class _OnWorker:
     """Is unpickled as the result of a call."""
 
-    function: Callable[[str], object]
-    argument: str
+    function: Callable[[Any], object]
+    argument: object
 
     def __reduce__(self) -> tuple[object, ...]:
         return self.function, (self.argument,)

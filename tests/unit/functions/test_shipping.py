@@ -3,10 +3,12 @@
 import importlib
 import os
 import pickle
+import subprocess
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from types import ModuleType
 from typing import Any, TypedDict, assert_type
 
 import numpy as np
@@ -87,25 +89,81 @@ def test_an_include_that_cannot_be_sent_is_refused(importer: Callable[[], None])
             intertie.function(importer, include=pattern).remote()
 
 
-def test_a_module_that_differs_from_its_file_is_reported(
-    importer: Callable[[], None], caplog: pytest.LogCaptureFixture, request: pytest.FixtureRequest
+HELPER = """
+RATE = 1
+CONFIG = {"a": -1}
+SCALE = 1 / 2
+filled = []
+filled.append(1)
+def values(): return RATE, CONFIG, SCALE, filled
+"""
+
+
+@pytest.fixture
+def helper(importer: Callable[[], None]) -> Iterator[ModuleType]:
+    Path("used_helper.py").write_text(HELPER)
+    yield importlib.import_module("used_helper")
+    del sys.modules["used_helper"]
+
+
+def on_worker(*pickles: bytes) -> str:
+    """Load pickles in a new process, and return what `HELPER` then has."""
+    code = f"import pickle, used_helper\nfor data in {pickles!r}: pickle.loads(data)\n"
+    code += "print(used_helper.values())"
+    return subprocess.check_output([sys.executable, "-B", "-c", code], text=True).strip()
+
+
+def test_workers_get_the_variables_that_the_caller_has_changed(helper: Any) -> None:
+    shipment = Shipment()
+    helper.RATE = 2
+    helper.CONFIG["a"] = 3
+    first = shipment.define(helper.values, "f")
+    assert on_worker(first) == "(2, {'a': 3}, 0.5, [1])"
+    helper.RATE = 1
+    assert on_worker(first, shipment.define(helper.values, "f")) == str(helper.values())
+
+
+def test_the_module_of_an_argument_gets_its_variables_too(helper: Any) -> None:
+    shipment = Shipment()
+    helper.RATE = 2
+    pickles = shipment.define(len, "f"), shipment.dumps(helper.values, "arguments")
+    assert on_worker(*pickles) == str(helper.values())
+
+
+def test_a_computed_variable_is_sent_if_the_script_assigns_it(
+    helper: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    helper = importlib.import_module("used_helper")
-    request.addfinalizer(lambda: sys.modules.pop("used_helper"))
-    function = intertie.function(importer)
-    function.files()
-    Path("used_helper.py").write_text("x = 1\nCONFIG = {'a': -1}\nfilled = []\nfilled.append(1)")
-    importlib.reload(helper)
-    function.files()
-    assert "used_helper" not in caplog.text
-    vars(helper)["x"] = 5
-    helper.CONFIG["a"] = np.arange(2)
-    function.files()
-    assert "used_helper.x differs" in caplog.text
-    assert "used_helper.CONFIG differs" in caplog.text
-    Path("used_helper.py").write_text("x = 2")
-    function.files()
+    Path("script.py").write_text("import used_helper as settings\nsettings.SCALE *= 4\n")
+    script = ModuleType("__main__")
+    script.__file__ = "script.py"
+    exec(Path("script.py").read_text(), vars(script))
+    monkeypatch.setitem(sys.modules, "__main__", script)
+    assert on_worker(Shipment().define(helper.values, "f")) == "(1, {'a': -1}, 2.0, [1])"
+
+
+def test_a_changed_variable_that_cannot_be_sent_is_refused(helper: Any) -> None:
+    helper.RATE = threading.Lock()
+    with pytest.raises(IntertieError, match=r"used_helper\.RATE"):
+        Shipment().define(helper.values, "f")
+
+
+def test_an_edited_file_is_reported_and_counts_as_no_assignment(
+    helper: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    shipment = Shipment()
+    shipment.define(helper.values, "f")
+    Path("used_helper.py").write_text(HELPER.replace("RATE = 1", "RATE = 70"))
+    assert on_worker(shipment.define(helper.values, "f")).startswith("(70, ")
     assert "used_helper.py has changed" in caplog.text
+
+
+def test_a_reloaded_file_is_not_reported(helper: Any, caplog: pytest.LogCaptureFixture) -> None:
+    shipment = Shipment()
+    before = shipment.define(helper.values, "f")
+    Path("used_helper.py").write_text(HELPER.replace("RATE = 1", "RATE = 70"))
+    importlib.reload(helper)
+    assert shipment.define(helper.values, "f") == before
+    assert "used_helper" not in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,68 @@
+"""Find the variables of local modules that a worker's own import would set to other values."""
+
+import functools
+import linecache
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from types import ModuleType
+
+from intertie.functions.sources import constants
+
+_ASSIGNMENT = re.compile(
+    r"(?m)(?:^|[;:])[ \t]*([\w.]+)\.(\w+)(?:\[[^=\n]*\])?[ \t]*[-+*/|&%]{0,2}=(?!=)"
+)
+"""A statement such as `config.RATE = 2` or `config.SIZES["a"] += 1`."""
+
+
+class ModuleAssignments:
+    """Follows the variables of one loaded module."""
+
+    def __init__(self, module: ModuleType, source: bytes) -> None:
+        self.module = module
+        self.spec = vars(module).get("__spec__")
+        self.source = source
+        """The present content of its file, which workers import."""
+        self._imported = constants(source)
+        self._changed: set[str] = set()
+
+    def values(self) -> dict[str, object]:
+        """Return the changed variables. One stays among them, because workers keep its value."""
+        variables = vars(self.module)
+        for name, literal in constants(self.source).items():
+            value = variables.get(name, literal)
+            # After an edit of the file, the value that it had before is no assignment.
+            if _differs(value, literal) and _differs(value, self._imported.get(name, literal)):
+                self._changed.add(name)
+        self._changed.update(_assigned_by_script(self.module))
+        return {name: variables[name] for name in sorted(self._changed) if name in variables}
+
+
+def _assigned_by_script(module: ModuleType) -> Iterator[str]:
+    """The file does not show what an import computes, so only the assignment reveals a change."""
+    script = vars(sys.modules["__main__"])
+    cells = script.get("_ih") or ["".join(linecache.getlines(script.get("__file__") or ""))]
+    for cell in cells:  # IPython keeps its cells in `_ih`.
+        for owner, name in _assignments(cell):
+            if _resolve(owner, script) is module:
+                yield name
+
+
+@functools.lru_cache(maxsize=4_096)
+def _assignments(source: str) -> list[tuple[str, str]]:
+    return _ASSIGNMENT.findall(source)
+
+
+def _resolve(dotted_name: str, variables: Mapping[str, object]) -> object:
+    found = None
+    for part in dotted_name.split("."):
+        found = variables.get(part)
+        variables = vars(found) if type(found) is ModuleType else {}
+    return found
+
+
+def _differs(value: object, literal: object) -> bool:
+    try:
+        return type(value) is not type(literal) or value != literal
+    except Exception:  # noqa: BLE001 - a container now holds something like an array
+        return True
