@@ -59,7 +59,10 @@ _SETUP = (
 
 def handover_script(command: StartRun, directories: RunDirectories) -> str:
     """Return what follows the setup (see `setup_handover`), given paths as the task sees them."""
-    script = f": > {shlex.quote(directories.setup_ended)}; " if command.execution.setup else ""
+    script = ""
+    if command.execution.setup:
+        # File times advance in ticks, and the setup's files must be older than this one.
+        script = f"sleep 0.02 2>/dev/null || :; : > {shlex.quote(directories.setup_ended)}; "
     is_first_start = command.run == 1 and command.token.sub <= 1 and command.rank == 0
     if command.execution.setup and is_first_start:
         script = (

@@ -7,10 +7,11 @@ run, because no snapshot of it counts before the agent's private `started` exist
 
 import asyncio
 import os
+import re
 import shlex
 import signal
 import stat
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -39,6 +40,7 @@ from intertie.tree.reader import RefusedError
 
 _POLL_S = 0.25
 _DELETED = " (deleted)"
+_LOG_NAME = re.compile(r"(?<![a-z])(logs?|stdout|nohup)(?![a-z])")
 
 
 class SetupHandover:
@@ -140,17 +142,17 @@ class SetupHandover:
                 "start it in run.command, or use checkpoint.ignore"
             )
             warnings.append(warning)
-            if not (file.is_stream or is_incidental(file.name)):
+            if not (file.is_log or is_incidental(file.name)):
                 restored = Restored.read(directories)
                 changed(restored, gaps=(*restored.gaps, warning)).write(directories)
         return warnings
 
 
 class _OpenFile(NamedTuple):
-    """A file that a process can write to. If that is its stdout or stderr, it is only a log."""
+    """A file that a process can write to."""
 
     name: str
-    is_stream: bool
+    is_log: bool
 
 
 def _print(message: str) -> str:
@@ -165,10 +167,17 @@ def _deleted_outputs(processes: Sequence[procfs.Proc]) -> set[_OpenFile]:
             links = Path(f"/proc/{process.pid}/fd").iterdir()
             # The mode of such a link shows how the file was opened (proc(5)).
             names = {e.name: e.readlink().name for e in links if e.lstat().st_mode & stat.S_IWUSR}
-            streams = {names.get("1"), names.get("2")}
             files.update(
-                _OpenFile(name.removesuffix(_DELETED), name in streams)
+                _OpenFile(name.removesuffix(_DELETED), _is_log(name, names))
                 for name in names.values()
                 if name.endswith(_DELETED)
             )
     return files
+
+
+def _is_log(name: str, names_by_descriptor: Mapping[str, str]) -> bool:
+    """Stdout can be a result, so it counts as a log only with the name of one."""
+    is_stderr = name == names_by_descriptor.get("2")
+    if name != names_by_descriptor.get("1"):
+        return is_stderr
+    return bool(_LOG_NAME.search(name)) or (is_stderr and name.endswith(f".out{_DELETED}"))

@@ -2,7 +2,7 @@
 
 import hashlib
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,6 +15,7 @@ from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.secrets import CREDENTIAL_PATHS
 from intertie.model.spec import FileRef
 from intertie.model.texts import with_parents
+from intertie.tree.packer import Listed
 
 _HOME_SETTINGS = frozenset({*CREDENTIAL_PATHS, ".cache", ".config", ".docker"})
 """The work directory is also HOME. Snapshots reach other operators, and must not carry its keys."""
@@ -79,8 +80,39 @@ def _ctime_ns(path: str) -> int | None:
 def fingerprint(entry: FileRef) -> str:
     """Return a short digest of an entry's path and content, and of whether it is a program."""
     is_program = entry.is_file and bool(entry.mode & 0o100)
-    text = "\0".join((entry.path, entry.sha256, entry.symlink, str(is_program)))
-    return hashlib.sha256(text.encode()).hexdigest()[:16]
+    return _short_digest(entry.path, entry.sha256, entry.symlink, str(is_program))
+
+
+def stamp(entry: FileRef) -> str:
+    """Return a short digest that changes when a program writes a file. It needs no content."""
+    return _short_digest(entry.path, str(entry.size), str(entry.mtime_ns))
+
+
+def script_stamp(command: StartRun) -> str:
+    """Return a short digest of `run.setup`."""
+    return _short_digest(command.execution.setup)
+
+
+def setup_stamps(
+    command: StartRun,
+    directories: RunDirectories,
+    listing: Iterable[Listed],
+    restored: Collection[str],
+) -> tuple[str, ...]:
+    """Return `DiskNotes.setup`, given that of the restored snapshot."""
+    ended_ns = _ctime_ns(directories.setup_ended) or 0
+    if command.workspace is not None or not (ended_ns or restored):
+        return ()
+    stamps = (
+        stamp(each.entry)
+        for each in listing
+        if not each.entry.directory and (each.ctime_ns < ended_ns or stamp(each.entry) in restored)
+    )
+    return (script_stamp(command), *stamps)
+
+
+def _short_digest(*parts: str) -> str:
+    return hashlib.sha256("\0".join(parts).encode()).hexdigest()[:16]
 
 
 def record_upload(directories: RunDirectories, entries: Iterable[FileRef]) -> None:

@@ -7,7 +7,7 @@ import errno
 import os
 import re
 import stat
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -19,7 +19,7 @@ from edge_agent.run_files.results import WorkDirectory, mark_staged, mark_time
 from edge_agent.run_files.shared import shared_entries, snapshot_prefix
 from edge_agent.run_files.trees import remove_tree
 from edge_agent.snapshots.disk import DiskEntry, TaskDisk
-from edge_agent.snapshots.snapshot_restore import RestorePlan, is_within, store
+from edge_agent.snapshots.snapshot_restore import OldSetup, RestorePlan, is_within, store
 from edge_agent.supervisor.container.layers import status_of
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from intertie.base.values import changed
@@ -61,7 +61,7 @@ class DiskSwap:
         if self._work.in_image is not None:
             self._create_work_directory()
         fresh = {found.entry.path: found.entry for found in self._disk.walk([])}
-        plan = self._settled_plan(set(fresh))
+        plan = self._settled_plan(fresh)
         plan = changed(plan, files=tuple(f for f in plan.files if f.path not in keep))
         wanted = with_parents(entry.path for entry in plan.files)
         kept = {*plan.kept, *keep}
@@ -108,16 +108,45 @@ class DiskSwap:
                 self._quota.add(self._directories.sandbox)
             self._work.tree.root.mkdir(parents=True, exist_ok=True)
 
-    def _settled_plan(self, fresh: set[str]) -> RestorePlan:
-        """Apply `unless_fresh` once, because the disk is no longer fresh after a crash."""
+    def _settled_plan(self, fresh: Mapping[str, FileRef]) -> RestorePlan:
+        """Compare the plan with the disk once, because that is no longer fresh after a crash."""
         path = self._directories.restore_plan
-        plan: RestorePlan = msgspec.json.decode(Path(path).read_bytes(), type=RestorePlan)
+        stored: RestorePlan = msgspec.json.decode(Path(path).read_bytes(), type=RestorePlan)
+        plan = stored
         if plan.unless_fresh:
-            dropped = fresh.intersection(plan.unless_fresh)
+            dropped = fresh.keys() & plan.unless_fresh
             files = tuple(entry for entry in plan.files if entry.path not in dropped)
             plan = changed(plan, files=files, unless_fresh=())
+        if plan.old_setup is not None:
+            plan = self._with_new_setup(plan, plan.old_setup, fresh)
+        if plan is not stored:
             store(path, plan)
         return plan
+
+    def _with_new_setup(
+        self, plan: RestorePlan, old: OldSetup, fresh: Mapping[str, FileRef]
+    ) -> RestorePlan:
+        """Keep what the setup has generated, unless the program had changed it."""
+        replaced = set(old.paths)
+        files = tuple(entry for entry in plan.files if entry.path not in replaced)
+        generated = {path for path, entry in fresh.items() if not entry.directory}
+        kept = generated & replaced
+        # If the setup has done the same again, the snapshot lacks only what the program deleted.
+        if old.has_other_code or kept != replaced or any(map(self._differs_from_saved, kept)):
+            given = set(old.given)
+            taken = with_parents(entry.path for entry in files)
+            kept.update(path for path in fresh.keys() - taken if not is_within(path, given))
+            kept -= with_parents(given) - generated  # What the program deleted there stays gone.
+        return changed(plan, files=files, kept=(*plan.kept, *kept), old_setup=None)
+
+    def _differs_from_saved(self, path: str) -> bool:
+        with (
+            suppress(OSError),  # It is a link.
+            open_parent(self._disk.reader.root, self._on_host(path)) as fresh,
+            open_parent(Path(self._directories.incoming), path) as saved,
+        ):
+            return _size_and_head(*fresh) != _size_and_head(*saved)
+        return False
 
     def _is_in_lower_layer(self, path: str) -> bool:
         lower, below = self._work.lower_layers(f"{path}/")

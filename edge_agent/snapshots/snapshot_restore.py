@@ -14,7 +14,7 @@ from edge_agent.domain.snapshot_paths import moved, prefix_of
 from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.shared import is_shared, shared_entries, snapshot_prefix
-from edge_agent.snapshots.disk_rules import exceptions, fingerprint
+from edge_agent.snapshots.disk_rules import exceptions, fingerprint, script_stamp, stamp
 from edge_agent.snapshots.restore_use import files_to_watch, newest_files
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error
@@ -43,6 +43,8 @@ class Restored(Value, frozen=True, kw_only=True):
     doubts: tuple[str, ...] = ()
     gaps: tuple[str, ...] = ()
     """See `DiskNotes` for both. A gap keeps the task from succeeding."""
+    setup: tuple[str, ...] = ()
+    """See `DiskNotes`."""
     watched: tuple[str, ...] = ()
     """See `files_to_watch`. It is emptied when `unused` has the result."""
     files: tuple[FileRef, ...] = ()
@@ -66,6 +68,20 @@ class Restored(Value, frozen=True, kw_only=True):
             return Restored()
 
 
+class OldSetup(Value, frozen=True, kw_only=True):
+    """What another task's setup has left in a snapshot. The files of this task's setup replace it.
+
+    Attributes:
+        paths: The files that the program has not changed since.
+        given: The paths of this task's upload and inputs.
+        has_other_code: Whether this task has another upload or `run.setup`.
+    """
+
+    paths: tuple[str, ...]
+    given: tuple[str, ...]
+    has_other_code: bool
+
+
 class RestorePlan(Value, frozen=True, kw_only=True):
     """How to turn the fresh disk, which has the upload and the setup's files, into a snapshot.
 
@@ -76,6 +92,7 @@ class RestorePlan(Value, frozen=True, kw_only=True):
         uploaded: The paths of `files` that are as they were uploaded, and so are no results.
         unless_fresh: Paths of `files` from other ranks. If the fresh disk has one, every rank has
             started with it, and this one has deleted it.
+        old_setup: Set if the snapshot is of another task, and both have a setup.
     """
 
     files: tuple[FileRef, ...] = ()
@@ -83,6 +100,7 @@ class RestorePlan(Value, frozen=True, kw_only=True):
     kept: tuple[str, ...] = ()
     uploaded: tuple[str, ...] = ()
     unless_fresh: tuple[str, ...] = ()
+    old_setup: OldSetup | None = None
 
 
 @dataclass(slots=True)
@@ -183,11 +201,28 @@ def plan_restore(
         kept=tuple(kept),
         uploaded=tuple(f.path for f in files if f.mtime_ns <= uploaded_ns.get(fingerprint(f), -1)),
         unless_fresh=tuple(entry.path for entry in files if entry.path not in known),
+        old_setup=_old_setup(start, ranks[0], files, upload) if owned else None,
     )
     doubts = tuple(doubt for rank in ranks[:owned] for doubt in rank.disk.doubts)
     warnings = (*found.warnings, *(f"in an earlier run, {doubt}" for doubt in doubts))
     restored = Restored(cut=cut, warnings=warnings, doubts=doubts, gaps=tuple(found.gaps))
-    return plan, _with_observed_files(restored, start, plan)
+    return plan, _with_observed_files(changed(restored, setup=ranks[0].disk.setup), start, plan)
+
+
+def _old_setup(
+    start: StartRun, saved: Manifest, files: Sequence[FileRef], upload: Sequence[FileRef]
+) -> OldSetup | None:
+    stamps = set(saved.disk.setup)
+    if not (
+        stamps and start.execution.setup and start.checkpoint and start.checkpoint.is_inherited
+    ):
+        return None
+    has_other_upload = set(map(fingerprint, upload)) != set(saved.disk.upload)
+    return OldSetup(
+        paths=tuple(entry.path for entry in files if stamp(entry) in stamps),
+        given=tuple(entry.path for entry in upload if not entry.directory),
+        has_other_code=has_other_upload or script_stamp(start) not in stamps,
+    )
 
 
 def _with_observed_files(restored: Restored, start: StartRun, plan: RestorePlan) -> Restored:

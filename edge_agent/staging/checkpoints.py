@@ -53,7 +53,7 @@ from edge_agent.run_files.snapshot_tree import (
     SnapshotReader,
 )
 from edge_agent.snapshots.disk import TaskDisk, TooManyFilesError
-from edge_agent.snapshots.disk_rules import started_ns
+from edge_agent.snapshots.disk_rules import setup_stamps, started_ns
 from edge_agent.snapshots.disk_scan import MAX_FOLLOWED, DiskScan, DiskScanner
 from edge_agent.snapshots.pinned_disks import PinnedDisks
 from edge_agent.snapshots.pins import PinnedFiles, Spool
@@ -809,7 +809,10 @@ class Snapshotter:
         gaps = [*restored.gaps, *scan.notes.gaps]
         if scan.problems and not self._disk.is_home:
             gaps.append(f"an earlier run has not saved all files: {abbreviated(scan.problems)}")
-        return changed(scan.notes, doubts=_first_notes(doubts), gaps=_first_notes(gaps))
+        setup = setup_stamps(self._command, directories, scan.listing(), set(restored.setup))
+        return changed(
+            scan.notes, doubts=_first_notes(doubts), gaps=_first_notes(gaps), setup=setup
+        )
 
     def _with_remedy(self, error: Exception) -> str:
         if isinstance(error, RefusedError) and not self._disk.is_home:

@@ -61,6 +61,7 @@ class DiskNotes(Value, frozen=True, kw_only=True):
     Attributes:
         deleted: The paths of an image or of a writable input that the task has deleted.
         upload: A short digest of each entry that the task's user had uploaded.
+        setup: A short digest of `run.setup`, and of each file that is still as that has left it.
         has_other_users: Whether other users of the image than the task's own had files.
         is_home: Whether it is a workspace's home, which has no work directory.
         withheld: Files that were left out because they hold a credential. The setup's are used.
@@ -73,6 +74,7 @@ class DiskNotes(Value, frozen=True, kw_only=True):
 
     deleted: tuple[str, ...] = ()
     upload: tuple[str, ...] = ()
+    setup: tuple[str, ...] = ()
     has_other_users: bool = False
     is_home: bool = False
     withheld: tuple[str, ...] = ()

@@ -54,6 +54,10 @@ async def finish(site: Site, command: StartRun) -> tuple[str, CheckpointRef]:
     return (await site.output(command)).decode(), checkpoint
 
 
+def of_another_task(saved: CheckpointRef) -> CheckpointRef:
+    return changed(saved, token=Token(FIRST_EPOCH, 0))
+
+
 async def condition_of(site: Site, command: StartRun, kind: ConditionKind) -> str | None:
     """Return the detail of a condition of an ended run, or None without that condition."""
     found = find_condition((await site.region.ended(command)).conditions, kind)
@@ -239,17 +243,50 @@ async def test_later_runs_report_what_a_snapshot_has_lacked(site: Site, agent: A
 
 @pytest.mark.heavy
 @pytest.mark.parametrize(
-    ("redirection", "is_incomplete"), [("3>> db", True), ("3< db", False), (">> db", False)]
+    ("name", "redirection", "is_incomplete"),
+    [
+        ("db", "3>> db", True),
+        ("db", "3< db", False),
+        ("rows.csv", ">> rows.csv", True),
+        ("rows.csv", ">> rows.csv 2>&1", True),
+        ("server.out", ">> server.out 2>&1", False),
+        ("errors", "2>> errors", False),
+        ("log.txt", ">> log.txt", False),
+    ],
 )
 async def test_a_server_of_the_setup_that_writes_to_a_replaced_file_is_reported(
-    site: Site, agent: Agent, redirection: str, is_incomplete: bool
+    site: Site, agent: Agent, name: str, redirection: str, is_incomplete: bool
 ) -> None:
-    setup = f"touch db; {{ sleep 600 & }} {redirection}"
-    _, saved = await finish(site, job(site, "echo 1 >> db", setup))
-    command = job(site, "cat db; touch new", setup, checkpoint=saved)
+    setup = f"touch {name}; {{ sleep 600 & }} {redirection}"
+    _, saved = await finish(site, job(site, f"echo 1 >> {name}", setup))
+    command = job(site, f"cat {name}; touch new", setup, checkpoint=saved)
     await finish(site, command)
     detail = await condition_of(site, command, INCOMPLETE)
-    assert ("'db'" in (detail or "")) == is_incomplete
+    assert (repr(name) in (detail or "")) == is_incomplete
+
+
+async def test_a_new_task_gets_the_files_of_its_own_setup(site: Site, agent: Agent) -> None:
+    def setup(version: int) -> str:
+        return f"mkdir -p gen; echo {version} | tee gen/only-{version} db > gen/config"
+
+    files = await upload(site, {"todo": ""})
+    first = job(site, "rm todo; echo saved > db; touch gen/own", setup(1), files=files)
+    _, saved = await finish(site, first)
+    _, saved = await finish(site, job(site, "touch own", setup(1), files=files, checkpoint=saved))
+    for version in (2, 3):
+        script = f"echo $(cat gen/config db) * gen/*; echo {version} > own"
+        command = job(site, script, setup(version), files=files, checkpoint=of_another_task(saved))
+        printed, saved = await finish(site, command)
+        assert printed == f"{version} saved db gen own gen/config gen/only-{version} gen/own\n"
+
+
+async def test_a_new_task_with_the_same_setup_does_not_get_back_deleted_files(
+    site: Site, agent: Agent
+) -> None:
+    setup = "mkdir todo; touch todo/a todo/b"
+    _, saved = await finish(site, job(site, "rm todo/a", setup))
+    command = job(site, "ls todo; touch new", setup, checkpoint=of_another_task(saved))
+    assert (await finish(site, command))[0] == "b\n"
 
 
 @pytest.mark.parametrize(("content", "cut"), [("", "'model.pt'"), (r"PK\005\006", None)])
