@@ -9,11 +9,11 @@ from intertie.tree.packer import PackedTree
 
 
 class NeverFitsError(Exception):
-    """A tree is larger than all the space that the region gives to one project."""
+    """A tree, or a gang's trees together, exceed the space that the region gives to a project."""
 
-    def __init__(self, size: int, max_bytes: int) -> None:
+    def __init__(self, size: int, max_bytes: int, what: str = "the files") -> None:
         super().__init__(
-            f"the files have {format_size(size)}, and the region's store gives a project at most "
+            f"{what} have {format_size(size)}, and the region's store gives a project at most "
             f"{format_size(max_bytes)}"
         )
 
@@ -48,4 +48,18 @@ async def reserve_tree(
         raise NeverFitsError(total, int(max_bytes))
     # Asking gives the lease the blobs that need not be sent, so it must not be replaced now.
     missing = await blobs.missing(list(tree.blobs))
-    return await blobs.reserve(tree.manifest.size + sum(tree.blobs[sha256] for sha256 in missing))
+    while True:
+        try:
+            return await blobs.reserve(
+                tree.manifest.size + sum(tree.blobs[each] for each in missing)
+            )
+        except IntertieError as exc:
+            if not (must_fit and "gang_bytes" in exc.metadata):
+                raise
+            gang_bytes = int(exc.metadata["gang_bytes"])
+            limit = int(exc.metadata["max_tree_bytes"])
+        # Another rank may have uploaded the same files while this one has waited.
+        before = missing
+        missing = await blobs.missing(list(tree.blobs))
+        if missing == before:
+            raise NeverFitsError(gang_bytes, limit, "the files of all ranks")

@@ -270,6 +270,8 @@ class Collector:
         if outputs.holds_task and request.succeeded:
             detail = "; ".join(outputs.errors)
             result = _with_condition(result, ConditionKind.RESULT_NOT_STORED, detail)
+            if outputs.exceeds_store:
+                result = _with_condition(result, ConditionKind.STORE_TOO_SMALL, "")
         elif outputs.withheld and request.succeeded:
             result = _with_condition(result, ConditionKind.RESULT_NOT_STORED, outputs.withheld)
         if outputs.withheld:

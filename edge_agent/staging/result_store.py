@@ -91,7 +91,12 @@ class ResultStore:
             # Also a warning, because the errors of a run that has failed anyway are not shown.
             message = f"the outputs cannot be kept: {error}"
             holds = _holds_task(start, error)
-            return Outputs(errors=[message], warnings=[message], holds_task=holds)
+            return Outputs(
+                errors=[message],
+                warnings=[message],
+                holds_task=holds,
+                exceeds_store=isinstance(error, NeverFitsError),
+            )
 
     async def _store_written(
         self, start: StartRun, work: WorkDirectory, scope: ResultScope

@@ -34,7 +34,7 @@ from regional.domain.runs.run import RegionRank
 from regional.domain.runs.store import staged_ranks
 from regional.storage.blob_source import FETCHED, BlobSource
 from regional.storage.older_snapshots import OlderSnapshots
-from regional.storage.task_data import OF_RUN, TaskData
+from regional.storage.task_data import OF_RUN, TaskData, stored_ranks
 from serverlib.blobs.client_uploads import UPLOADS, ClientUploads, UploadingClient
 from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.references import Reference
@@ -183,7 +183,36 @@ class _RunCaller(_NodeCaller):
         find_older = snapshots.of_finished_run if self._replaces_snapshots else snapshots.of_run
         older = partial(find_older, self._rank)
         with self._waiting_for_space():
-            await self._nodes.space.reserve(self._lease, size, older=older)
+            try:
+                await self._nodes.space.reserve(self._lease, size, older=older)
+            except IntertieError as exc:
+                if exc.reason is Reason.QUOTA_EXCEEDED and not self._fail_if_full:
+                    await self._check_gang_fits(size)
+                raise
+
+    async def _check_gang_fits(self, size: int) -> None:
+        """Raise TOO_LARGE if a rank would wait for space that the other ranks' results keep."""
+        nodes, rank = self._nodes, self._rank
+        if rank.resources.nodes == 1:
+            return
+        ranks = await stored_ranks(nodes.commit_loop.store, rank.task, rank.token.epoch.n)
+        results = [each.result for each in ranks if each.result.outcome is Outcome.SUCCEEDED]
+        sizes: dict[str, int] = {}
+        for tree in chain.from_iterable(result.outputs for result in results):
+            sizes |= await self.store.tree(tree.sha256)
+        if not sizes:
+            return
+        own = await nodes.references.blobs_of(self._lease)
+        counted = await nodes.references.counted_blobs(rank.project, own)
+        sizes |= {sha256: blob.size for sha256, blob in counted.items()}
+        total = size + sum(sizes.values())
+        if total > (limit := await nodes.space.project_limit(rank.project)):
+            raise error(
+                Reason.TOO_LARGE,
+                f"The files of all ranks have {format_size(total)}, and a project may store only "
+                f"{format_size(limit)}.",
+                metadata={"gang_bytes": str(total), "max_tree_bytes": str(limit)},
+            )
 
     async def admit(self, sha256: str, size: int, offset: int) -> None:
         with self._waiting_for_space():

@@ -187,6 +187,10 @@ class StoreSpace:
             return True
         return False
 
+    async def project_limit(self, project: str) -> int:
+        """Return the most bytes that a project may store."""
+        return int(await self._capacity_for(_Write(project, 0, is_copy=False)) * PROJECT_SHARE)
+
     async def record(self, lease: Reference, sha256: str, size: int) -> None:
         """Add a verified blob to a lease, and take its size from the reservation."""
         await self._commits.add(lease, sha256, size)

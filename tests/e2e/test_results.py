@@ -6,6 +6,7 @@ import re
 import shlex
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,6 +17,7 @@ from intertie.model.states import TaskState
 from intertie.model.task import Task
 from tests.e2e.test_checkpoints import cli, evict, output
 from tests.support.cluster import SMALL, RealCluster, User, connect, last_run
+from tests.support.s3_server import S3Server
 from tests.support.waiting import eventually
 
 WAIT_IN_RUN_1 = "[ $INTERTIE_RUN != 1 ] || { echo ready; exec sleep 600; }"
@@ -133,6 +135,7 @@ async def test_a_gang_whose_result_is_too_large_is_held_and_the_remedy_works(
 ) -> None:
     task = await user.submit("truncate -s 40M a b; echo 1 > report", gang=Gang(nodes=2))
     held = await wait_until_held(user, task)
+    assert "retention.max_bytes" not in held.message
     (command,) = re.findall(r"`intertie (task rerun [^`]*)`", held.message)
     arguments = shlex.split(command.replace("PATH", "report"))
     again = await user.client.get_task((await cli(cluster, *arguments, "-o", "name")).strip())
@@ -203,3 +206,73 @@ async def test_a_small_store_keeps_results_and_holds_a_task_whose_result_never_f
         assert (await user.wait(fourth, 120)).state is TaskState.SUCCEEDED
         model = (await result(user, fourth, tmp_path / "fourth"))["_checkpoint/model"]
         assert hashlib.sha256(model).hexdigest() == (await output(user, fourth))[2]
+
+
+@pytest.mark.timeout(300)
+async def test_a_larger_store_and_a_retry_give_a_held_task_its_result(
+    new_cluster: Callable[[], RealCluster], tmp_path: Path
+) -> None:
+    cluster = new_cluster()
+    cluster.change("region", "retention", max_bytes="64MiB")
+    await asyncio.to_thread(cluster.up, 2)
+    async with connect(cluster) as user:
+
+        async def submit(script: str, nodes: int) -> Task:
+            spec = user.spec(script, gang=Gang(nodes=nodes) if nodes > 1 else None)
+            return await user.create(changed(spec, resources=LARGE_DISK))
+
+        same = await submit(f"seq 5000000 > {OUT}/model", 2)
+        assert (await user.wait(same, 120)).state is TaskState.SUCCEEDED, "it is stored once"
+        await cli(cluster, "task", "delete", same.id, "--yes")
+        user.names.remove(str(same.name))
+
+        gang = await submit(f"head -c 35M /dev/urandom > {OUT}/part-$INTERTIE_NODE_RANK", 2)
+        held_gang = await wait_until_held(user, gang)
+        assert "of all ranks" in held_gang.message
+        single = await submit(f"head -c 70M /dev/urandom > {CHECKPOINT}/model", 1)
+        held = [held_gang, await wait_until_held(user, single)]
+
+        cluster.change("region", "retention", max_bytes="1GiB")
+        await asyncio.to_thread(cluster.crash, "region")
+        await asyncio.to_thread(cluster.up)
+        for task, names in zip(held, ({"part-0", "part-1"}, {"_checkpoint/model"}), strict=True):
+            assert "retention.max_bytes" in task.message
+            (command,) = re.findall(r"`intertie (task retry [^`]*)`", task.message)
+            await cli(cluster, *command.split())
+            assert (await user.wait(task, 120)).state is TaskState.SUCCEEDED
+            assert set(await result(user, task, tmp_path / task.id)) == names
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize(("directory", "field"), [(OUT, "uri: "), (CHECKPOINT, "checkpoint.uri")])
+async def test_a_result_that_never_fits_reaches_a_bucket_with_the_printed_command(
+    new_cluster: Callable[[], RealCluster], tmp_path: Path, directory: str, field: str
+) -> None:
+    with S3Server(tmp_path / "s3") as s3:
+
+        def allow_s3(_: str, tables: dict[str, Any]) -> dict[str, Any]:
+            if "sandbox" in tables:
+                tables["sandbox"]["allow_egress"].append(s3.address)
+            return tables
+
+        cluster = new_cluster()
+        cluster.rewire = allow_s3
+        cluster.change("region", "retention", max_bytes="64MiB")
+        await asyncio.to_thread(cluster.up, 1)
+        async with connect(cluster) as user:
+            spec = user.spec(f"head -c 70M /dev/urandom > {directory}/model")
+            held = await wait_until_held(
+                user, await user.create(changed(spec, resources=LARGE_DISK))
+            )
+            for name, value in s3.env.items():
+                (tmp_path / name).write_text(value)
+                await cli(cluster, "secret", "set", name, "--from-file", str(tmp_path / name))
+            commands = re.findall(r"`intertie (task rerun [^`]*)`", held.message)
+            (command,) = (each for each in commands if field in each)
+            command = command.replace("PATH", "model").replace("BUCKET/DIR", "bucket/large")
+            secrets = f"run.secrets=[{', '.join(s3.env)}]"
+            name = await cli(cluster, *shlex.split(command), "--set", secrets, "-o", "name")
+            again = await user.wait(await user.client.get_task(name.strip()), 120)
+            assert again.state is TaskState.SUCCEEDED, again.message
+            assert sum(len(s3.get(key)) for key in s3.keys("large")) >= 70 << 20

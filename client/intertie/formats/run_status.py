@@ -24,6 +24,7 @@ CONDITION_TEXTS: Mapping[ConditionKind, str] = {
     ConditionKind.CHECKPOINT_FAILING: "the checkpoint is not being saved",
     ConditionKind.CUT_OUTPUTS: "outputs that are cut off",
     ConditionKind.RESULT_NOT_STORED: "its result could not be stored",
+    ConditionKind.STORE_TOO_SMALL: "the region's store is too small",
     ConditionKind.RESTORE_UNUSED: "it did not resume from its restored files",
     ConditionKind.RESTORE_INCOMPLETE: "it did not get back all its files",
     ConditionKind.CHECKPOINT_OUTDATED: "its checkpoint lacks its last changes",

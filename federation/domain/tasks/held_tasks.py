@@ -172,14 +172,24 @@ def result_hold(task: Task, now_ms: int) -> Held | None:
     if not condition:
         return None
     why = condition.detail or "its result cannot be stored"  # A restricted task's is redacted.
-    command = f"intertie task rerun {task.id} --set 'outputs=[{{path: PATH}}]'"
+    rerun = f"intertie task rerun {task.id} --set"
+    reason = (
+        f"the program has succeeded, but {why}. To keep only some files of the work or output "
+        f"directory: `{rerun} 'outputs=[{{path: PATH}}]'`."
+    )
+    advice = "name the files that matter in `outputs`"
+    if run and find_condition(run.conditions, ConditionKind.STORE_TOO_SMALL):
+        advice += ", or get a larger store"
+        reason += (
+            f" To send them to a bucket, with its key in run.secrets: `{rerun} "
+            "'outputs=[{path: PATH, uri: s3://BUCKET/DIR/}]'`; for the checkpoint directory: "
+            f"`{rerun} checkpoint.uri=s3://BUCKET/DIR`. Or the region's operator can raise "
+            f"`retention.max_bytes`; then run `intertie task retry {task.id}`."
+        )
     return Held(
         code=HoldCode.RESULT_NOT_STORED,
-        reason=f"the program has succeeded, but {why}. To keep only some files: `{command}`; "
-        "add `uri: s3://...` to send them to a bucket. If the store is too small, its operator "
-        f"can raise `retention.max_bytes`; then run `intertie task retry {task.id}`. Otherwise "
-        "cancel this task",
-        remedy="name the files that matter in `outputs`, or get a larger store",
+        reason=f"{reason} Otherwise cancel this task",
+        remedy=advice,
         since_ms=now_ms,
     )
 
