@@ -234,7 +234,16 @@ def _with_observed_files(restored: Restored, start: StartRun, plan: RestorePlan)
     # Adding to another task's files may be the purpose of `resume_from`.
     is_inherited = start.checkpoint is not None and start.checkpoint.is_inherited
     files = () if is_inherited else newest_files(written)
-    return changed(restored, watched=files_to_watch(written), files=files)
+    watched = files_to_watch(written) if may_start_again(start) else ()
+    return changed(restored, watched=watched, files=files)
+
+
+def may_start_again(start: StartRun) -> bool:
+    """Return False if the program may have recorded its progress on a volume.
+
+    On an empty disk, it would then skip the work whose outputs are gone.
+    """
+    return not inputs.written_volumes(*start.data, *start.model_weights)
 
 
 def _without_removed(rank: Manifest) -> Manifest:

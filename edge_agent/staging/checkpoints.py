@@ -61,7 +61,7 @@ from edge_agent.snapshots.restore_observers import RestoreObservers
 from edge_agent.snapshots.restore_use import UNUSED_REMEDY, RestoreObserver
 from edge_agent.snapshots.restored_reads import may_be_read
 from edge_agent.snapshots.snapshot_capture import DiskCapture, Freeze, in_thread_to_end
-from edge_agent.snapshots.snapshot_restore import Restored
+from edge_agent.snapshots.snapshot_restore import Restored, may_start_again
 from edge_agent.snapshots.snapshot_upload import SnapshotUploader
 from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.supervisor.machine.process import NOTICE_FILE
@@ -344,7 +344,7 @@ class Snapshotter:
             return
         additions = self._restore_use.additions(scan.files)
         self._restore_use.close()
-        if additions.is_repeated:
+        if additions.is_repeated and may_start_again(self._command):
             self._note_unused_restore(f"{additions.reason}; {UNUSED_REMEDY}")
         elif additions.reason:
             restored = Restored.read(self._disk.directories)

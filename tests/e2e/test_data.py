@@ -11,11 +11,14 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.formats.run_status import format_status
+from intertie.model.codes import HoldCode
 from intertie.model.spec import CheckpointSpec, DataItem, Gang, Residency
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
 from intertie.sdk.calls.upload import Progress
 from intertie.sdk.pool import PoolClient
+from tests.e2e.test_checkpoints import cli, evict
+from tests.e2e.test_results import result, wait_until_held
 from tests.support.cluster import RealCluster, User, last_run, make_cluster
 from tests.support.hubs import hub_pages
 from tests.support.silent_mount import silent_mount
@@ -244,6 +247,27 @@ async def test_volumes_decide_the_node(
     assert await output(user, task) == "sharedshared read-only\n"
     assert last_run(task).node == "agent-2"
     assert (cluster.layout.root / "scratch" / task.id).exists()
+
+
+async def test_a_task_whose_progress_is_on_a_volume_keeps_its_outputs(
+    user: User, cluster: RealCluster, tmp_path: Path
+) -> None:
+    script = """
+        for step in 1 2 3; do
+            finished=data/v/$(basename "$INTERTIE_TASK")-$step
+            [ ! -e $finished ] || continue
+            echo $step | tee "$INTERTIE_OUTPUT_DIR/part-$step" > "$INTERTIE_CHECKPOINT_DIR/best.pt"
+            touch $finished
+            [ $step != 2 ] || { echo ready; exec sleep 600; }
+        done
+    """
+    volume = DataItem(name="v", uri="volume:scratch", mode="write")
+    task = await user.submit(script, data=(volume,))
+    await user.wait_for_log(task, b"ready")
+    await evict(cluster, task)
+    await wait_until_held(user, task, HoldCode.RESTORE_INCOMPLETE)
+    await cli(cluster, "task", "retry", task.id, "--accept-outputs")
+    assert {"part-1", "part-2", "part-3"} <= (await result(user, task, tmp_path)).keys()
 
 
 @pytest.mark.heavy
