@@ -61,6 +61,8 @@ async def run_as_task(
         await _cli(cluster, "task", kind, name, "--download", root / kind)
     for part in ("outputs", "work"):  # A download also has the other parts of the snapshot.
         shutil.rmtree(root / "checkpoint" / part, ignore_errors=True)
+    for part in ("_checkpoint", "_work"):  # The local run has only the output directory there.
+        shutil.rmtree(root / "outputs" / part, ignore_errors=True)
     return ProgramResult(steps, read_files(root / "outputs"), read_files(root / "checkpoint")), torn
 
 

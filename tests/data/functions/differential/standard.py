@@ -238,6 +238,15 @@ def edited_module(way):
 
 
 @scenario
+def assigned_module_variable(way):
+    edit_helper("RATE = 1\nSCALE = 1 / 2\ndef value(): return RATE * SCALE")
+    for rate in (2, 1):
+        helper.RATE = rate
+        helper.SCALE = 3 * rate
+        yield getattr(scaled, way)()
+
+
+@scenario
 def edit_that_imports_a_new_module(way):
     Path("added.py").write_text("def value(): return 7")
     edit_helper("from added import value")
