@@ -110,6 +110,7 @@ class Host:
         address: The IPv4 address of `eth0`, on the site's network.
         home: The host's `HOME`, as the test sees it. Commands start there.
         service: The Intertie service that `tests.support.sites.deployment` started here.
+        clock_variables: The assignments with which `shift_clock` gives a process its date.
     """
 
     service: "HostProcess"
@@ -123,6 +124,7 @@ class Host:
         self.directory = site.bed.directory / name
         self.processes: list[HostProcess] = []
         self._children: list[subprocess.Popen[str]] = []
+        self.clock_variables: tuple[str, ...] = ()
         self._variables = {
             "HOME": HOME,
             "USER": "root",
@@ -219,7 +221,8 @@ class Host:
         command = [
             *("sh", "-ec", f'{enter}exec "$@"', "sh"),
             *("nsenter", f"--target={self.pid}", *namespaces),
-            *("env", f"--chdir={HOME}", "bash", "-e", "-o", "pipefail", "-c", script),
+            *("env", f"--chdir={HOME}", *self.clock_variables),
+            *("bash", "-e", "-o", "pipefail", "-c", script),
         ]
 
         def spawn() -> subprocess.Popen[str]:
@@ -252,16 +255,19 @@ class Host:
 
     def set_clock_ahead(self, *, days: int) -> None:
         """Shift the date for the commands and units that a bare host starts from now on."""
+        self.shift_clock(offset_s=days * 86_400)
+
+    def shift_clock(self, *, offset_s: int) -> None:
+        """Like `set_clock_ahead`, but in seconds from the real time, and also into the past."""
         (library,) = Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")
         if not self.path("/run/sleep.so").exists():
             self.run(f"gcc -shared -fPIC -o /run/sleep.so -xc - <<'END'\n{_REAL_SLEEP}END")
-        variables = {
-            "LD_PRELOAD": f"/run/sleep.so:{library}",
-            "FAKETIME": f"+{days}d",
-            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
-        }
-        self.run(f"systemctl set-environment {' '.join(map('='.join, variables.items()))}")
-        self._variables |= variables
+        self.clock_variables = (
+            f"LD_PRELOAD=/run/sleep.so:{library}",
+            f"FAKETIME={offset_s:+}",
+            "FAKETIME_DONT_FAKE_MONOTONIC=1",
+        )
+        self.run(f"systemctl set-environment {' '.join(self.clock_variables)}")
 
     def power_off(self) -> None:
         """Kill all processes at once, tasks included, and disconnect the host for good."""
