@@ -243,6 +243,7 @@ _PARTS: Parts = {
     ),
     "e2e-services": ("a federation that runs services", ("tests/e2e/services/",)),
     "contract": ("each implementation of an interface", ("tests/contract/",)),
+    "releases": ("a real state of each release", ("tests/releases/",)),
     "other": ("separate hosts, and comparisons with other tools", ("tests/",)),
     "simulation": ("federations in virtual time", ("tests/simulation/",)),
 }
@@ -326,6 +327,10 @@ _HEAVY_PARTS: Parts = {
     "heavy-copies": (
         "lost, leaving and untrusted regions",
         _files("e2e", "checkpoint_waits copies handover store_upgrade trusted_regions"),
+    ),
+    "heavy-releases": (
+        "backups of each release, PostgreSQL and expired certificates",
+        ("tests/releases/",),
     ),
     "heavy-data": (
         "inputs, outputs and software",

@@ -75,11 +75,13 @@ DEMO_PROGRAMS = {
 """The Debian packages that provide each required program."""
 TEST_PROGRAMS = {
     **DEMO_PROGRAMS,
+    "/lib/systemd/systemd": ("systemd",),
     "busybox": ("busybox-static",),
     "curl": ("curl",),
     "dnsmasq": ("dnsmasq-base",),
     "docker-registry": ("docker-registry",),
     "dropbear": ("dropbear-bin",),
+    "faketime": ("faketime",),
     "gcc": ("gcc", "libc6-dev"),
     "go": ("golang-go",),
     "gosu": ("gosu",),
@@ -97,6 +99,7 @@ TEST_PROGRAMS = {
     "runc": ("runc",),
     "skopeo": ("skopeo",),
     "postgres": ("postgresql",),
+    "xz": ("xz-utils",),
 }
 BROWSER_PROGRAMS = {"chromium": ("chromium",), "node": ("nodejs",), "npm": ("npm",)}
 GENERATOR_FILES = {
@@ -129,9 +132,7 @@ KUBERNETES_PROGRAMS = {
     "/usr/lib/cni/bridge": ("containernetworking-plugins",),
 }
 GUEST_PROGRAMS = {
-    "/lib/systemd/systemd": ("systemd",),
     "aarch64-linux-gnu-strip": ("binutils-aarch64-linux-gnu",),
-    "faketime": ("faketime",),
     "depmod": ("kmod",),
     "mkfs.ext4": ("e2fsprogs",),
     "mmdebstrap": ("mmdebstrap",),
