@@ -121,6 +121,7 @@ def _restore_servers(state: OpenState, stores: dict[str, str]) -> None:
             mv {LAB}/{part} /var/lib/lost-{part}
             intertie server backup restore {SAVED}/{part}.tar --dir {LAB}/{part} --store {store}
             cp -aT /var/lib/lost-{part}/state/blobs {LAB}/{part}/state/blobs""")
+    state.head.run("intertie auth context use lab")  # A restore selects the administrator.
     _serve(state.head, state.east)
 
 

@@ -86,6 +86,12 @@ def downloaded(host: Host, command: str) -> dict[str, str]:
     return {file.name: file.read_text() for file in files}
 
 
+def feed_entries(text: str) -> list[dict[str, Any]]:
+    """Return a feed's entries without the signatures of pages, which end where a read ends."""
+    entries = map(json.loads, text.splitlines())
+    return [{key: each[key] for key in each if not key.startswith("page")} for each in entries]
+
+
 def is_held_by_restore(task: Any) -> bool:
     return str(task.get("held", {}).get("code")).endswith("RESTORED")
 
@@ -201,10 +207,10 @@ def test_the_feed_continues_from_its_cursor(state: OpenState) -> None:
 
     eventually_sync(has_grown, WAIT_S, 1)
     assert feed.read_text().startswith(old)
-    entries = [json.loads(line) for line in feed.read_text().splitlines()]
+    entries = feed_entries(feed.read_text())
     assert [int(each["sequence"]) for each in entries] == list(range(1, len(entries) + 1))
-    again = head.run("intertie bill feed --cursor new.cursor").splitlines()
-    assert [json.loads(line) for line in again[: len(entries)]] == entries
+    again = feed_entries(head.run("intertie bill feed --cursor new.cursor"))
+    assert again[: len(entries)] == entries
     head.run(f"intertie bill verify {SAVED}/feed.jsonl")
 
 
