@@ -64,6 +64,12 @@ class Workload:
 
 WORKLOADS = (
     Workload("pyarrow", "dataset/*.parquet"),
+    Workload(
+        "pyarrow_with_checkpoint",
+        "dataset/*.parquet",
+        fields={"checkpoint": {}},
+        scripts=["pyarrow"],
+    ),
     Workload("duckdb_export", "export/shard=0/*.parquet"),
     Workload("duckdb", "rows.txt"),
     Workload("trainer", "model.safetensors", resources=_LARGE, cpu_weight=4),

@@ -25,12 +25,19 @@ done
 """
 LOADS = 'start=$(cat "$INTERTIE_CHECKPOINT_DIR/step" || true)\n'
 TEN_ROWS = "".join(f"{row}\n" for row in range(1, 11)).encode()
-READS_CACHE = "[ -e data.npy ] || seq 9 > data.npy; cat data.npy\n"
+READS_CACHE = "[ -e us-state.csv ] || seq 9 > us-state.csv; cat us-state.csv\n"
 ONLY_APPENDS = """
 for step in $(seq 10); do
     echo $step >> "$INTERTIE_OUTPUT_DIR/rows"
     [ $INTERTIE_RUN$step != 15 ] || { echo ready; exec sleep 600; }
 done
+"""
+RANDOM_PARTS = """
+for step in $(seq 10); do
+    echo $step > "$INTERTIE_OUTPUT_DIR/$(cat /proc/sys/kernel/random/uuid).part"
+    [ $INTERTIE_RUN$step != 15 ] || { echo ready; exec sleep 600; }
+done
+cd "$INTERTIE_OUTPUT_DIR"; sleep 0.1; sort -n *.part > rows
 """
 INSERTS = """python3 -c '
 import os, pathlib, sqlite3, time
@@ -63,8 +70,13 @@ async def test_a_program_that_appends_has_each_row_once(
 
 @pytest.mark.parametrize(
     ("script", "runs"),
-    [(READS_CACHE + APPENDS, 3), (ONLY_APPENDS, 3), (READS_CACHE + LOADS + APPENDS, 2)],
-    ids=["reads a cache", "never saves", "resumes"],
+    [
+        (READS_CACHE + APPENDS, 3),
+        (ONLY_APPENDS, 3),
+        (RANDOM_PARTS, 3),
+        (READS_CACHE + LOADS + APPENDS, 2),
+    ],
+    ids=["reads a cache", "never saves", "random names", "resumes"],
 )
 async def test_rows_are_not_repeated_whatever_else_a_program_reads(
     cluster: RealCluster, user: User, tmp_path: Path, script: str, runs: int

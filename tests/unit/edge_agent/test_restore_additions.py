@@ -19,6 +19,10 @@ STARTED_NS = 10**18
 OLD = b"1\n2\n"
 AGAIN = "seq 4 >> rows"
 MORE = "seq 3 4 >> rows"
+OLD_PART = "ds/0561ea7eedf4422d963d74c4319d7b8c-0.parquet"
+NEW_PART = "ds/09de2195-ce42-41f8-b2f0-40cdf34c8364.parquet"
+OLD_DIGEST = "ds/c4ca4238a0b923820dcc509a6f75849b.json"
+NEW_DIGEST = "ds/c81e728d9d4c2f636f067f89cc14862c.json"
 
 
 def scan(root: Path) -> dict[str, ChangedFile]:
@@ -64,6 +68,12 @@ def verdict(root: Path, restored: str, program: str) -> str:
         ("download.done rows", AGAIN, "restart"),
         ("ckpt-1767225600.pt rows", f"echo > ckpt-1767229200.pt; {AGAIN}", "restart"),
         ("data.npy last.pt rows", "cat data.npy; echo > last.pt; date >> rows", "restart"),
+        ("us-state-codes.csv rows", f"cat us-state-codes.csv; {AGAIN}", "restart"),
+        ("last_names.txt rows", f"cat last_names.txt; {AGAIN}", "restart"),
+        (OLD_PART, f"seq 2 > {NEW_PART}", "restart"),
+        (OLD_PART, f"seq 2 > {NEW_PART}; sleep 0.02; cat ds/*", "restart"),
+        (OLD_DIGEST, f"seq 2 > {NEW_DIGEST}", "restart"),
+        (OLD_PART, f"date > {NEW_PART}", "hold"),
         ("rows", "date >> rows", "hold"),
         ("rows.db last.pt", "cat rows.db; echo >> rows.db; echo > last.pt", "hold"),
         ("data.npy xq.csv last.pt", "cat data.npy; echo > zk.csv; echo > last.pt", "hold"),
@@ -86,6 +96,13 @@ def test_a_program_that_starts_again(
         ("queue.db rows", f"cat queue.db; echo >> queue.db; {MORE}"),
         ("study.db best.pt", "cat study.db; echo >> study.db; echo > best.pt"),
         ("stage-1.done rows", MORE),
+        ("train_state.json rows", f"cat train_state.json; {MORE}"),
+        ("resnet_latest.pt rows", f"cat resnet_latest.pt; {MORE}"),
+        ("crawl_state.json rows", f"cat crawl_state.json; {MORE}; rm crawl_state.json"),
+        (OLD_PART, f"cat {OLD_PART}; seq 3 4 > {NEW_PART}"),
+        (f"{OLD_PART} next", f"cat next; seq 3 4 > {NEW_PART}; echo 4 > next"),
+        (f"{OLD_PART} queue.db", f"cat queue.db; echo >> queue.db; seq 3 4 > {NEW_PART}"),
+        (OLD_DIGEST, f"seq 3 4 > {NEW_DIGEST}"),
         ("a.png rows", f"echo > b.png; {MORE}"),
         ("cat/score.json rows", f"mkdir dog; echo > dog/score.json; {MORE}"),
     ],
