@@ -131,22 +131,11 @@ class DiskSwap:
         files = tuple(entry for entry in plan.files if entry.path not in replaced)
         generated = {path for path, entry in fresh.items() if not entry.directory}
         kept = generated & replaced
-        # If the setup has done the same again, the snapshot lacks only what the program deleted.
-        if old.has_other_code or kept != replaced or any(map(self._differs_from_saved, kept)):
-            given = set(old.given)
-            taken = with_parents(entry.path for entry in files)
-            kept.update(path for path in fresh.keys() - taken if not is_within(path, given))
-            kept -= with_parents(given) - generated  # What the program deleted there stays gone.
+        given = set(old.given)
+        taken = with_parents(entry.path for entry in files)
+        kept.update(path for path in fresh.keys() - taken if not is_within(path, given))
+        kept -= with_parents(given) - generated  # What the program deleted there stays gone.
         return changed(plan, files=files, kept=(*plan.kept, *kept), old_setup=None)
-
-    def _differs_from_saved(self, path: str) -> bool:
-        with (
-            suppress(OSError),  # It is a link.
-            open_parent(self._disk.reader.root, self._on_host(path)) as fresh,
-            open_parent(Path(self._directories.incoming), path) as saved,
-        ):
-            return _size_and_head(*fresh) != _size_and_head(*saved)
-        return False
 
     def _is_in_lower_layer(self, path: str) -> bool:
         lower, below = self._work.lower_layers(f"{path}/")

@@ -74,12 +74,10 @@ class OldSetup(Value, frozen=True, kw_only=True):
     Attributes:
         paths: The files that the program has not changed since.
         given: The paths of this task's upload and inputs.
-        has_other_code: Whether this task has another upload or `run.setup`.
     """
 
     paths: tuple[str, ...]
     given: tuple[str, ...]
-    has_other_code: bool
 
 
 class RestorePlan(Value, frozen=True, kw_only=True):
@@ -92,7 +90,7 @@ class RestorePlan(Value, frozen=True, kw_only=True):
         uploaded: The paths of `files` that are as they were uploaded, and so are no results.
         unless_fresh: Paths of `files` from other ranks. If the fresh disk has one, every rank has
             started with it, and this one has deleted it.
-        old_setup: Set if the snapshot is of another task, and both have a setup.
+        old_setup: Set if both this task and the snapshot's have a setup, but not the same code.
     """
 
     files: tuple[FileRef, ...] = ()
@@ -217,11 +215,12 @@ def _old_setup(
         stamps and start.execution.setup and start.checkpoint and start.checkpoint.is_inherited
     ):
         return None
-    has_other_upload = set(map(fingerprint, upload)) != set(saved.disk.upload)
+    has_same_upload = set(map(fingerprint, upload)) == set(saved.disk.upload)
+    if has_same_upload and script_stamp(start) in stamps:
+        return None  # The same setup can generate other files, such as a new random split.
     return OldSetup(
         paths=tuple(entry.path for entry in files if stamp(entry) in stamps),
         given=tuple(entry.path for entry in upload if not entry.directory),
-        has_other_code=has_other_upload or script_stamp(start) not in stamps,
     )
 
 

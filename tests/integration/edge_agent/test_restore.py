@@ -280,6 +280,17 @@ async def test_a_new_task_gets_the_files_of_its_own_setup(site: Site, agent: Age
         assert printed == f"{version} saved db gen own gen/config gen/only-{version} gen/own\n"
 
 
+async def test_a_new_task_with_the_same_setup_keeps_the_old_random_files(
+    site: Site, agent: Agent
+) -> None:
+    setup = "shuf -i 1-1000000 -n 3 > split"
+    split, saved = await finish(site, job(site, "tee model < split", setup))
+    for name in ("second", "third"):
+        command = job(site, f"tee {name} < split", setup, checkpoint=of_another_task(saved))
+        printed, saved = await finish(site, command)
+        assert printed == split
+
+
 async def test_a_new_task_with_the_same_setup_does_not_get_back_deleted_files(
     site: Site, agent: Agent
 ) -> None:
