@@ -1,5 +1,6 @@
 """Find the variables of local modules that a worker's own import would set to other values."""
 
+import ast
 import functools
 import linecache
 import re
@@ -36,6 +37,39 @@ class ModuleAssignments:
                 self._changed.add(name)
         self._changed.update(_assigned_by_script(self.module))
         return {name: variables[name] for name in sorted(self._changed) if name in variables}
+
+    def initialized_with(self, name: str) -> frozenset[str]:
+        """Return the variables that a worker sets when it lazily initializes `name`, if it does."""
+        assigned = set(_assigned_by_script(self.module))
+        lazy = _lazy_variables(self.source, name)
+        return frozenset() if name in assigned else lazy - assigned
+
+
+@functools.lru_cache(maxsize=1_024)
+def _lazy_variables(source: bytes, name: str) -> frozenset[str]:
+    """Return the variables that start as None or False, and that a function sets along with `name`.
+
+    There are none if the module has a setter for `name`, because the caller may have chosen its
+    value. A setter is a function with parameters that assigns the variable without reading it.
+    """
+    unset = {key for key, value in constants(source).items() if value is None or value is False}
+    if name not in unset:
+        return frozenset()
+    lazy = set[str]()
+    for function in ast.walk(ast.parse(source)):
+        if not isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
+            continue
+        nodes = list(ast.walk(function))
+        declared = {key for node in nodes if isinstance(node, ast.Global) for key in node.names}
+        if name not in declared:
+            continue
+        uses = (node.ctx for node in nodes if isinstance(node, ast.Name) and node.id == name)
+        is_read = any(isinstance(use, ast.Load) for use in uses)
+        has_parameters = any(isinstance(node, ast.arg) for node in ast.walk(function.args))
+        if has_parameters and not is_read:
+            return frozenset()
+        lazy |= declared & unset
+    return frozenset(lazy)
 
 
 def _assigned_by_script(module: ModuleType) -> Iterator[str]:

@@ -116,14 +116,28 @@ class Shipment:
         """Return what repeats each `config.RATE = 2` on a worker, and add the files for that."""
         calls = []
         for module in sorted(modules):
-            for name, value in self._modules[module].values().items():
-                what = f"{module}.{name}, which differs from the value in its file"
-                remedy = "If the module sets it by itself, start its name with an underscore."
-                self._pickle(value, what, remedy=f"Set it inside the function. {remedy}")
+            for name, value in self._variables_to_send(module).items():
                 calls.append(_OnWorker(functools.partial(set_variables, module), {name: value}))
         if calls:
             self._update_sources(check_files=False)
         return calls
+
+    def _variables_to_send(self, module: str) -> dict[str, object]:
+        """Omit what cannot be pickled if a worker creates its own, such as a lazy connection."""
+        assignments = self._modules[module]
+        values = assignments.values()
+        omitted = set[str]()
+        for name, value in values.items():
+            what = f"{module}.{name}, which differs from the value in its file"
+            remedy = "If the module sets it by itself, start its name with an underscore."
+            try:
+                self._pickle(value, what, remedy=f"Set it inside the function. {remedy}")
+            except IntertieError:
+                lazy = assignments.initialized_with(name)
+                if not lazy:
+                    raise
+                omitted |= lazy
+        return {name: value for name, value in values.items() if name not in omitted}
 
     def files(self) -> list[str]:
         """Return the local paths of `sources`, relative to `base`."""

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from types import ModuleType
 from typing import Any, TypedDict, assert_type
@@ -113,6 +114,15 @@ def on_worker(*pickles: bytes) -> str:
     return subprocess.check_output([sys.executable, "-B", "-c", code], text=True).strip()
 
 
+def run_as_script(source: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    path = Path("script.py").absolute()
+    path.write_text(source)
+    script = ModuleType("__main__")
+    script.__file__ = str(path)
+    exec(source, vars(script))
+    monkeypatch.setitem(sys.modules, "__main__", script)
+
+
 def test_workers_get_the_variables_that_the_caller_has_changed(helper: Any) -> None:
     shipment = Shipment()
     helper.RATE = 2
@@ -133,17 +143,46 @@ def test_the_module_of_an_argument_gets_its_variables_too(helper: Any) -> None:
 def test_a_computed_variable_is_sent_if_the_script_assigns_it(
     helper: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    Path("script.py").write_text("import used_helper as settings\nsettings.SCALE *= 4\n")
-    script = ModuleType("__main__")
-    script.__file__ = "script.py"
-    exec(Path("script.py").read_text(), vars(script))
-    monkeypatch.setitem(sys.modules, "__main__", script)
+    run_as_script("import used_helper as settings\nsettings.SCALE *= 4\n", monkeypatch)
     assert on_worker(Shipment().define(helper.values, "f")) == "(1, {'a': -1}, 2.0, [1])"
 
 
 def test_a_changed_variable_that_cannot_be_sent_is_refused(helper: Any) -> None:
     helper.RATE = threading.Lock()
     with pytest.raises(IntertieError, match=r"used_helper\.RATE"):
+        Shipment().define(helper.values, "f")
+
+
+LAZY_HELPER = """
+import sqlite3
+conn = None
+is_open = False
+def values():
+    global conn, is_open
+    if not is_open:
+        conn, is_open = sqlite3.connect(":memory:"), True
+    return conn.execute("select 3 * 3").fetchone()[0]
+"""
+SETTER = "def use(path):\n    global conn\n    conn = sqlite3.connect(path)\n"
+
+
+def test_a_worker_opens_its_own_lazy_connection(helper: Any) -> None:
+    Path("used_helper.py").write_text(LAZY_HELPER)
+    importlib.reload(helper).values()
+    with closing(helper.conn):
+        assert on_worker(Shipment().define(helper.values, "f")) == "9"
+
+
+@pytest.mark.parametrize(
+    ("setter", "statement"), [(SETTER, "h.use('a.db')"), ("", "h.conn = h.sqlite3.connect('a.db')")]
+)
+def test_a_connection_that_the_caller_has_chosen_is_refused(
+    helper: Any, monkeypatch: pytest.MonkeyPatch, setter: str, statement: str
+) -> None:
+    Path("used_helper.py").write_text(LAZY_HELPER + setter)
+    importlib.reload(helper)
+    run_as_script(f"import used_helper as h\n{statement}\n", monkeypatch)
+    with closing(helper.conn), pytest.raises(IntertieError, match=r"used_helper\.conn"):
         Shipment().define(helper.values, "f")
 
 
