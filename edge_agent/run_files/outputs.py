@@ -44,8 +44,9 @@ class Outputs:
     errors: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     holds_task: bool = False
-    exceeds_store: bool = False
     """Whether the errors are about storing the result, so that the task waits for its user."""
+    exceeds_store: bool = False
+    """Whether the result can never fit into the region's store."""
     withheld: str = ""
     """What a result lacks to protect a secret. Its user may accept that."""
 

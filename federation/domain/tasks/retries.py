@@ -88,10 +88,10 @@ def apply_retry(task: Task, event: RetryTask, now_ms: int) -> Task:
 
 
 def _held_for_uneven_saves(before: Task, after: Task, now_ms: int) -> Task:
-    """Hold a retried gang whose user has not yet been told that its saves are uneven."""
-    is_told = before.held is not None and before.held.code == HoldCode.UNEVEN_SAVES
+    """Hold a retried gang whose user has not yet been notified that its saves are uneven."""
+    was_notified = before.held is not None and before.held.code == HoldCode.UNEVEN_SAVES
     held = held_tasks.uneven_saves_hold(changed(after, retried_run=before.retried_run), now_ms)
-    if held is None or is_told:
+    if held is None or was_notified:
         return after
     message = held_tasks.format_hold(held)
     return lifecycle.transition(after, TaskState.HELD, now_ms, held=held, message=message)
