@@ -41,7 +41,7 @@ async def test_only_a_download_crosses_the_region(s3_cluster: RealCluster, tmp_p
             count_metric(port, "in", "blob_bytes") + count_metric(port, "out", "blob_bytes")
             < SIZE / 100
         )
-        (path,) = await user.client.download_outputs(str(second.name), tmp_path / "out")
-    content = path.read_bytes()
+        await user.client.download_outputs(str(second.name), tmp_path / "out")
+    content = (tmp_path / "out" / "both").read_bytes()
     assert content[SIZE:] == content[:1_000_000]
     assert count_metric(port, "out", "blob_bytes") > SIZE
