@@ -30,6 +30,7 @@ from pydantic import (
 from pydantic_settings import (
     BaseSettings,
     EnvSettingsSource,
+    PydanticBaseSettingsSource,
     SettingsConfigDict,
 )
 
@@ -389,6 +390,17 @@ class Settings(BaseSettings):
     """
 
     _input: ConfigInput = PrivateAttr(default_factory=ConfigInput)
+
+    @classmethod
+    def settings_customise_sources(
+        cls,
+        settings_cls: type[BaseSettings],  # noqa: ARG003 - pydantic passes it
+        init_settings: PydanticBaseSettingsSource,
+        *_: PydanticBaseSettingsSource,
+        **_others: PydanticBaseSettingsSource,
+    ) -> tuple[PydanticBaseSettingsSource, ...]:
+        """Read only the given values. `load` has merged the environment into them."""
+        return (init_settings,)
 
     @property
     def loaded_from(self) -> ConfigInput:

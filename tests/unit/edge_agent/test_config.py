@@ -88,3 +88,11 @@ def test_a_removed_setting_is_named_and_does_not_stop_the_agent(tmp_path: Path) 
     command = [sys.executable, "-m", "edge_agent", "--check", "--config", str(file)]
     checked = subprocess.run(command, capture_output=True, text=True, check=True)
     assert "timing.reconnect was removed" in checked.stderr
+
+
+def test_a_removed_setting_in_the_real_environment_is_ignored(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("INTERTIE_AGENT_TIMING__RECONNECT", "1s")
+    flags = [f"{key}={value}" for key, value in GOOD.items()]
+    assert load(Config, flags=flags).loaded_from.ignored == ["timing.reconnect"]
