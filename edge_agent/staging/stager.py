@@ -65,7 +65,7 @@ from edge_agent.supervisor.machine.quota import scan
 from edge_agent.supervisor.masking import mask_text
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.errors import CallerError, IntertieError, Reason, error, invalid
+from intertie.errors import CallerError, IntertieError, Reason, error
 from intertie.model.agent_session import StartRun
 from intertie.model.checkpoint_rates import measured_rate
 from intertie.model.evidence import Evidence
@@ -74,8 +74,9 @@ from intertie.model.manifest import (
     Manifest,
     tree_size,
 )
+from intertie.model.names import TaskName
 from intertie.model.run_conditions import CHECKPOINT_FIELD, ProgressStep, StagingProgress
-from intertie.model.sharing import MERGE_REMOVED
+from intertie.model.sharing import merged_gang_error
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.units import format_size
@@ -190,7 +191,8 @@ class Stager:
         self, request: Stage, progress: ProgressSink, post: EventSink
     ) -> Staged | StagingFailed:
         if request.command.is_merged_gang:
-            raise invalid("checkpoint.restore", MERGE_REMOVED)
+            message = str(merged_gang_error(TaskName.parse(request.command.task).id))
+            return StagingFailed(key=request.key, message=message, evidence=Evidence.STAGING_USER)
         try:
             account = await self._find_account(request.command)
         except CallerError as exc:

@@ -716,7 +716,7 @@ class FederationCore:
         """When the next `Tick` is needed (boot_ns), or None if no timer is running."""
         if self.generations.read_only_reason:
             return None
-        if self.router.errors.has_tasks or self._enqueuer.has_restored_tasks:
+        if self.router.errors.has_tasks or self._enqueuer.has_stored_tasks:
             return self.effects.now.boot_ns
         return self._components.deadline
 
@@ -734,6 +734,7 @@ class FederationCore:
         self._updates.reconcile()
         self._enqueuer.hold_unroutable()
         self._enqueuer.hold_restored()
+        self._enqueuer.fail_merged()
         self.trust.reconcile()
         self.copies.reconcile()  # A task that can use a copy does not wait for its checkpoint.
         for task_id in self.checkpoints.reconcile():

@@ -20,7 +20,6 @@ from intertie.errors import IntertieError, PeerError, Reason, error
 from intertie.model.federation_session import Assign, Assignment
 from intertie.model.names import TaskName
 from intertie.model.partners import OWN_FEDERATION, federation_of_task, unqualified_project
-from intertie.model.sharing import MERGE_REMOVED, is_merged
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.validate import limits, resource_requests, validate, validation_steps
 from intertie.wire.canonical import decode_spec
@@ -210,9 +209,6 @@ def _signed(assign: Assign) -> SignedGrant:
 def _check_assignment(assignment: Assignment, spec: TaskSpec) -> None:
     if not -1 <= assignment.variant < len(resource_requests(spec)):
         raise _invalid(f"assign.variant: the spec has no variant {assignment.variant}")
-    if is_merged(spec):
-        # Only a stored task can be one. This reason fails the task if no region can run it.
-        raise error(Reason.PAYLOAD_INVALID, f"checkpoint.restore {MERGE_REMOVED}")
     if not 0 <= assignment.local_retries <= MAX_RETRIES:
         raise _invalid(f"assign.local_retries: is not between 0 and {MAX_RETRIES}")
     if not 0 <= assignment.deadline_ms <= limits.MAX_DURATION_MS:

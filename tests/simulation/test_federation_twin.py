@@ -109,7 +109,9 @@ def test_tasks_queue_behind_those_that_were_there_at_the_start() -> None:
 
 
 def test_more_nodes_shorten_the_queue_and_let_a_gang_run() -> None:
-    given = snapshot([region()], [task(10), task(10), task(10, spec(gang=Gang(nodes=2)), at=30)])
+    given = snapshot(
+        [region()], [task(10), task(10), task(10, spec(gang=Gang(nodes=2, shared=())), at=30)]
+    )
     before, after = simulate(given), simulate(given, added_nodes={"de": 1})
     assert (ends(before), ends(after)) == ([10, 20, None], [10, 10, 40])
     assert before[2].stranded

@@ -218,7 +218,7 @@ def test_gang_missing_from_the_backup_is_stopped_before_it_restarts(
     world: SingleRegion, submit: Submit, spec: TaskSpec
 ) -> None:
     backup = dict(world.region_rows)
-    task = submit(changed(spec, gang=Gang(nodes=2)))
+    task = submit(changed(spec, gang=Gang(nodes=2, shared=())))
     world.run(300)
     _reconnect(world, _restore(world, backup))
     assert not world.nodes_running(str(task.name))

@@ -185,7 +185,7 @@ def _with_shared_gpus(
 
 def task_spec(each: model.Resources, nodes: int, timeout: int, *, is_guest: bool) -> model.TaskSpec:
     """Return the spec of a job with `each` per node and a timeout in ms. Guests can resume."""
-    gang = model.Gang(nodes=nodes) if nodes > 1 else None
+    gang = model.Gang(nodes=nodes, shared=()) if nodes > 1 else None
     each = each.filled()  # A replayed job must not grow to the default sizes.
     spec = model.TaskSpec(run=model.RunSpec(timeout=timeout), resources=each, gang=gang)
     if is_guest:

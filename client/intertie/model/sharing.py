@@ -7,6 +7,7 @@ import posixpath
 from collections.abc import Callable, Iterator
 
 from intertie.base.values import Value, changed
+from intertie.errors import IntertieError, Reason, error
 from intertie.model.spec import Gang, GangDirectories, RestoreScope, TaskSpec
 from intertie.model.variants import max_nodes, variant_specs
 
@@ -71,7 +72,19 @@ def is_merged(spec: TaskSpec) -> bool:
 
     Each rank of such a gang expects the files of the other ranks when it resumes.
     """
+    if spec.gang is None and not spec.run.variants:  # Every queued task passes here.
+        return False
     return any(max_nodes(each) > 1 and not sharing_of(each.gang) for each in variant_specs(spec))
+
+
+def merged_gang_error(task_id: str) -> IntertieError:
+    """Return why a task that `is_merged` cannot start another run."""
+    return error(
+        Reason.WRONG_STATE,
+        "This gang needs the merge of its ranks' files, which gang.shared has replaced.",
+        remedy=f"Run it as a new task: intertie task rerun {task_id}. To continue from its "
+        f"checkpoint, add: --set resume_from={task_id}",
+    )
 
 
 def without_merge_options(spec: TaskSpec) -> TaskSpec:

@@ -28,6 +28,7 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.model.codes import EventReason, HoldCode
 from intertie.model.failure import Held
 from intertie.model.inputs import items_of
+from intertie.model.sharing import is_merged, merged_gang_error
 from intertie.model.states import FailureClass, Outcome, Party, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 
@@ -70,6 +71,7 @@ class Enqueuer:
         self._spread = spread
         self._inputs = inputs
         self._restored: list[str] = []
+        self._merged: list[str] = []
 
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Queue a task that now needs a region, and remove one that no longer does."""
@@ -129,7 +131,9 @@ class Enqueuer:
 
     def release(self, task: Task) -> None:
         """Queue a pending task, unless it is an array or must wait for other tasks."""
-        if task.members is None and not task.waits_for and not self._awaits_turn(task):
+        if task.members is None and is_merged(lifecycle.spec_of(task)):
+            self._merged.append(task.id)  # A watcher of tasks must not change them.
+        elif task.members is None and not task.waits_for and not self._awaits_turn(task):
             with self._router.errors.contain([task.id]):
                 self._spread.choose(task)
                 self._enqueue(task, self._router.classes.of_task(task))
@@ -154,9 +158,9 @@ class Enqueuer:
             self._hold_if_pending(task_id, held, EventReason.ROUTING_FAILED)
 
     @property
-    def has_restored_tasks(self) -> bool:
-        """Whether `hold_restored` has work to do."""
-        return bool(self._restored)
+    def has_stored_tasks(self) -> bool:
+        """Whether `hold_restored` or `fail_merged` has work to do."""
+        return bool(self._restored or self._merged)
 
     def hold_restored(self) -> None:
         """Hold the tasks that are ready to run, but may have run since the restored backup."""
@@ -170,6 +174,17 @@ class Enqueuer:
             task = self._tasks.live.get(self._restored.pop())
             if task is not None and self._resync.has_lost_history(task):
                 self._hold_if_pending(task.id, held, EventReason.RESTORED)
+
+    def fail_merged(self) -> None:
+        """Fail the stored gangs that this version cannot start. They keep their files."""
+        while self._merged:
+            task = self._tasks.live.get(self._merged.pop())
+            if task is not None and task.state is TaskState.PENDING:
+                refusal = merged_gang_error(task.id)
+                message = f"{refusal.message} {refusal.remedy}"
+                now_ms = self._effects.now.utc_ms
+                after = lifecycle.fail_pending(task, FailureClass.USER, message, now_ms)
+                self._tasks.update(task, after, EventReason.FAILED, message)
 
     def _hold_if_pending(self, task_id: str, held: Held, reason: EventReason) -> None:
         task = self._tasks.live.get(task_id)

@@ -18,7 +18,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.code import with_code
 from intertie.model.codes import HoldCode
 from intertie.model.retry import RetryLimits
-from intertie.model.sharing import is_merged
+from intertie.model.sharing import is_merged, merged_gang_error
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task, WorkspaceChanges
@@ -28,12 +28,7 @@ from intertie.model.validate import validate
 def _retried_spec(spec: TaskSpec, event: RetryTask) -> TaskSpec:
     """Return a spec with the request's new limits, code and consent."""
     if is_merged(spec):
-        raise error(
-            Reason.WRONG_STATE,
-            "This gang needs the merge of its ranks' files, which was removed.",
-            remedy=f"Run it as a new task: intertie task rerun {event.id}. To continue from its "
-            f"checkpoint, add: --set resume_from={event.id}",
-        )
+        raise merged_gang_error(event.id)
     if event.code is not None:
         spec = with_code(spec, event.code)
     accepted = tuple(dict.fromkeys((*spec.accept_writers, *event.accept_writers)))

@@ -189,7 +189,7 @@ class ScenarioRunner:
                 disk=1 << 20,
                 accelerators=Accelerators(count=int(options.get("devices", "0"))),
             ),
-            gang=Gang(nodes=int(options["gang"])) if "gang" in options else None,
+            gang=Gang(nodes=int(options["gang"]), shared=()) if "gang" in options else None,
             residency=Residency(within=tuple(w for w in (options.get("within", ""),) if w)),
             checkpoint=checkpoint if checkpoint_ms else None,
             priority=Priority(options.get("priority", "normal")),

@@ -276,7 +276,9 @@ def _with_gangs(
     """In a third of the plans, turn some tasks into gangs."""
     gang_rate = rng.choice((0.0, 0.0, 0.3))
     return tuple(
-        replace(request, spec=changed(request.spec, gang=Gang(nodes=rng.choice((2, 2, 3)))))
+        replace(
+            request, spec=changed(request.spec, gang=Gang(nodes=rng.choice((2, 2, 3)), shared=()))
+        )
         if request.spec is not None and rng.random() < gang_rate
         else request
         for request in requests

@@ -144,7 +144,7 @@ def _with_variants(rng: random.Random, spec: TaskSpec) -> TaskSpec:
             when=When(vendor=(vendor,)),
             command=("train", vendor),
             resources=changed(spec.resources, accelerators=Accelerators(count=rng.choice((1, 2)))),
-            gang=rng.choice((None, None, Gang(nodes=2))),
+            gang=rng.choice((None, None, Gang(nodes=2, shared=()))),
             speed=rng.choice(speeds),
         )
         for vendor in DEVICE_MODELS

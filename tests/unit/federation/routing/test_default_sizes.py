@@ -162,7 +162,7 @@ def test_gang_that_would_use_tcp_beside_infiniband_is_warned(
     (c,) = _classes(LARGE, LARGE)
     c = changed(c, tags={"infiniband": "true", "gang_network": network})
     harness.connect(classes=(changed(c, locations=(NodesAt(Location(fabric=fabric), 2),)),))
-    warnings = _plan(harness, _spec(1, gang={"nodes": 2, "rdma": rdma})).warnings
+    warnings = _plan(harness, _spec(1, gang={"nodes": 2, "rdma": rdma, "shared": []})).warnings
     assert all(text in warning for text, warning in zip(advice, warnings, strict=True))
 
 

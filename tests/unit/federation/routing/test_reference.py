@@ -81,7 +81,7 @@ resources = st.builds(
 variants = st.lists(
     st.builds(
         Variant,
-        gang=st.none() | st.builds(Gang, nodes=st.integers(1, 3)),
+        gang=st.none() | st.builds(Gang, nodes=st.integers(1, 3), shared=st.just(())),
         speed=st.sampled_from([0, 500, 4000]),
         when=st.builds(
             When,
@@ -103,7 +103,7 @@ specs = st.builds(
         timeout=st.sampled_from([0, 1_800_000]),
     ),
     resources=resources,
-    gang=st.none() | st.builds(Gang, nodes=st.integers(1, 5)),
+    gang=st.none() | st.builds(Gang, nodes=st.integers(1, 5), shared=st.just(())),
     placement=st.builds(Placement, only=names, never=names),
     residency=st.builds(
         Residency,

@@ -29,7 +29,12 @@ from tests.support.federation import (
 H100 = make_gpu_class()
 ASCEND = make_node_class(vendor="huawei", model="Ascend 910B3", max_devices=8, free_blocks={8: 2})
 SMALL = {"name": "small", "resources": {"accelerators": "H100:2"}}
-LARGE = {"name": "large", "resources": {"accelerators": "910B:4"}, "gang": {"nodes": 2}, "speed": 2}
+LARGE = {
+    "name": "large",
+    "resources": {"accelerators": "910B:4"},
+    "gang": {"nodes": 2, "shared": []},
+    "speed": 2,
+}
 """At 1 EUR for a device and hour, SMALL takes 4 hours for 8 EUR, and LARGE 2 hours for 16 EUR."""
 
 
