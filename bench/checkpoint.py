@@ -55,6 +55,7 @@ from intertie.sdk.client import Client
 from intertie.tree.packer import WINDOW
 from tests.support.cluster import User, count_metric
 from tests.support.s3_server import S3Server
+from tools.environment import ML_VENV
 
 MIB = 1 << 20
 RANKS = 4
@@ -128,7 +129,9 @@ async def run_task(cluster: Cluster, script: str, size: int, **fields: Any) -> S
     spec = TaskSpec(
         run=RunSpec(command=("sh", "-ec", ENTER + script + LEAVE)),
         resources=Resources(disk=size + 64 * MIB),
-        checkpoint=CheckpointSpec(interval=DAY_MS),
+        checkpoint=CheckpointSpec(
+            interval=DAY_MS, always_restore=True
+        ),  # The scripts load nothing.
         **fields,
     )
     clock, before = SystemClock(), counters(cluster)
@@ -416,7 +419,7 @@ def main() -> None:
     chosen = [options.only] if options.only else list(parts)
     needs = {
         "single": (*CLUSTER, "openssl"),
-        "shared": (*TEST_BED, "sshfs", "/usr/lib/openssh/sftp-server"),
+        "shared": (*TEST_BED, "sshfs", "/usr/lib/openssh/sftp-server", ML_VENV / "bin/torchrun"),
         "s3": (*CLUSTER, "weed"),
         "collection": (),
     }

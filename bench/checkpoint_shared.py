@@ -1,86 +1,87 @@
-"""The part `shared` of `bench.checkpoint`: a sharded save of 1 GiB to a gang's shared directory.
+"""The part `shared` of `bench.checkpoint`: what rank 1 can do in its gang's shared directory.
 
-Rank 1 writes four shards, so that all bytes cross the link. In turn, it sends the same shards over
-one plain TCP connection to rank 0, which writes them to files. The nodes are hosts of the test bed,
-which needs root. The throttle is a token bucket. The figures are medians of three rounds.
+`checkpoint_shared_job.py` has the work. Its baselines are a TCP copy and a round trip between the
+same ranks, and the same work under release 0.7.0. The nodes are hosts of the test bed, which needs
+root. Their link has a token bucket of 1 Gbit/s, and no added delay.
+The figures are medians of three.
 """
 
-import statistics
+import json
+import subprocess
 import sys
+from pathlib import Path
 
 from bench.harness import Figure, Report
+from bench.previous_release import installed_commit, require_commit
 from tests.support.sites.deployment import deploy, join_node
 from tests.support.sites.host import Host
 from tests.support.sites.network import open_bed, why_unavailable
+from tools.environment import ML_VENV
 
+RELEASE_0_7 = "6cf731121f8e30817868a3a91be8d3f9610711aa"
 SAVE_MIB = 1024
 RATE = "1gbit"
-TASK = """
-run: {command: [python3, save.py], workdir: .}
-gang: {nodes: 2}
-resources: {cpu: 1, memory: 2GiB, disk: 2GiB}
-checkpoint: {ignore: ["shard-*"]}
-"""
-PROGRAM = """
-import os, socket, time
-os.chdir(os.environ["INTERTIE_CHECKPOINT_DIR"])
-address = os.environ["MASTER_ADDR"], int(os.environ["MASTER_PORT"])
-block = bytearray(os.urandom(1 << 20))
-
-def write_shards(fill):
-    for shard in range(4):
-        with open(f"shard-{shard}", "wb") as file:
-            for _ in range(256):
-                fill()
-                file.write(block)
-
-def copy():
-    with socket.create_connection(address) as peer:
-        for _ in range(1024):
-            peer.sendall(block)
-        assert peer.recv(1)
-
-if os.environ["INTERTIE_NODE_RANK"] == "0":
-    server = socket.create_server(address)
-    for _ in range(3):
-        peer = server.accept()[0]
-        write_shards(lambda: peer.recv_into(block, 0, socket.MSG_WAITALL))
-        peer.send(b"k")
-else:
-    os.listdir()  # It waits for rank 0.
-    for work in (lambda: write_shards(int), copy) * 3:
-        start = time.perf_counter()
-        work()
-        print(time.perf_counter() - start)
-        for name in os.listdir():
-            assert os.path.getsize(name) == 256 << 20
-            os.unlink(name)
-"""
+COMPARED = ("small_writes", "small_files", "torch_save", "sharded_save")
+JOB = Path(__file__).with_name("checkpoint_shared_job.py")
+Seconds = dict[str, float]
 
 
-def _measure(laptop: Host, name: str) -> tuple[float, float]:
-    """Return the seconds of a save and of a copy."""
-    laptop.run(f"intertie submit job/task.yaml --name {name} --wait", 600)
-    seconds = list(map(float, laptop.run(f"intertie task logs {name} --rank 1").split()))
-    return statistics.median(seconds[::2]), statistics.median(seconds[1::2])
+def _run(laptop: Host, name: str, *parts: str) -> Seconds:
+    spec = {
+        "run": {"command": [f"{ML_VENV}/bin/python", JOB.name, *parts], "workdir": "."},
+        "gang": {"nodes": 2},
+        "resources": {"cpu": 1, "memory": "2GiB", "disk": "2GiB"},
+        "checkpoint": {"ignore": ["data"]},
+    }
+    laptop.write("job/task.yaml", json.dumps(spec))
+    laptop.run(f"intertie submit job/task.yaml --name {name} --wait", 1800)
+    seconds: Seconds = json.loads(laptop.run(f"intertie task logs {name} --rank 1"))
+    return seconds
+
+
+def measure(*throttled: str) -> tuple[Seconds, Seconds]:
+    """Return the seconds of a save and a copy without the throttle, and of some parts with it."""
+    with open_bed() as bed:
+        hosts = deploy(bed)
+        nodes = [hosts.node.site.add_host(name) for name in ("n2", "n3")]
+        for node in nodes:
+            join_node(hosts.region, node, settings={"task_path": f"{ML_VENV}/bin"})
+        hosts.region.run(f"intertie pool node quarantine {hosts.node.name} --reason no-torch")
+        hosts.laptop.write(f"job/{JOB.name}", JOB.read_text())
+        unthrottled = _run(hosts.laptop, "unthrottled", "write_shards", "copy")
+        for node in nodes:
+            node.run(f"tc qdisc add dev eth0 root tbf rate {RATE} burst 1mb latency 50ms")
+        return unthrottled, _run(hosts.laptop, "throttled", *throttled)
+
+
+def _measure_release() -> tuple[Seconds, Seconds]:
+    own_files = ("bench/checkpoint_shared*.py", "bench/previous_release.py")
+    with installed_commit(RELEASE_0_7, own_files) as (tree, python):
+        printed = subprocess.check_output([python, "-m", __name__], cwd=tree, text=True)
+    unthrottled, throttled = json.loads(printed.splitlines()[-1])
+    return unthrottled, throttled
 
 
 def shared_save(out: Report, _size: int) -> None:
-    """Measure without and with the throttle."""
+    """Measure this version and 0.7.0."""
     if reason := why_unavailable():
         print(f"Shared directories are not measured: {reason}.", file=sys.stderr)
         return
-    with open_bed() as bed:
-        hosts = deploy(bed)
-        second = hosts.node.site.add_host("n2")
-        join_node(hosts.region, second)
-        hosts.laptop.write("job/task.yaml", TASK)
-        hosts.laptop.write("job/save.py", PROGRAM)
-        save_s, copy_s = _measure(hosts.laptop, "unthrottled")
-        note = f"unthrottled; plain TCP: {SAVE_MIB / copy_s:.0f} MiB/s"
-        out.add(Figure("shared_save_rate", SAVE_MIB / save_s, "MiB/s", note))
-        for node in (hosts.node, second):
-            node.run(f"tc qdisc add dev eth0 root tbf rate {RATE} burst 1mb latency 50ms")
-        save_s, copy_s = _measure(hosts.laptop, "throttled")
-        note = f"{save_s:.1f} s and {copy_s:.1f} s at {RATE}; target: at most 1.5"
-        out.add(Figure("shared_save_vs_copy", save_s / copy_s, "x", note))
+    require_commit(RELEASE_0_7, "0.7", "another part")
+    free, now = measure("write_shards", "copy", "locks", "round_trips", *COMPARED)
+    free_before, before = _measure_release()
+    others = f"plain TCP: {SAVE_MIB / free['copy']:.0f}; 0.7.0: "
+    others += f"{SAVE_MIB / free_before['write_shards']:.0f}"
+    out.add(Figure("shared_save_rate", SAVE_MIB / free["write_shards"], "MiB/s", others))
+    for metric, ours_s, other_s, target in (
+        ("save_vs_copy", now["write_shards"], now["copy"], 1.15),
+        ("lock_vs_rtt", now["locks"], now["round_trips"], 5),
+        ("small_writes_vs_0_7", now["small_writes"], before["small_writes"], 2),
+        *((f"{name}_vs_0_7", now[name], before[name], 0) for name in COMPARED[1:]),
+    ):
+        note = f"{ours_s:.2f} s and {other_s:.2f} s" + (f"; at most {target}" if target else "")
+        out.add(Figure(f"shared_{metric}", ours_s / other_s, "x", note))
+
+
+if __name__ == "__main__":
+    print(json.dumps(measure(*COMPARED)))

@@ -68,6 +68,7 @@ def installed_commit(commit: str, own_files: Sequence[str]) -> Iterator[tuple[Pa
                 shutil.copy(path, tree / path.relative_to(ROOT))
         (tree / ".tools").symlink_to(ROOT / ".tools")
         venv.create(tree / ".venv", symlinks=True)
+        (tree / ".venv/bin/uv").symlink_to(Path(sysconfig.get_path("scripts"), "uv"))
         (site,) = tree.glob(".venv/lib/*/site-packages")
         # Python reads no .pth files in these directories, so only the dependencies are shared.
         paths = (tree, tree / "client", sysconfig.get_path("purelib"))

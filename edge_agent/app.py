@@ -337,7 +337,7 @@ class Application:
                 node.capability.devices, node.monitor, runs.running_commands, supervisor, post
             ),
             SetupHandover(self.directories, runs.running, supervisor, bulkhead, observers),
-            SharedFileMonitor(runs.running_commands, supervisor, self.directories, post, bulkhead),
+            SharedFileMonitor(runs.running_commands, self.directories, post),
         ):
             self._stops.spawn(watcher.run())
         self._stops.spawn(self._work.logs.run(runs.commands))

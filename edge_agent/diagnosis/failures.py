@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
+from edge_agent.diagnosis.shared_files import refused_mapping
 from edge_agent.domain.events import Collect
 from edge_agent.run_files.cpu_allowance import CpuAllowance
 from edge_agent.run_files.directories import Directories
@@ -135,6 +136,7 @@ class FailureDiagnoser:
             line = found.evidence if found else last_line(stderr)
             found = refused_write(line, request.command, directories.root) or found
             found = volume_error(line, request.command) or found
+            found = refused_mapping(stderr, request.command) or found
         line = found.evidence if found else last_line(stderr)
         if found is None or (found.failure_class is FailureClass.USER and not found.action):
             found = common_mistake(line) or found

@@ -11,11 +11,14 @@ import ssl
 import subprocess
 import threading
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 
 from edge_agent.sharing import relay
-from edge_agent.sharing.locks import LockDetector
-from edge_agent.sharing.open_files import MAX_WRITE_BYTES
+from edge_agent.sharing.dispatcher import Condition, Dispatcher
+from edge_agent.sharing.mount_filter import MountFilter
+from edge_agent.sharing.mounted_session import MountedSession
+from edge_agent.sharing.packets import MAX_WRITE_BYTES
 from edge_agent.sharing.settings import SharingSettings
 from edge_agent.supervisor.machine.linux import boot_ns
 
@@ -30,45 +33,64 @@ _ANY_LINK = "no_contain_symlinks"
 """A link is resolved in the task's own sandbox. Only newer versions have and need this option."""
 
 
-class MountedDirectory(relay.SftpObserver):
+class MountedDirectory:
     """One mount. `error` says why its connection is lost, and is empty until then."""
 
-    def __init__(
-        self, settings: SharingSettings, index: int, device_fd: int, locks: LockDetector
-    ) -> None:
-        super().__init__()
+    def __init__(self, settings: SharingSettings, index: int, device_fd: int) -> None:
         self.error = ""
-        self.is_connected = False
         self._settings = settings
         self._index = index
-        self._locks = locks
+        self._session: MountedSession | None = None
+        self._filter: MountFilter | None = None
         self._lock = threading.RLock()
         self._secured: ssl.SSLSocket | None = None
         self._written_ns = 0
-        self._waiting: set[bytes] = set()
+        self._waiting: set[bytes | int] = set()
         self._local, theirs = relay.local_pair()
         usage = subprocess.run([settings.program, "-h"], capture_output=True, check=False).stdout
         options = ["passive", _NO_CACHES, _LARGEST_WRITES]
-        options += [f"uid={settings.owner}", f"gid={settings.owner}"]
         if _ANY_LINK.encode() in usage:
             options.append(_ANY_LINK)
-        paths = (f":{settings.directories[index]}", f"/dev/fd/{device_fd}")
-        with theirs:
+        filter_end, device = relay.local_pair(socket.SOCK_SEQPACKET)
+        self._dispatcher = Dispatcher(device_fd, filter_end)
+        paths = (f":{settings.directories[index]}", f"/dev/fd/{device.fileno()}")
+        with theirs, device:
             self.sshfs = subprocess.Popen(
                 [settings.program, "-f", "-o", ",".join(options), *paths],
                 stdin=theirs.fileno(),
                 stdout=theirs.fileno(),
-                pass_fds=[device_fd],
+                pass_fds=[device.fileno()],
             )
-        # The device stays open here. If sshfs dies, the task then waits until that is reported.
 
-    def run(self, connection: socket.socket, address: tuple[str, int]) -> None:
-        """Connect, and carry packets until the connection is closed."""
+    @property
+    def is_connected(self) -> bool:
+        """Whether rank 0 has admitted it."""
+        return self._session is not None
+
+    def run(
+        self,
+        connection: socket.socket,
+        address: tuple[str, int],
+        mounts: Sequence["MountedDirectory"],
+    ) -> None:
+        """Connect, and carry packets until the connection is closed. `mounts` are all of the rank.
+
+        The device stays open after that, so the task waits until the loss is reported.
+        """
+
+        def mark_writes() -> Condition:
+            conditions = [each.mark_writes() for each in mounts]
+            return lambda: all(condition() for condition in conditions)
+
         try:
             self._secured = self._connect(connection, address)
-            self.is_connected = True
-            relay.relay(self._local, self._secured, self, self._lock)
-        except (OSError, EOFError) as error:
+            session = MountedSession(self._local, self._secured, self._on_rewrite)
+            self._filter = MountFilter(self._dispatcher, session, self._settings.owner, mark_writes)
+            self._dispatcher.handle = self._filter.handle
+            self._session = session
+            requests, replies = session.directions
+            relay.run((replies, self._dispatcher, requests), self._lock)
+        except Exception as error:  # noqa: BLE001 - after any failure, the task must not wait for ever
             self.error = f"{address[0]} port {address[1]}: {error}"
 
     def _connect(self, connection: socket.socket, address: tuple[str, int]) -> ssl.SSLSocket:
@@ -85,7 +107,7 @@ class MountedDirectory(relay.SftpObserver):
         secured.do_handshake()
         secured.sendall(relay.HELLO.pack(self._settings.rank, self._index))
         if secured.recv(1) != relay.WELCOME:
-            raise EOFError("it has refused this rank")
+            raise EOFError("it has refused this rank, or has another version")
         return secured
 
     def report_success(self) -> None:
@@ -98,29 +120,33 @@ class MountedDirectory(relay.SftpObserver):
                     return
             time.sleep(_RETRY_S)
 
-    def on_request(self, packet: bytes) -> None:
-        """See `SftpObserver`."""
-        super().on_request(packet)
-        if self.handles:  # Only an open file can be locked.
-            self._locks.check()
+    def mark_writes(self) -> Condition:
+        """Return a condition: rank 0 has all writes to this mount that have returned by now."""
+        session = self._session
+        submitted = self._filter.submitted_writes if self._filter else 0
+        return lambda: session is None or session.confirmed_writes >= submitted
 
-    def on_rewrite(self) -> None:
-        """See `SftpObserver`."""
+    def _on_rewrite(self) -> None:
         self._written_ns = boot_ns()
 
     @property
     def is_saving(self) -> bool:
         """Whether the rank is writing files, other than by appending to them."""
-        return boot_ns() - self._written_ns < (_MAX_SAVE_NS if self.rewritten else _SAVE_GAP_NS)
+        has_open_save = self._session is not None and self._session.rewritten
+        return boot_ns() - self._written_ns < (_MAX_SAVE_NS if has_open_save else _SAVE_GAP_NS)
+
+    @property
+    def _pending(self) -> set[bytes | int]:
+        return self._session.pending if self._session else set()
 
     def is_drained(self) -> bool:
         """Return whether rank 0 has all writes that have returned. sshfs sends each before that."""
         with self._lock:
-            return not self.pending and not select.select([self._local], [], [], 0)[0]
+            return not self._pending and not select.select([self._local], [], [], 0)[0]
 
     def is_stalled(self) -> bool:
         """Return whether a request has had no reply since the last call."""
         with self._lock:
-            is_waiting = not self._waiting.isdisjoint(self.pending)
-            self._waiting = set(self.pending)
+            is_waiting = not self._waiting.isdisjoint(self._pending)
+            self._waiting = set(self._pending)
         return is_waiting or bool(self.error)

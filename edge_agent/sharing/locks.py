@@ -1,41 +1,92 @@
-"""Notice that a rank locks a shared file. sshfs has no locks, so other nodes do not see them.
+"""The locks that another rank holds on a file of rank 0.
 
-The kernel keeps such a lock to itself, and sends no event. But a program uses the directory while
-it holds the lock, so the list of locks is read before a request is passed on to rank 0.
+Each owner has its own open file description, with a real lock. So the kernel of rank 0 decides
+between all ranks and its own processes, and closing a description ends its locks.
 """
 
-import re
-import threading
-from contextlib import suppress
-from typing import BinaryIO
+import fcntl
+import os
+import struct
+from dataclasses import dataclass
 
-from edge_agent.supervisor.machine.linux import boot_ns
+from edge_agent.sharing.packets import Lock
 
-_MAX_BURST_NS = 10**9
-_TIME_SHARE = 0.02
-"""Reading the list after a pause takes milliseconds, so a busy rank is only sampled."""
+_FLOCK_OPERATIONS = {
+    fcntl.F_RDLCK: fcntl.LOCK_SH,
+    fcntl.F_WRLCK: fcntl.LOCK_EX,
+    fcntl.F_UNLCK: fcntl.LOCK_UN,
+}
+_RANGE = struct.Struct("hhqqi4x")
+"""`struct flock` of fcntl(2)."""
+_END_OF_FILE = (1 << 63) - 1
 
 
-class LockDetector:
-    """Searches `locks`, the task's /proc/locks (proc(5)), for the result of `shared_devices`."""
+@dataclass(frozen=True, slots=True)
+class _Owner:
+    fd: int
+    files: set[int]
+    """The open files that it has used. The rank's kernel may reuse the ID of an owner before it
+    has reported the end of that owner's file, so its locks end only with the last of them."""
 
-    def __init__(self, locks: BinaryIO, devices: bytes) -> None:
-        self.has_seen_lock = False
-        self._locks = locks
-        self._pattern = re.compile(rb" (%b):\d+ " % devices)
-        self._reading = threading.Lock()
-        self._budget_ns: float = _MAX_BURST_NS
-        self._refilled_ns = boot_ns()
 
-    def check(self) -> None:
-        """Look for a lock, unless that has taken too much of the recent time."""
-        with self._reading, suppress(OSError):
-            now_ns = boot_ns()
-            earned_ns = (now_ns - self._refilled_ns) * _TIME_SHARE
-            self._budget_ns = min(self._budget_ns + earned_ns, _MAX_BURST_NS)
-            self._refilled_ns = now_ns
-            if self.has_seen_lock or self._budget_ns <= 0:
-                return
-            self._locks.seek(0)
-            self.has_seen_lock = self._pattern.search(self._locks.read()) is not None
-            self._budget_ns -= boot_ns() - now_ns
+def reopen(path_fd: int, flags: int) -> int:
+    """Open the file of an O_PATH descriptor, even if it has no name any more."""
+    return os.open(f"/proc/self/fd/{path_fd}", flags)
+
+
+class FileLocks:
+    """The owners of one inode. `file` numbers an open file of it, which `path_fd` refers to.
+
+    Methods never wait. They raise OSError, with EAGAIN if another owner is in the way.
+    """
+
+    def __init__(self) -> None:
+        self._owners: dict[int, _Owner] = {}
+
+    @property
+    def is_unused(self) -> bool:
+        """Whether it has no owner."""
+        return not self._owners
+
+    def flock(self, file: int, path_fd: int, lock: Lock) -> None:
+        """Lock or unlock the whole file."""
+        operation = _FLOCK_OPERATIONS[lock.kind] | fcntl.LOCK_NB
+        fcntl.flock(self._fd_of(lock.owner, file, path_fd), operation)
+
+    def lock_range(self, file: int, path_fd: int, lock: Lock) -> None:
+        """Lock or unlock a range, as fcntl(2) does."""
+        fcntl.fcntl(self._fd_of(lock.owner, file, path_fd), fcntl.F_OFD_SETLK, _pack_range(lock))
+
+    def test_range(self, file: int, path_fd: int, lock: Lock) -> Lock:
+        """Return a lock that is in the way, or one of type `F_UNLCK`."""
+        fd = self._fd_of(lock.owner, file, path_fd)
+        found = fcntl.fcntl(fd, fcntl.F_OFD_GETLK, _pack_range(lock))
+        kind, _, start, length, _ = _RANGE.unpack(found)
+        return Lock(0, start, start + length - 1 if length else _END_OF_FILE, kind)
+
+    def release_owner(self, owner: int) -> None:
+        """End all locks of an owner."""
+        if (found := self._owners.pop(owner, None)) is not None:
+            os.close(found.fd)
+
+    def release_file(self, file: int) -> None:
+        """End the locks that depend on an open file."""
+        for owner, found in list(self._owners.items()):
+            found.files.discard(file)
+            if not found.files:
+                self.release_owner(owner)
+
+    def _fd_of(self, owner: int, file: int, path_fd: int) -> int:
+        if owner not in self._owners:
+            try:
+                fd = reopen(path_fd, os.O_RDWR)
+            except OSError:  # This is enough for all but an exclusive range.
+                fd = reopen(path_fd, os.O_RDONLY)
+            self._owners[owner] = _Owner(fd, set())
+        self._owners[owner].files.add(file)
+        return self._owners[owner].fd
+
+
+def _pack_range(lock: Lock) -> bytes:
+    length = 0 if lock.end == _END_OF_FILE else lock.end - lock.start + 1
+    return _RANGE.pack(lock.kind, os.SEEK_SET, lock.start, length, 0)

@@ -2,6 +2,7 @@
 
 import json
 import os
+import resource
 import signal
 import socket
 import sys
@@ -11,7 +12,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from edge_agent.sharing.client import MountedDirectory
-from edge_agent.sharing.locks import LockDetector
 from edge_agent.sharing.server import DirectoryServer
 from edge_agent.sharing.settings import (
     SETTINGS_VARIABLE,
@@ -33,13 +33,7 @@ _DRAIN_POLL_S = 0.005
 _LOST_TICKS = 600
 """The region usually stops a rank that has lost rank 0, and then reports the real cause."""
 _BLOCKED_TICKS = 40
-_LOCK_CHECK_TICKS = 20
-"""A rank can also hold a lock without sending requests."""
 _MAX_FDS = 64
-_LOCKED = (
-    "a shared file was locked, but other nodes do not see that lock, as on NFS with "
-    "`nolock`; use a barrier, or mkdir as a lock"
-)
 
 
 class _Node:
@@ -67,9 +61,6 @@ class _Node:
             self.is_stopping |= received.si_signo == STOPPING
 
     def report(self, status: SharingStatus) -> None:
-        if status.warning != self._status.warning:
-            added = status.warning.removeprefix(f"{self._status.warning}; ")
-            sys.stderr.write(f"warning: {added}\n")
         if status != self._status:
             self._status = status
             with suppress(OSError):  # A full disk must not also end the mounts.
@@ -81,6 +72,8 @@ def main() -> int:
     # Slurm sends SIGTERM to all processes of a job, and the ranks have yet to save then.
     signal.pthread_sigmask(signal.SIG_BLOCK, (*_SIGNALS, signal.SIGTERM))
     linux.set_not_dumpable()
+    _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max_files, max_files))  # For all ranks together.
     settings = SharingSettings(*json.loads(os.environ.pop(SETTINGS_VARIABLE)))
     with socket.socket(fileno=os.dup(0)) as launcher:
         launcher.sendall(b"\0")
@@ -90,9 +83,8 @@ def main() -> int:
         listener_fd, gate_fd = fds
         _serve(node, DirectoryServer(settings, socket.socket(fileno=listener_fd), gate_fd))
         return 0
-    host, port, device = json.loads(message)
-    locks = LockDetector(os.fdopen(fds.pop(), "rb", buffering=0), device.encode())
-    problem = _mount(node, settings, (host, port), fds, locks)
+    host, port, *_ = json.loads(message)
+    problem = _mount(node, settings, (host, port), fds)
     if problem:
         sys.stderr.write(f"intertie: lost the shared directory of rank 0: {problem}\n")
     return 1 if problem else 0
@@ -111,20 +103,16 @@ def _serve(node: _Node, server: DirectoryServer) -> None:
 
 
 def _mount(
-    node: _Node,
-    settings: SharingSettings,
-    address: tuple[str, int],
-    fds: Sequence[int],
-    locks: LockDetector,
+    node: _Node, settings: SharingSettings, address: tuple[str, int], fds: Sequence[int]
 ) -> str:
     """Return why a mount was lost, or "" after an orderly end."""
     count = len(settings.directories)
-    mounts = [MountedDirectory(settings, index, fds[index], locks) for index in range(count)]
-    *connections, agent = (socket.socket(fileno=fd) for fd in fds[count:])
+    mounts = [MountedDirectory(settings, index, fds[index]) for index in range(count)]
+    *connections, agent = (socket.socket(fileno=fd) for fd in fds[count : 2 * count + 1])
     for mount, connection in zip(mounts, connections, strict=True):
-        threading.Thread(target=mount.run, args=(connection, address)).start()
+        threading.Thread(target=mount.run, args=(connection, address, mounts)).start()
     threading.Thread(target=_confirm_drains, args=(agent, mounts)).start()
-    if problem := _follow(node, mounts, locks):
+    if problem := _follow(node, mounts):
         return problem
     if node.has_succeeded:
         for mount in mounts:
@@ -141,22 +129,17 @@ def _mount(
     return ""
 
 
-def _follow(node: _Node, mounts: Sequence[MountedDirectory], locks: LockDetector) -> str:
-    ticks = 0
+def _follow(node: _Node, mounts: Sequence[MountedDirectory]) -> str:
     lost_ticks = 0
     while True:
         node.wait()
-        ticks += 1
-        if ticks % _LOCK_CHECK_TICKS == 0 and any(mount.handles for mount in mounts):
-            locks.check()
-        warning = _LOCKED if locks.has_seen_lock else ""
         is_saving = any(mount.is_saving for mount in mounts)
         # Rank 0 may have ended first, which harms no rank that leaves the directories alone.
         lost = [m for m in mounts if m.error and not (m.is_connected and m.is_drained())]
         stalled = [mount for mount in mounts if mount.is_stalled()]
         is_waiting = not node.has_command_ended and any(not mount.error for mount in stalled)
         is_cut_off = is_waiting or bool(lost)
-        node.report(SharingStatus(is_saving=is_saving, warning=warning, is_cut_off=is_cut_off))
+        node.report(SharingStatus(is_saving=is_saving, is_cut_off=is_cut_off))
         if any(mount.sshfs.poll() is not None for mount in mounts):
             return "sshfs has ended"
         # Closing a file waits for its writes, so an ended command has none in flight. Rank 0 waits

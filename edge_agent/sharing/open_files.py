@@ -1,128 +1,142 @@
-"""Notice that a mount has mixed up data, where a local disk would not. This runs on rank 0.
+"""The files that another rank has open, as rank 0's helper knows them.
 
-- sshfs has one page cache for each path. If a rank has opened a file both before and after another
-  rank replaced it, a read through either handle changes what the other shows.
-- The kernel sends one append in several pieces, and another rank's can land between them.
+The descriptors of sftp-server are out of reach. So the helper opens each path too, and checks that
+it named the same file before and after sftp-server has opened it.
 """
 
+import errno
 import os
-from collections.abc import Callable
+import time
+from collections import defaultdict
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import NamedTuple
+from itertools import count
 
-MAX_WRITE_BYTES = 65536
-EDGE_BYTES = 256
-_REPLACED = (
-    "rank {rank} has read a new {name} while it had the replaced one open or mapped, so it may "
-    "have got a mix of both; save under a new name, or close the old file first"
-)
-_TORN_APPEND = (
-    "another rank has written into the middle of what rank {rank} appended to {name}; "
-    "give each rank its own file"
-)
-_PAGE_BYTES = 4096
-_MAX_SEARCH_BYTES = 8 << 20
-"""More than the buffers between the relay and the file hold."""
+from edge_agent.sharing.locks import FileLocks, reopen
+from edge_agent.sharing.packets import INODE, FileStatus, Lock, Operation
+
+_RECENT_NS = 20_000_000
+"""Longer than a tick of the clock that gives files their times."""
 
 
-class WriteRequest(NamedTuple):
-    """A write of `size` bytes. `data` has at least the first and the last `EDGE_BYTES` of them."""
-
-    handle: bytes
-    offset: int
-    size: int
-    data: bytes
-
-
-class _Cut(NamedTuple):
-    """The end of a piece: its offset as the rank assumes it, and the file's size before it."""
-
-    offset: int
-    tail: bytes
-    size_before: int
-
-
-@dataclass
+@dataclass(slots=True)
 class _OpenFile:
-    path: bytes
+    path_fd: int
     inode: int
-    is_appending: bool
-    cut: _Cut | None = None
+    is_cached: bool
+    """Whether the rank's kernel keeps its pages."""
+    version: tuple[int, int] | None = None
+    """Its time and size when the rank last dropped those pages, unless it was recent then."""
+    append_end: int = 0
+
+
+def pin(path: bytes) -> int | None:
+    """Return a descriptor that only keeps the identity of a file, or None if there is none."""
+    with suppress(OSError, ValueError):
+        return os.open(path, os.O_PATH)
+    return None
+
+
+def status_of(found: os.stat_result, file: int = 0) -> FileStatus:
+    """Convert the result of stat(2)."""
+    age_ns = time.time_ns() - found.st_mtime_ns  # noqa: TID251 - the kernel's clock for files
+    return FileStatus(
+        inode=found.st_ino,
+        size=found.st_size,
+        blocks=found.st_blocks,
+        mode=found.st_mode,
+        links=found.st_nlink,
+        atime_ns=found.st_atime_ns,
+        mtime_ns=found.st_mtime_ns,
+        ctime_ns=found.st_ctime_ns,
+        is_recent=abs(age_ns) < _RECENT_NS,
+        file=file,
+    )
 
 
 class OpenFiles:
-    """Follows one session. `warn` gets one of the templates above, and a path."""
+    """The files and locks of one session."""
 
-    def __init__(self, warn: Callable[[str, bytes], None]) -> None:
-        self._warn = warn
-        self._files: dict[bytes, _OpenFile] = {}
-        self._by_path: dict[bytes, dict[bytes, _OpenFile]] = {}
-        self._continuations: dict[bytes, tuple[bytes, _Cut, bytes]] = {}
-        self._has_torn_append = False
+    def __init__(self) -> None:
+        self._numbers = count(1)
+        self._by_handle: dict[bytes, int] = {}
+        self._files: dict[int, _OpenFile] = {}
+        self._locks = defaultdict[int, FileLocks](FileLocks)
 
-    def on_opened(self, handle: bytes, path: bytes, *, is_appending: bool) -> None:
-        """Note a new handle."""
-        with suppress(OSError, ValueError):
-            self._add(handle, _OpenFile(path, os.lstat(path).st_ino, is_appending))
-
-    def _add(self, handle: bytes, file: _OpenFile) -> None:
-        self._files[handle] = file
-        self._by_path.setdefault(file.path, {})[handle] = file
-
-    def on_close(self, handle: bytes) -> None:
-        """Forget a handle. A mapping keeps its handle open."""
-        if file := self._files.pop(handle, None):
-            del self._by_path[file.path][handle]
-            if not self._by_path[file.path]:
-                del self._by_path[file.path]
-
-    def on_renamed(self, source: bytes, target: bytes) -> None:
-        """Follow the rank's own rename. sshfs also renames an open file that its rank replaces."""
-        for handle, file in list(self._files.items()):
-            if file.path == source or file.path.startswith(source + b"/"):
-                self.on_close(handle)
-                file.path = target + file.path.removeprefix(source)
-                self._add(handle, file)
-
-    def on_read(self, handle: bytes) -> None:
-        """Warn if the data goes to a cache that another file has too."""
-        file = self._files.get(handle)
-        if file and any(other.inode != file.inode for other in self._by_path[file.path].values()):
-            self._warn(_REPLACED, file.path)
-
-    def on_write(self, request_id: bytes, write: WriteRequest) -> None:
-        """Note a write that the server has not seen yet."""
-        file = self._files.get(write.handle)
-        if file is None or not file.is_appending or self._has_torn_append:
+    def on_opened(self, handle: bytes, path: bytes, before: int | None, *, is_cached: bool) -> None:
+        """Note a handle, unless its file is uncertain. `before` is an earlier result of `pin`."""
+        if (path_fd := pin(path)) is None:
             return
-        if file.cut is not None and file.cut.offset == write.offset:
-            self._continuations[request_id] = (file.path, file.cut, write.data[:EDGE_BYTES])
-        file.cut = None
-        end = write.offset + write.size
-        may_continue = end % _PAGE_BYTES == 0 or write.size == MAX_WRITE_BYTES
-        if may_continue and not write.data.endswith(b"\n"):
-            with suppress(OSError):
-                file.cut = _Cut(end, write.data[-EDGE_BYTES:], os.lstat(file.path).st_size)
+        status = status_of(os.fstat(path_fd))
+        if before is not None and os.fstat(before).st_ino != status.inode:
+            os.close(path_fd)
+            return
+        file = self._by_handle[handle] = next(self._numbers)
+        self._files[file] = _OpenFile(path_fd, status.inode, is_cached, _version_of(status))
 
-    def on_status(self, request_id: bytes, *, is_ok: bool) -> None:
-        """Warn if a piece was not written directly after the one that it continues."""
-        if (continuation := self._continuations.pop(request_id, None)) and is_ok:
-            path, cut, head = continuation
-            with suppress(OSError, OverflowError):
-                if _is_torn(path, cut, head):
-                    self._has_torn_append = True
-                    self._warn(_TORN_APPEND, path)
+    def on_closed(self, handle: bytes) -> None:
+        """Forget a handle, and end its locks."""
+        if (file := self._by_handle.pop(handle, None)) is None:
+            return
+        closed = self._files.pop(file)
+        os.close(closed.path_fd)
+        self._locks[closed.inode].release_file(file)
+        if self._locks[closed.inode].is_unused:
+            del self._locks[closed.inode]
+
+    def close(self) -> None:
+        """End all locks, because the rank is gone."""
+        for handle in list(self._by_handle):
+            self.on_closed(handle)
+
+    def status(self, handle: bytes) -> FileStatus | None:
+        """Return the status of a handle's file, if that is known."""
+        file = self._by_handle.get(handle)
+        return None if file is None else status_of(os.fstat(self._files[file].path_fd), file)
+
+    def call(self, operation: Operation, file: int, body: memoryview) -> bytes:
+        """Return the body of the answer. Raises OSError."""
+        if (opened := self._files.get(file)) is None:
+            raise OSError(errno.EBADF, "the file is not open")
+        if operation in (Operation.APPEND, Operation.CONTINUE_APPEND):
+            _append(opened, body, must_follow=operation is Operation.CONTINUE_APPEND)
+            return b""
+        locks, lock = self._locks[opened.inode], Lock.unpack(body)
+        match operation:
+            case Operation.TEST_RANGE:
+                return locks.test_range(file, opened.path_fd, lock).pack()
+            case Operation.RELEASE_RANGES:
+                locks.release_owner(lock.owner)
+                return b""
+            case Operation.FLOCK:
+                locks.flock(file, opened.path_fd, lock)
+            case Operation.LOCK_RANGE:
+                locks.lock_range(file, opened.path_fd, lock)
+        return b"".join(map(INODE.pack, self._take_changed()))
+
+    def _take_changed(self) -> set[int]:
+        changed = set()
+        for each in self._files.values():
+            if each.is_cached:
+                version = _version_of(status_of(os.fstat(each.path_fd)))
+                if version is None or version != each.version:
+                    changed.add(each.inode)
+                each.version = version
+        return changed
 
 
-def _is_torn(path: bytes, cut: _Cut, head: bytes) -> bool:
-    joined = cut.tail + head
-    fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+def _version_of(status: FileStatus) -> tuple[int, int] | None:
+    return None if status.is_recent else (status.mtime_ns, status.size)
+
+
+def _append(opened: _OpenFile, data: memoryview, *, must_follow: bool) -> None:
+    fd = reopen(opened.path_fd, os.O_WRONLY | os.O_APPEND)
     try:
-        # The rank's offset is right if no other rank appends.
-        if os.pread(fd, len(joined), cut.offset - len(cut.tail)) == joined:
-            return False
-        appended = os.pread(fd, _MAX_SEARCH_BYTES, cut.size_before)
+        if os.write(fd, data) != len(data):
+            raise OSError(errno.ENOSPC, "the write was cut")
+        previous_end = opened.append_end
+        opened.append_end = os.lseek(fd, 0, os.SEEK_CUR)
     finally:
         os.close(fd)
-    return cut.tail in appended and joined not in appended
+    if must_follow and opened.append_end - len(data) != previous_end:
+        raise OSError(errno.EIO, "another process has appended between two pieces")

@@ -7,18 +7,16 @@ import struct
 import subprocess
 import threading
 import time
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 
 from edge_agent.sharing import relay
-from edge_agent.sharing.open_files import OpenFiles
+from edge_agent.sharing.served_session import ServedSession
 from edge_agent.sharing.settings import SETUP_ENDED, SharingSettings, SharingStatus
 
 _MAX_STRANGERS = 32
 _STOP_LINK_TIMEOUT_S = 10
 _POLL_S = 0.05
-_MAX_NAME_BYTES = 150
-"""One warning of each kind must fit into the status file."""
 
 
 class DirectoryServer:
@@ -30,7 +28,6 @@ class DirectoryServer:
         self._gate_fd = gate_fd
         self._is_restored = threading.Event()
         self._ranks_after_setup: set[int] = set()
-        self._warnings: dict[str, str] = {}
         self._has_unfinished_rank = False
         self._lock = threading.Lock()
         self._strangers: list[socket.socket] = []
@@ -43,10 +40,7 @@ class DirectoryServer:
         """Return the current status. The caller polls it."""
         self._check_restored()
         have_setups_ended = len(self._ranks_after_setup) == self._settings.nodes - 1
-        with self._lock:
-            warning = "; ".join(self._warnings.values())
         return SharingStatus(
-            warning=warning,
             have_setups_ended=have_setups_ended,
             has_unfinished_rank=self._has_unfinished_rank,
         )
@@ -67,12 +61,6 @@ class DirectoryServer:
     def _check_restored(self) -> None:
         if not os.fstat(self._gate_fd).st_nlink:
             self._is_restored.set()
-
-    def _warn(self, rank: int, template: str, path: bytes) -> None:
-        """Keep the first warning of each kind."""
-        name = repr(path[-_MAX_NAME_BYTES:].decode(errors="replace"))
-        with self._lock:
-            self._warnings.setdefault(template, template.format(rank=rank, name=name))
 
     def _on_lookup(self, rank: int, path: bytes) -> None:
         if path.endswith(SETUP_ENDED.encode()):
@@ -123,8 +111,6 @@ class DirectoryServer:
         return rank, index
 
     def _run_sftp_server(self, connection: socket.socket, rank: int) -> None:
-        observer = relay.OpenFileObserver(OpenFiles(partial(self._warn, rank)))
-        observer.on_lookup = partial(self._on_lookup, rank)
         ours, theirs = relay.local_pair()
         with theirs:
             # The rank has applied its own umask. SIGXFSZ stays ignored, so only the write fails.
@@ -136,8 +122,9 @@ class DirectoryServer:
                 restore_signals=False,
             )
         with process, ours:
+            session = ServedSession(connection, ours, partial(self._on_lookup, rank))
             try:
-                relay.relay(connection, ours, observer, nullcontext(), relay.without_following_link)
+                session.run()
             finally:
-                if not observer.has_succeeded:
+                if not session.has_succeeded:
                     self._has_unfinished_rank = True

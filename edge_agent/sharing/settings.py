@@ -35,7 +35,7 @@ class SharingStatus(NamedTuple):
     """Whether this rank is writing a shared file, other than by appending to it."""
     outlives_command: bool = False
     warning: str = ""
-    """On rank 0, about files whose data ranks have mixed. On any other, about its locks."""
+    """Never set. The fields keep their positions, because a helper outlives its agent."""
     is_cut_off: bool = False
     """Whether a request to rank 0 is lost, or has had no reply since the previous report."""
     have_setups_ended: bool = False

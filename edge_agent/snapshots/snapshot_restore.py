@@ -201,9 +201,9 @@ def plan_restore(
         unless_fresh=tuple(entry.path for entry in files if entry.path not in known),
         old_setup=_old_setup(start, ranks[0], files, upload) if owned else None,
     )
-    doubts = tuple(doubt for rank in ranks[:owned] for doubt in rank.disk.doubts)
-    warnings = (*found.warnings, *(f"in an earlier run, {doubt}" for doubt in doubts))
-    restored = Restored(cut=cut, warnings=warnings, doubts=doubts, gaps=tuple(found.gaps))
+    doubts = (doubt for rank in ranks[:owned] for doubt in rank.disk.doubts)
+    gaps = (*found.gaps, *(f"in an earlier run, {doubt}" for doubt in doubts))
+    restored = Restored(cut=cut, warnings=tuple(found.warnings), gaps=gaps)
     return plan, _with_observed_files(changed(restored, setup=ranks[0].disk.setup), start, plan)
 
 

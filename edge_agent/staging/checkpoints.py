@@ -805,14 +805,11 @@ class Snapshotter:
         """Later saves build on doubtful and incomplete ones, so those notes stay. Blocks."""
         directories = self._disk.directories
         restored = Restored.read(directories)
-        doubts = [*restored.doubts, sharing_status(directories).warning]
         gaps = [*restored.gaps, *scan.notes.gaps]
         if scan.problems and not self._disk.is_home:
             gaps.append(f"an earlier run has not saved all files: {abbreviated(scan.problems)}")
         setup = setup_stamps(self._command, directories, scan.listing(), set(restored.setup))
-        return changed(
-            scan.notes, doubts=_first_notes(doubts), gaps=_first_notes(gaps), setup=setup
-        )
+        return changed(scan.notes, doubts=restored.doubts, gaps=_first_notes(gaps), setup=setup)
 
     def _with_remedy(self, error: Exception) -> str:
         if isinstance(error, RefusedError) and not self._disk.is_home:

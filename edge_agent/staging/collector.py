@@ -136,7 +136,7 @@ class Collector:
             result = self._with_doubts(request, result, outputs, restored)
             if request.command.nodes > 1:
                 sharing = await asyncio.to_thread(sharing_status, directories)
-                result = _with_sharing_problems(request, result, outputs, sharing)
+                result = _with_late_writes(request, result, outputs, sharing)
         with self._bulkhead.catch(key, "logs", internal_errors.append):
             await _wait_for_log(key, shipping, outputs.warnings)
             result = changed(result, tail=await asyncio.to_thread(_tail_digest, directories))
@@ -304,23 +304,21 @@ def _with_condition(result: Collected, kind: ConditionKind, detail: str) -> Coll
     return changed(result, conditions=(*result.conditions, RunCondition(kind=kind, detail=detail)))
 
 
-def _with_sharing_problems(
+def _with_late_writes(
     request: Collect, result: Collected, outputs: Outputs, status: SharingStatus
 ) -> Collected:
-    """A short run ends before `SharedFileMonitor` has looked at it."""
+    """The exit code of a rank that ends with rank 0 does not count, so a hold shows its loss."""
     sharing = request.command.sharing
-    # Such a rank's exit code does not count, so nothing else would show its failed write.
-    if status.is_cut_off and sharing and sharing.ends_with_rank0 and not request.is_evicted:
-        outputs.errors.append(
-            "it used a shared directory after rank 0 had ended, so its last writes may be missing; "
-            "let rank 0 wait for them"
-        )
-    if not status.warning:
+    if not (status.is_cut_off and sharing and sharing.ends_with_rank0) or request.is_evicted:
         return result
-    outputs.warnings.append(status.warning)
-    if request.command.rank == 0:
+    problem = (
+        "a rank has used a shared directory after rank 0 had ended, so its last writes may be "
+        "missing; let rank 0 wait for them"
+    )
+    if request.command.always_restore:
         return result
-    return _with_condition(result, ConditionKind.SHARED_LOCK, status.warning)
+    outputs.errors.append(problem)
+    return _with_condition(result, ConditionKind.RESTORE_INCOMPLETE, problem)
 
 
 def _lost_models(

@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 
@@ -16,7 +17,7 @@ from intertie.base.values import changed
 from intertie.model.spec import CheckpointSpec, Gang
 from intertie.model.states import TaskState
 from tests.e2e.test_shared_directories import evict
-from tests.support.cluster import LARGE, RealCluster, User, last_run
+from tests.support.cluster import LARGE, RealCluster, User, connect, last_run, make_cluster
 from tests.support.large_model import ML_PYTHON, Training
 
 DATA = Path(__file__).parents[1] / "data/checkpoints"
@@ -64,7 +65,7 @@ async def test_a_training_has_the_same_weights_after_an_eviction_and_a_killed_no
     cluster.crash_supervisor(node)
     await asyncio.to_thread(cluster.heal)
     message = (await training.finish()).message
-    warnings = ("gang.shared", "a mix of both", "appended to", "was locked", "without reading")
+    warnings = ("gang.shared", "without reading")
     assert not any(text in message for text in warnings), message
     for rank in (0, 1):
         assert f"from step 12, {expected}" in (await user.logs(task, rank=rank)).decode()
@@ -94,6 +95,35 @@ async def test_a_trainer_that_saves_elsewhere_is_held_and_then_has_the_same_weig
     expected = await asyncio.to_thread(undisturbed_weights, "trainer")
     for rank in (0, 1):
         assert f"from step 4, {expected}" in (await user.logs(task, rank=rank)).decode()
+
+
+@pytest.fixture
+def three_nodes() -> Iterator[RealCluster]:
+    cluster = make_cluster(3)
+    try:
+        cluster.up(3)
+        yield cluster
+    finally:
+        cluster.end()
+
+
+@pytest.mark.skipif(not ML_PYTHON, reason="INTERTIE_TEST_ML_PYTHON is not set")
+@pytest.mark.parametrize("nodes", [2, 3])
+async def test_libraries_that_lock_have_the_results_of_one_machine(
+    three_nodes: RealCluster, nodes: int
+) -> None:
+    async with connect(three_nodes) as user:
+        spec = user.spec("", command=(ML_PYTHON, "libraries.py"), env=ENV, gang=Gang(nodes=nodes))
+        resources = changed(LARGE, cpu=1_000)
+        spec = changed(spec, run=changed(spec.run, workdir="."), resources=resources)
+        task = await user.create(spec, base=DATA / "shared_disk")
+        training = Training(user, task, list)
+        await training.wait_for_line("paused")
+        await evict(three_nodes, task)
+        assert not (await training.finish()).message
+        expected = [sum(n * n for n in range(1000)), *[10 * nodes] * 6]
+        for rank in range(nodes):
+            assert list(map(int, (await user.logs(task, rank=rank)).split())) == expected
 
 
 def model_states(seed: str, count: int, directory: Path) -> set[str]:

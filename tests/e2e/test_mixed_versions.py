@@ -118,6 +118,9 @@ def test_the_last_release_works_beside_this_one(federation: MixedFederation) -> 
     script += "until [ -e 0 -a -e 1 ]; do sleep 1; done"
     gang = {"run": {"command": ["sh", "-c", script]}, "gang": {"nodes": 2}}
     (federation.files / "gang.yaml").write_text(json.dumps(gang))
-    for name, is_old_client in (("east-2", False), ("east", True)):
+    plan = federation.run(["plan", "gang.yaml"], old=False).stdout
+    assert "lacks `shared_locks`" in " ".join(plan.split())
+    for name in ("east", "east-1", "east-2"):
         federation.upgrade(name)
+    for is_old_client in (False, True):
         federation.cli("submit", "gang.yaml", "--wait", old=is_old_client)

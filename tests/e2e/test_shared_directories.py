@@ -148,37 +148,26 @@ async def test_a_gang_with_a_shared_save_resumes_whatever_else_it_writes(
     assert not (await user.wait(task)).message
 
 
-@pytest.mark.parametrize("lock", ["flock", pytest.param("lockf", marks=pytest.mark.heavy)])
-async def test_one_short_lock_is_in_the_log_and_the_result(user: User, lock: str) -> None:
-    program = f"import fcntl; f = open('count', 'a+'); fcntl.{lock}(f, fcntl.LOCK_EX); f.write('1')"
-    script = f'cd $shared; python3 -c "{program}; f.close()"'
-    ended = await user.wait(await user.submit(PRELUDE + script, gang=PAIR))
-    assert ended.state is TaskState.SUCCEEDED, ended.message
-    assert "a shared file was locked" in ended.message
-    assert find_condition(last_run(ended).conditions, ConditionKind.SHARED_LOCK)
-    log = await user.logs(ended, rank=1, stream="stderr")
-    assert log.count(b"warning: a shared file was locked") == 1
-
-
-@pytest.mark.heavy
-async def test_the_lock_of_the_guide_excludes_other_ranks(user: User) -> None:
-    guide = (Path(__file__).parents[2] / "docs/tasks/gangs.md").read_text()
-    (locked,) = re.findall(r"```python\n(@contextlib.*?)```", guide, re.DOTALL)
-    program = f"""import contextlib, fcntl, os, pathlib, time
-{locked}
-own = open("/tmp/own", "w")
-fcntl.flock(own, fcntl.LOCK_EX)
-count = pathlib.Path("count")
-for _ in range(150):
-    with locked("lock"):
-        count.write_text(str(int(count.read_text()) + 1))
+COUNT = """
+import fcntl
+with open("count", "r+") as file:
+    for _ in range(100):
+        fcntl.flock(file, fcntl.LOCK_EX)
+        file.seek(0)
+        count = int(file.read())
+        file.seek(0)
+        print(count + 1, file=file, flush=True)
+        fcntl.flock(file, fcntl.LOCK_UN)
 """
+
+
+async def test_ranks_that_count_under_a_lock_lose_no_update(user: User) -> None:
     script = f"""
     cd $shared; [ $rank = 1 ] || echo 0 > count
-    meet a; python3 -c {shlex.quote(program)}; meet b; cat count
+    meet a; python3 -c {shlex.quote(COUNT)}; meet b; cat count
     """
     task = await user.submit(PRELUDE + script, gang=PAIR)
-    assert await outputs(user, task) == ["300", "300"]
+    assert await outputs(user, task) == ["200", "200"]
     assert not (await user.wait(task)).message
 
 
@@ -204,36 +193,6 @@ async def test_a_rank_that_replaces_its_own_files_is_not_warned(user: User) -> N
 
 
 @pytest.mark.heavy
-async def test_mixed_data_is_reported_after_two_moves(cluster: RealCluster, user: User) -> None:
-    script = """
-    cd $shared; [ $run != 3 ] || exit 0
-    [ $run = 1 ] || { meet a; echo ready2; exec sleep 600; }
-    [ $rank = 1 ] || echo old > weights
-    meet a; exec 3< weights; meet b
-    [ $rank = 1 ] || { echo new > partial; mv partial weights; }
-    meet c; cat weights
-    python3 -c "if True:
-        import itertools, os, time
-        rows = open('rows', 'ab', buffering=0)
-        for n in itertools.count():
-            rows.write(b'<' + os.urandom(1500 if $rank else 4).hex().encode() + b'>' + bytes([10]))
-            time.sleep(0.02 if $rank else 0.0001)
-            if n % 10 == 0 and os.path.exists('torn'):
-                break" &
-    [ $rank = 1 ] || { until grep -qs '.<' rows; do sleep 0.2; done; touch torn; }
-    wait; meet d; echo ready1; sleep 600
-    """
-    gang = Gang(nodes=2, shared=("$INTERTIE_CHECKPOINT_DIR",))
-    task = await user.submit(PRELUDE + script, gang=gang)
-    for run in (1, 2):
-        await user.wait_for_log(task, b"ready%d" % run)
-        await evict(cluster, task)
-    ended = await user.wait(task)
-    assert ended.state is TaskState.SUCCEEDED, ended.message
-    assert re.search(r"rank 1 has read a new \S+weights.*appended to \S+rows", ended.message)
-
-
-@pytest.mark.heavy
 async def test_a_gang_that_shares_nothing_gets_back_only_its_own_files(user: User) -> None:
     script = "cd $shared; cat * || true; echo $rank > state.pt; echo $rank > only-$rank.pt"
     spec = user.spec(PRELUDE + script, gang=Gang(nodes=2, shared=()))
@@ -244,12 +203,22 @@ async def test_a_gang_that_shares_nothing_gets_back_only_its_own_files(user: Use
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("use", ["fcntl.flock(f, fcntl.LOCK_EX)", "m = mmap.mmap(f.fileno(), 0)"])
-async def test_a_running_task_shows_locks_and_mappings(user: User, use: str) -> None:
-    program = f"import fcntl, mmap, time; f = open('a', 'r+b'); {use}; time.sleep(600)"
-    script = f'cd $shared; echo $rank > a; meet a; python3 -c "{program}"'
-    task = await user.submit(PRELUDE + script, gang=PAIR)
-    await wait_for_condition(user, task, ConditionKind.SHARED_LOCK)
+@pytest.mark.parametrize(
+    ("use", "remedy"),
+    [
+        ("f = open('a', 'r+b'); mmap.mmap(f.fileno(), 0)", "open the file read-only"),
+        (
+            "sqlite3.connect('b').executescript('pragma journal_mode=wal; create table t(n)')",
+            "DELETE",
+        ),
+    ],
+)
+async def test_a_writable_mapping_fails_with_a_remedy(user: User, use: str, remedy: str) -> None:
+    script = f'cd $shared; echo a > a; [ $rank = 0 ] || python3 -c "import mmap, sqlite3; {use}"'
+    ended = await user.wait(await user.submit(PRELUDE + script, gang=PAIR))
+    assert (ended.state, ended.failure_class) == (TaskState.FAILED, FailureClass.USER)
+    assert "only rank 0 can do" in ended.message
+    assert remedy in ended.message
 
 
 @pytest.mark.heavy
@@ -290,15 +259,16 @@ async def test_saves_outside_shared_directories_hold_the_task_until_they_are_sha
 
 
 @pytest.mark.heavy
-async def test_a_write_after_the_gang_has_ended_with_rank_0_is_reported(user: User) -> None:
+async def test_a_write_after_the_gang_has_ended_with_rank_0_holds_it(user: User) -> None:
     script = """
     [ $rank = 1 ] || { await $shared/ready; exit; }
     trap 'echo late > $shared/late' TERM; mkdir $shared/ready; sleep 600 & wait
     """
     gang = Gang(nodes=2, end_with_rank0=True)
-    ended = await user.wait(await user.submit(PRELUDE + script, gang=gang))
-    assert ended.state is TaskState.SUCCEEDED
-    assert "last writes may be missing" in ended.message
+    task = await user.submit(PRELUDE + script, gang=gang)
+    held = await user.wait_until(task, lambda t: t.is_final or bool(t.held), "its end")
+    assert held.state is TaskState.HELD
+    assert "last writes may be missing" in held.message
 
 
 @pytest.mark.heavy
@@ -378,6 +348,9 @@ async def test_a_stalled_server_prevents_no_stop(
     if then == KEEP_WRITING:
         await wait_for_condition(user, task, ConditionKind.CHECKPOINT_FAILING)
     await evict(cluster, task)
+    held = await user.wait_until(task, lambda found: found.held is not None, "the hold", 90)
+    assert "a save may lack its part" in held.message
+    await user.client.retry_task(str(task.name), accept_outputs=True)
     assert await outputs(user, task) == ["whole", "whole"]
 
 

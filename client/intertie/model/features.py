@@ -24,7 +24,17 @@ PARTNER_RUNS = "partner_runs"
 PINS = "pins"
 """An agent accepts `StartRun.pins`. No spec uses it (ADR 17)."""
 
-NAMED_FEATURES: Mapping[str, UsesFeature] = {PARTNER_RUNS: lambda _: False, PINS: lambda _: False}
+
+def _shares_directories(spec: TaskSpec) -> bool:
+    gangs = (spec.gang, *(variant.gang for variant in spec.run.variants))
+    return any(gang is not None and gang.nodes > 1 and gang.shared != () for gang in gangs)
+
+
+NAMED_FEATURES: Mapping[str, UsesFeature] = {
+    PARTNER_RUNS: lambda _: False,
+    PINS: lambda _: False,
+    "shared_locks": _shares_directories,
+}
 """Changes that the type does not show, such as a new meaning of an old field.
 
 Each has a name, and a function that returns whether a spec depends on it.

@@ -68,7 +68,7 @@ class DiskNotes(Value, frozen=True, kw_only=True):
         shared: What its gang shared (`GangSharing`). None for a single node or a merged gang.
         cut: Files whose end is missing.
         removed: Cut outputs of a successful run. A retry does not get them back.
-        doubts: Why its shared files may be wrong. Each run that descends from it repeats them.
+        doubts: Why its shared files may be wrong, if they had no locks. These count as `gaps`.
         gaps: What it lacks, or what the restore of an earlier run has lacked.
     """
 

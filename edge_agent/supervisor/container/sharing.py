@@ -1,20 +1,18 @@
 """Connect a rank's container to the helper that shares directories (`edge_agent.sharing`).
 
 The helper has neither privileges nor a network. Once it has sent a byte on its standard input, it
-gets there the address of rank 0, the `shared_devices` and these descriptors, with sockets of the
-rank's own network:
+gets there the address of rank 0 and these descriptors, with sockets of the rank's own network:
 
     rank 0       its status file, the listening socket, the gate
-    other ranks  its status file, a FUSE device for each directory, a socket for each, the
-                 socket on which the agent waits for writes to drain, and the task's /proc/locks
+    other ranks  its status file, a FUSE device for each directory, a socket for each, and the
+                 socket on which the agent waits for writes to drain
 
-The mounts exist only in the rank's container. Only the helper and sshfs keep a device open, and
-neither uses the mount, so killing the run aborts all requests.
+The mounts exist only in the rank's container. Only the helper keeps a device open, and it never
+uses the mount, so killing the run aborts all requests.
 """
 
 import json
 import os
-import re
 import signal
 import socket
 from collections.abc import Iterator, Sequence
@@ -35,8 +33,6 @@ STOPPING: Final = signal.SIGUSR2
 HEARTBEAT: Final = signal.SIGWINCH
 """The supervisor's signals to the helper."""
 _BACKLOG: Final = 1024
-_WRITABLE_FUSE: Final = re.compile(rb"^\d+ \d+ (\d+):(\d+) .* - fuse fuse rw,", re.MULTILINE)
-"""A line of mountinfo (proc(5)) for a shared directory. Mounted buckets are read-only."""
 
 
 def attach(spec: ContainerSpec, sharing: SharingSpec, init: int, helper: socket.socket) -> None:
@@ -59,14 +55,14 @@ def attach(spec: ContainerSpec, sharing: SharingSpec, init: int, helper: socket.
             drains = socket.socket(socket.AF_UNIX)
             drains.bind(path)
         drains.listen()
-        fds += [drains.detach(), _open_locks(init)]
+        fds.append(drains.detach())
     else:
         # A node's address may be translated, and so be on none of its interfaces.
         host = sharing.host if sharing.host.startswith("127.") or sharing.host == "::1" else ""
         listener = socket.create_server((host, sharing.port), family=family, backlog=_BACKLOG)
         fds.append(listener.detach())
         fds.append(os.open(sharing.gate, os.O_PATH) if sharing.gate else linux.memory_file())
-    message = json.dumps([*address[:2], shared_devices(init).decode()])
+    message = json.dumps(address[:2])
     socket.send_fds(helper, [message.encode()], fds)
     for fd in fds:
         os.close(fd)
@@ -75,22 +71,6 @@ def attach(spec: ContainerSpec, sharing: SharingSpec, init: int, helper: socket.
         with _in_mount_namespace(init):
             os.fchdir(parent)
             linux.bind(os.path.basename(target), target)
-
-
-def shared_devices(init: int) -> bytes:
-    """Return a pattern for the device numbers of a container's shared mounts, as /proc has them."""
-    with open(f"/proc/{init}/mountinfo", "rb") as file:
-        mounts = _WRITABLE_FUSE.findall(file.read())
-    return b"|".join(b"%02x:%02x" % (int(major), int(minor)) for major, minor in mounts)
-
-
-def _open_locks(init: int) -> int:
-    """Each /proc lists only the locks of its own PID namespace, and the helper has another."""
-    with _in_mount_namespace(init):
-        try:
-            return os.open("/proc/locks", os.O_RDONLY)
-        except FileNotFoundError:
-            return linux.memory_file()
 
 
 def _covered_mounts(spec: ContainerSpec, init: int, shared: Sequence[str]) -> dict[str, int]:

@@ -1,0 +1,112 @@
+"""Another rank's side of one connection: follow the requests of sshfs, and call rank 0."""
+
+import errno
+import os
+import socket
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from itertools import count
+
+from edge_agent.sharing import packets, relay
+from edge_agent.sharing.dispatcher import FuseReply, PendingReply
+from edge_agent.sharing.packets import FileStatus, Operation, split_string, with_length
+
+_MAX_STATUSES = 4096
+"""sshfs asks for more statuses than it passes on, so the oldest are dropped."""
+_HIDDEN = b".fuse_hidden"
+
+
+class MountedSession:
+    """Relays between sshfs and rank 0.
+
+    Attributes:
+        directions: What `relay.run` must advance.
+        pending: The IDs of the requests and calls that have no reply yet.
+        rewritten: The handles of the files that are being written from their start.
+        confirmed_writes: How many writes rank 0 has answered. It answers them in order.
+        unlinking: The names that the kernel is deleting. The filter counts them.
+    """
+
+    def __init__(
+        self, sshfs: socket.socket, rank0: socket.socket, on_rewrite: Callable[[], None]
+    ) -> None:
+        """`on_rewrite` is called before a file is emptied, or another is renamed to its path."""
+        self._requests = relay.Direction(sshfs, rank0, self._on_request)
+        self.directions = (self._requests, relay.Direction(rank0, sshfs, self._on_reply))
+        self.pending: set[bytes | int] = set()
+        self.rewritten: set[bytes] = set()
+        self.confirmed_writes = 0
+        self.unlinking = Counter[bytes]()
+        self._on_rewrite = on_rewrite
+        self._rewriting: set[bytes] = set()
+        self._writes: set[bytes] = set()
+        self._statuses = OrderedDict[int, FileStatus]()
+        self._call_ids = count()
+        self._calls: dict[int, PendingReply] = {}
+
+    def call(self, operation: Operation, file: int, body: bytes | memoryview) -> PendingReply:
+        """Send a call. It can overtake the writes of sshfs."""
+        call_id = next(self._call_ids) & 0xFFFFFFFF
+        self._requests.send(packets.CALL_HEADER.pack(packets.CALL, call_id, operation, file) + body)
+        self.pending.add(call_id)
+        pending = self._calls[call_id] = PendingReply()
+        return pending
+
+    def take_status(self, user_id: int) -> FileStatus:
+        """Return the status for the user ID in a reply of sshfs. Raises OSError."""
+        if (status := self._statuses.pop(user_id, None)) is None:
+            raise OSError(errno.EIO, "rank 0 has sent no status")
+        return status
+
+    def _on_request(self, packet: memoryview) -> bytes | None:
+        kind, request_id = packet[0], bytes(packet[1:5])
+        if kind != packets.INIT:
+            self.pending.add(request_id)
+        first, rest = split_string(packet[5:])
+        if kind == packets.WRITE:
+            self._writes.add(request_id)
+        elif kind == packets.OPEN:
+            flags = int.from_bytes(rest[:4])
+            if flags & packets.FLAG_TRUNCATE and not flags & packets.FLAG_APPEND:
+                self._rewriting.add(request_id)
+                self._on_rewrite()
+        elif kind == packets.CLOSE:
+            self.rewritten.discard(first)
+        elif kind == packets.EXTENDED and first == packets.POSIX_RENAME:
+            source, rest = split_string(rest)
+            if os.path.basename(split_string(rest)[0]).startswith(_HIDDEN):  # noqa: PTH119 - bytes
+                return self._instead_of_hiding(request_id, source)
+            self._on_rewrite()
+        return None
+
+    def _instead_of_hiding(self, request_id: bytes, path: bytes) -> bytes:
+        """Return a request that has the effect of the system call on one machine.
+
+        sshfs renames an open file before it is deleted or replaced. Other ranks would then find
+        no file for a moment, and lock the renamed one in the belief that it still has its name.
+        """
+        if self.unlinking[os.path.basename(path)]:  # noqa: PTH119 - the path is bytes
+            return bytes([packets.REMOVE]) + request_id + with_length(path)
+        to_itself = b"".join(map(with_length, (packets.POSIX_RENAME, path, path)))
+        return bytes([packets.EXTENDED]) + request_id + to_itself
+
+    def _on_reply(self, packet: memoryview) -> bytes | None:
+        kind, request_id = packet[0], bytes(packet[1:5])
+        if kind == packets.ANSWER:
+            _, call_id, error = packets.ANSWER_HEADER.unpack_from(packet)
+            self.pending.discard(call_id)
+            body = bytes(packet[packets.ANSWER_HEADER.size :])
+            self._calls.pop(call_id).reply = FuseReply(error, body)
+            return relay.DROP
+        if request_id in self._writes:
+            self._writes.remove(request_id)
+            self.confirmed_writes += 1
+        elif kind == packets.ATTRS and len(packet) > packets.PLAIN_ATTRS_BYTES:
+            self._statuses[int.from_bytes(request_id)] = FileStatus.at_end_of(packet)
+            if len(self._statuses) > _MAX_STATUSES:
+                self._statuses.popitem(last=False)
+        elif kind == packets.HANDLE and request_id in self._rewriting:
+            self.rewritten.add(split_string(packet[5:])[0])
+        self.pending.discard(request_id)
+        self._rewriting.discard(request_id)
+        return None

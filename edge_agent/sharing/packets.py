@@ -1,0 +1,115 @@
+"""The packets between two helpers: SFTP (draft-ietf-secsh-filexfer-02), and calls of our own.
+
+A packet here lacks the length that precedes it on the connection.
+"""
+
+import struct
+from enum import IntEnum
+from typing import NamedTuple, Self
+
+INIT = 1
+OPEN = 3
+CLOSE = 4
+WRITE = 6
+LSTAT = 7
+FSTAT = 8
+SETSTAT = 9
+REMOVE = 13
+STATUS = 101
+HANDLE = 102
+ATTRS = 105
+EXTENDED = 200
+CALL = 250
+ANSWER = 251
+POSIX_RENAME = b"posix-rename@openssh.com"
+FLAG_WRITE = 2
+FLAG_APPEND = 4
+FLAG_TRUNCATE = 16
+NO_SUCH_FILE = 2
+PLAIN_ATTRS_BYTES = 37
+OWNER_OFFSET = 17
+"""Where `ATTRS` of sftp-server has the user ID. Rank 0 puts the request's ID there."""
+
+MAX_WRITE_BYTES = 64 << 10
+"""The most that sshfs sends in one request."""
+MAX_APPEND_BYTES = 1 << 20
+"""The most that the kernel sends in one request."""
+
+
+class Operation(IntEnum):
+    """What a call does with an open file."""
+
+    FLOCK = 1
+    LOCK_RANGE = 2
+    """Like `FLOCK`, it never waits. If it succeeds, the answer lists the `INODE` of each changed
+    file that the rank has open for reading."""
+    TEST_RANGE = 3
+    RELEASE_RANGES = 4
+    """Those of one owner, as closing any of its descriptors does."""
+    APPEND = 5
+    CONTINUE_APPEND = 6
+    """Fails with EIO unless the data directly follows that of the previous call."""
+
+
+CALL_HEADER = struct.Struct("!BIBq")
+"""`CALL`, the call's ID, its `Operation`, and `FileStatus.file`."""
+ANSWER_HEADER = struct.Struct("!BIH")
+"""`ANSWER`, the call's ID, and an errno or 0."""
+INODE = struct.Struct("!Q")
+_LOCK = struct.Struct("!QQQI")
+_STATUS = struct.Struct("!QQQIIqqq?q")
+
+
+class Lock(NamedTuple):
+    """A lock of type `kind`, such as `F_WRLCK`. `end` is its last byte."""
+
+    owner: int
+    start: int
+    end: int
+    kind: int
+
+    def pack(self) -> bytes:
+        """Return the body of a call, or of the answer to `TEST_RANGE`."""
+        return _LOCK.pack(*self)
+
+    @classmethod
+    def unpack(cls, data: bytes | memoryview) -> Self:
+        """Reverse `pack`."""
+        return cls(*_LOCK.unpack(data))
+
+
+class FileStatus(NamedTuple):
+    """What rank 0 appends to `ATTRS`, because SFTP has only whole seconds and no identity."""
+
+    inode: int
+    size: int
+    blocks: int
+    mode: int
+    links: int
+    atime_ns: int
+    mtime_ns: int
+    ctime_ns: int
+    is_recent: bool
+    """Whether a further write could leave `mtime_ns` as it is."""
+    file: int
+    """Names an open file in calls. It is 0 for a path, and for a file that rank 0 cannot find."""
+
+    def pack(self) -> bytes:
+        """Return the end of the packet."""
+        return _STATUS.pack(*self)
+
+    @classmethod
+    def at_end_of(cls, packet: memoryview) -> Self:
+        """Reverse `pack`."""
+        return cls(*_STATUS.unpack(packet[-_STATUS.size :]))
+
+
+def split_string(data: memoryview) -> tuple[bytes, memoryview]:
+    """Return the string with which `data` starts, and the rest."""
+    end = 4 + int.from_bytes(data[:4])
+    return bytes(data[4:end]), data[end:]
+
+
+def with_length(data: bytes) -> bytes:
+    """Encode a string, or a whole packet."""
+    return len(data).to_bytes(4) + data
