@@ -68,8 +68,8 @@ def shared_save(out: Report, _size: int) -> None:
         print(f"Shared directories are not measured: {reason}.", file=sys.stderr)
         return
     require_commit(RELEASE_0_7, "0.7", "another part")
-    free, now = measure("write_shards", "copy", "locks", "round_trips", *COMPARED)
     free_before, before = _measure_release()
+    free, now = measure("write_shards", "copy", "locks", "round_trips", *COMPARED)
     others = f"plain TCP: {SAVE_MIB / free['copy']:.0f}; 0.7.0: "
     others += f"{SAVE_MIB / free_before['write_shards']:.0f}"
     out.add(Figure("shared_save_rate", SAVE_MIB / free["write_shards"], "MiB/s", others))

@@ -59,7 +59,8 @@ def installed_commit(commit: str, own_files: Sequence[str]) -> Iterator[tuple[Pa
 
     PYTHONPATH would not do for real services, because an agent does not pass it to its helpers.
     """
-    with tempfile.TemporaryDirectory(prefix="intertie-bench-") as directory:
+    # Each host of the test bed has its own /tmp.
+    with tempfile.TemporaryDirectory(prefix="release-", dir=ROOT / ".tools") as directory:
         tree = Path(directory)
         tree.chmod(0o755)  # The helpers run as other users.
         subprocess.run(["tar", "-x"], cwd=tree, input=_git("archive", commit), check=True)

@@ -4,8 +4,9 @@ In the first run, the ranks stop halfway until they are interrupted.
 """
 
 import os
+import signal
 import sqlite3
-import time
+import threading
 from contextlib import closing
 from pathlib import Path
 
@@ -23,7 +24,7 @@ def meet(name: str) -> None:
     name += os.environ["INTERTIE_RUN"]
     Path(f"{name}-{RANK}").touch()
     while len(list(Path().glob(f"{name}-*"))) < NODES:
-        time.sleep(0.05)
+        threading.Event().wait(0.05)
 
 
 def add_one(lock: filelock.BaseFileLock, path: Path) -> None:
@@ -64,7 +65,7 @@ with closing(sqlite3.connect("steps.db", timeout=100, isolation_level=None)) as 
         if step == STEPS // 2 and os.environ["INTERTIE_RUN"] == "1":
             meet("paused")
             print("paused", flush=True)
-            time.sleep(600)
+            signal.pause()
         add_one(filelock.FileLock("hard.lock"), Path("hard"))
         add_one(filelock.SoftFileLock("soft.lock"), Path("soft"))
         for study in studies:

@@ -6,7 +6,6 @@ import os
 import sqlite3
 import struct
 import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -80,7 +79,7 @@ def created(create: Any) -> Iterator[None]:
             create(Path("lock"))
             break
         except FileExistsError:
-            time.sleep(0.001)
+            os.sched_yield()
     yield
     Path("lock").unlink()
 
