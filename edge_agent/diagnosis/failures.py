@@ -136,7 +136,7 @@ class FailureDiagnoser:
             line = found.evidence if found else last_line(stderr)
             found = refused_write(line, request.command, directories.root) or found
             found = volume_error(line, request.command) or found
-            found = refused_mapping(stderr, request.command) or found
+            found = refused_mapping(line, request.command) or found
         line = found.evidence if found else last_line(stderr)
         if found is None or (found.failure_class is FailureClass.USER and not found.action):
             found = common_mistake(line) or found

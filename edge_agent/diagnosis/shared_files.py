@@ -12,16 +12,14 @@ from intertie.model.agent_session import StartRun
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import FailureClass
-from intertie.rules.logscan.scan import last_line
 
 _INTERVAL_S = 2
-_LOG_END_CHARS = 4000
 _WRITABLE_MAPPINGS = (
     (
         re.compile(r"no such device(?! or address)|\bENODEV\b", re.IGNORECASE),
         "it has mapped a shared file that is open for writing, which only rank 0 can do",
-        "open the file read-only, use seek and write, or map it in $INTERTIE_SCRATCH and then "
-        "copy it",
+        "open the file read-only, use seek and write instead, or give each rank its own file in "
+        "$INTERTIE_SCRATCH",
     ),
     (
         re.compile(r"disk I/O error|SQLITE_IOERR_SHMMAP"),
@@ -31,19 +29,18 @@ _WRITABLE_MAPPINGS = (
 )
 
 
-def refused_mapping(log: str, command: StartRun) -> Diagnosis | None:
-    """Explain a log that ends with the error of a writable mapping. The kernel does not tell us."""
+def refused_mapping(line: str, command: StartRun) -> Diagnosis | None:
+    """Explain the error line of a writable mapping. The kernel does not report it to us."""
     if not (command.rank and shared_entries(command)):
         return None
-    lines = log[-_LOG_END_CHARS:].splitlines()
     for pattern, summary, action in _WRITABLE_MAPPINGS:
-        if line := next(filter(pattern.search, lines), None):
+        if pattern.search(line):
             return Diagnosis(
                 failure_class=FailureClass.USER,
                 confidence=0.8,
                 source=EvidenceSource.LOG,
                 summary=summary,
-                evidence=last_line(line),
+                evidence=line,
                 action=action,
             )
     return None

@@ -40,6 +40,7 @@ U64 = struct.Struct("=Q")
 PAIR = struct.Struct("=QQ")
 
 INIT_FLAGS_OFFSET = 12
+TIME_GRANULARITY_OFFSET = 24
 POSIX_LOCKS = 1 << 1
 FLOCK_LOCKS = 1 << 10
 AUTO_INVAL_DATA = 1 << 12
@@ -58,11 +59,18 @@ HANDLE_IN = struct.Struct("=I4xQ")
 """How `fuse_getattr_in` and `fuse_setattr_in` start: flags, handle."""
 GETATTR_HANDLE = 1
 SETATTR_SIZE = 1 << 3
+SETATTR_ATIME = 1 << 4
+SETATTR_MTIME = 1 << 5
 SETATTR_HANDLE = 1 << 6
+SETATTR_BOTH_NOW = 1 << 7 | 1 << 8
+SETATTR_TIMES = SETATTR_ATIME | SETATTR_MTIME | SETATTR_BOTH_NOW
+TIMES_IN = struct.Struct("=32xqq8xII")
+"""In `fuse_setattr_in`: the seconds of access and modification, and their nanoseconds."""
 OPEN_OUT = struct.Struct("=QI4x")
 DIRECT_IO = 1
 TRANSFER_IN = struct.Struct("=QQI20s")
 """`fuse_read_in` and `fuse_write_in`: handle, offset, size, the rest."""
+WRITE_FLAGS_OFFSET = 32
 WRITE_OUT = struct.Struct("=I4x")
 CLOSE_IN = struct.Struct("=Q8xQ")
 """`fuse_flush_in` and `fuse_release_in`: handle, lock owner."""

@@ -51,7 +51,9 @@ class FileLocks:
     def flock(self, file: int, path_fd: int, lock: Lock) -> None:
         """Lock or unlock the whole file."""
         operation = _FLOCK_OPERATIONS[lock.kind] | fcntl.LOCK_NB
-        fcntl.flock(self._fd_of(lock.owner, file, path_fd), operation)
+        # A description for writing would keep rank 0 from executing the file. The owner is the
+        # open file, and a negative ID keeps it apart from the owners of ranges.
+        fcntl.flock(self._fd_of(-file, file, path_fd, os.O_RDONLY, os.O_WRONLY), operation)
 
     def lock_range(self, file: int, path_fd: int, lock: Lock) -> None:
         """Lock or unlock a range, as fcntl(2) does."""
@@ -76,12 +78,14 @@ class FileLocks:
             if not found.files:
                 self.release_owner(owner)
 
-    def _fd_of(self, owner: int, file: int, path_fd: int) -> int:
+    def _fd_of(
+        self, owner: int, file: int, path_fd: int, mode: int = os.O_RDWR, other: int = os.O_RDONLY
+    ) -> int:
         if owner not in self._owners:
             try:
-                fd = reopen(path_fd, os.O_RDWR)
-            except OSError:  # This is enough for all but an exclusive range.
-                fd = reopen(path_fd, os.O_RDONLY)
+                fd = reopen(path_fd, mode)
+            except OSError:  # The file's permissions forbid it, or it is being executed.
+                fd = reopen(path_fd, other)
             self._owners[owner] = _Owner(fd, set())
         self._owners[owner].files.add(file)
         return self._owners[owner].fd

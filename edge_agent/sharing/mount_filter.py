@@ -6,7 +6,7 @@
 | a replaced file keeps its cache and status  | each file has its own node (`mounted_files`)      |
 | times have whole seconds, so caches go stale| each status comes from rank 0, with nanoseconds   |
 | mapped pages overwrite other ranks' changes | a writable file has no cache, so mmap(2) fails    |
-| a long append is sent in pieces             | rank 0 appends it in one write                    |
+| a long append is sent in pieces             | rank 0 makes each append in one write             |
 | the loser of an exclusive create gets EPERM | it gets EEXIST                                    |
 """
 
@@ -27,7 +27,13 @@ from edge_agent.sharing.fuse import Opcode
 from edge_agent.sharing.mount_locks import MountLocks
 from edge_agent.sharing.mounted_files import MountedFile, MountedFiles, node_of_sshfs
 from edge_agent.sharing.mounted_session import MountedSession
-from edge_agent.sharing.packets import MAX_APPEND_BYTES, MAX_WRITE_BYTES, FileStatus, Operation
+from edge_agent.sharing.packets import (
+    MAX_APPEND_BYTES,
+    MAX_WRITE_BYTES,
+    TIMES,
+    FileStatus,
+    Operation,
+)
 
 _NS_PER_S = 10**9
 _PAGE_BYTES = 4096
@@ -56,8 +62,8 @@ class MountFilter:
             Opcode.INIT: self._init,
             Opcode.LOOKUP: self._lookup,
             Opcode.BATCH_FORGET: self._forget,
-            Opcode.GETATTR: self._status,
-            Opcode.SETATTR: self._status,
+            Opcode.GETATTR: self._get_status,
+            Opcode.SETATTR: self._set_status,
             **dict.fromkeys((Opcode.SYMLINK, Opcode.MKNOD, Opcode.MKDIR, Opcode.LINK), self._add),
             Opcode.UNLINK: self._unlink,
             Opcode.OPEN: self._open,
@@ -88,6 +94,7 @@ class MountFilter:
         flags |= fuse.POSIX_LOCKS | fuse.FLOCK_LOCKS | fuse.AUTO_INVAL_DATA
         flags &= ~(fuse.READDIRPLUS | fuse.ASYNC_DIO)
         fuse.U32.pack_into(reply, fuse.INIT_FLAGS_OFFSET, flags)
+        fuse.U32.pack_into(reply, fuse.TIME_GRANULARITY_OFFSET, 1)
         return bytes(reply)
 
     # --- names and statuses ---
@@ -124,27 +131,46 @@ class MountFilter:
             if not unlinking[name]:
                 del unlinking[name]
 
-    async def _status(self, request: FuseRequest) -> bytes:
-        """The kernel names no handle for fstat(2) or fchmod(2), and the path may be another's."""
-        body = bytearray(request.body)
-        flags, _ = fuse.HANDLE_IN.unpack_from(body)
-        is_get = request.opcode == Opcode.GETATTR
-        handle_flag = fuse.GETATTR_HANDLE if is_get else fuse.SETATTR_HANDLE
-        file = self._files.of_node(request.node)
-        if file is None or flags & (handle_flag | fuse.SETATTR_SIZE):
-            reply = await self._pass_on(request)
-        else:
-            fuse.HANDLE_IN.pack_into(body, 0, flags | handle_flag, file.handle)
-            file.borrowers += 1
-            try:
-                reply = await self._ask(request, bytes(body)).body()
-            finally:
-                file.borrowers -= 1
+    async def _get_status(self, request: FuseRequest) -> bytes:
+        flags, _ = fuse.HANDLE_IN.unpack_from(request.body)
+        reply = await self._ask_about_file(request, flags, fuse.GETATTR_HANDLE)
         status = self._take_status(reply, fuse.ATTR_OUT_OFFSET)
-        if is_get and flags & handle_flag and status.is_recent:
+        if flags & fuse.GETATTR_HANDLE and status.is_recent:
             # A read asks whether its cached pages are valid. They must not outlast this tick.
             status = status._replace(mtime_ns=status.mtime_ns + request.unique % 1_000_000 + 1)
         return self._with_status(reply, fuse.ATTR_OUT_OFFSET, status)
+
+    async def _set_status(self, request: FuseRequest) -> bytes:
+        """Sshfs would round the times down, and make(1) would then take a touched file for old."""
+        flags, _ = fuse.HANDLE_IN.unpack_from(request.body)
+        handle_flag = 0 if flags & fuse.SETATTR_SIZE else fuse.SETATTR_HANDLE
+        reply = await self._ask_about_file(request, flags & ~fuse.SETATTR_TIMES, handle_flag)
+        (status_id,) = fuse.U32.unpack_from(reply, fuse.ATTR_OUT_OFFSET + fuse.ATTR_USER_OFFSET)
+        status = self._session.take_status(status_id)
+        if flags & fuse.SETATTR_TIMES:
+            atime_s, mtime_s, atime_ns, mtime_ns = fuse.TIMES_IN.unpack_from(request.body)
+            times = TIMES.pack(
+                flags & fuse.SETATTR_BOTH_NOW == fuse.SETATTR_BOTH_NOW,
+                atime_s * _NS_PER_S + atime_ns if flags & fuse.SETATTR_ATIME else status.atime_ns,
+                mtime_s * _NS_PER_S + mtime_ns if flags & fuse.SETATTR_MTIME else status.mtime_ns,
+            )
+            answer = await self._session.call(Operation.SET_TIMES, status_id, times).body()
+            status = FileStatus.at_end_of(memoryview(answer))
+        return self._with_status(reply, fuse.ATTR_OUT_OFFSET, status)
+
+    async def _ask_about_file(self, request: FuseRequest, flags: int, handle_flag: int) -> bytes:
+        """The kernel names no handle for fstat(2) or fchmod(2), and the path may be another's."""
+        body = bytearray(request.body)
+        file = self._files.of_node(request.node)
+        if file is None or not handle_flag or flags & handle_flag:
+            fuse.U32.pack_into(body, 0, flags)
+            return await self._ask(request, bytes(body)).body()
+        fuse.HANDLE_IN.pack_into(body, 0, flags | handle_flag, file.handle)
+        file.borrowers += 1
+        try:
+            return await self._ask(request, bytes(body)).body()
+        finally:
+            file.borrowers -= 1
 
     def _exact_entry(self, reply: bytes) -> tuple[bytes, FileStatus]:
         status = self._take_status(reply, fuse.ENTRY_ATTR_OFFSET)
@@ -188,8 +214,11 @@ class MountFilter:
 
     async def _open_known_file(self, request: FuseRequest, flags: int) -> bytes:
         """Repeat the request until rank 0 is sure which file it has opened."""
+        # A program can change O_APPEND later, so each write decides.
+        asked = fuse.U32.pack(flags & ~os.O_APPEND) + request.body[fuse.U32.size :]
+        is_cached = flags & os.O_ACCMODE == os.O_RDONLY
         for _ in range(_OPEN_ATTEMPTS):
-            reply = await self._pass_on(request)
+            reply = await self._ask(request, asked).body()
             handle, open_flags = fuse.OPEN_OUT.unpack(reply[-fuse.OPEN_OUT.size :])
             is_created = request.opcode == Opcode.CREATE
             node = fuse.U64.unpack_from(reply)[0] if is_created else request.node
@@ -200,11 +229,8 @@ class MountFilter:
                 else:
                     entry, status = b"", await self._status_of_handle(node, handle)
                 if status.file:
-                    is_appending = bool(flags & os.O_APPEND)
-                    self._files.add(
-                        MountedFile(handle, node, status.inode, status.file, is_appending)
-                    )
-                    if flags & os.O_ACCMODE != os.O_RDONLY:
+                    self._files.add(MountedFile(handle, node, status.inode, status.file, is_cached))
+                    if not is_cached:
                         open_flags |= fuse.DIRECT_IO
                     return entry + fuse.OPEN_OUT.pack(handle, open_flags)
             finally:
@@ -243,7 +269,7 @@ class MountFilter:
         handle, offset, size, rest = fuse.TRANSFER_IN.unpack_from(request.body)
         file, data = self._files.by_handle[handle], request.body[fuse.TRANSFER_IN.size :]
         _check_appends(file)
-        if file.is_appending and (size > MAX_WRITE_BYTES or file.is_cut):
+        if fuse.U32.unpack_from(request.body, fuse.WRITE_FLAGS_OFFSET)[0] & os.O_APPEND:
             await self._append(request, file, data)
             return fuse.WRITE_OUT.pack(size)
         # One piece at a time, so that a reader on another node never finds a hole.

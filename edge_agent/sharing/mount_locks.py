@@ -12,7 +12,7 @@ from edge_agent.sharing import fuse
 from edge_agent.sharing.dispatcher import Condition, Dispatcher, FuseRequest, Handling, until
 from edge_agent.sharing.mounted_files import MountedFile, MountedFiles
 from edge_agent.sharing.mounted_session import MountedSession
-from edge_agent.sharing.packets import INODE, Lock, Operation
+from edge_agent.sharing.packets import Lock, Operation
 from edge_agent.supervisor.machine.linux import boot_ns
 
 _FIRST_PAUSE_NS = 1_000_000
@@ -61,15 +61,15 @@ class MountLocks:
         pause_ns = _FIRST_PAUSE_NS
         while True:
             try:
-                changed = await self._session.call(operation, file.number, lock.pack()).body()
+                await self._session.call(operation, file.number, lock.pack()).body()
                 break
             except BlockingIOError:
                 if request.opcode != fuse.Opcode.SETLKW:
                     raise
             await _pause(request, pause_ns)
             pause_ns = min(2 * pause_ns, _MAX_PAUSE_NS)
-        if changed:
-            await self._drop_pages(request, changed)
+        if lock.kind != fcntl.F_UNLCK:
+            await self._refresh(request)
         return b""
 
     async def on_flush(self, request: FuseRequest, file: MountedFile, owner: int) -> None:
@@ -103,10 +103,13 @@ class MountLocks:
         operation = Operation.FLOCK if flags & fuse.IS_FLOCK else Operation.LOCK_RANGE
         return self._files.by_handle[handle], Lock(owner, start, end, kind), operation
 
-    async def _drop_pages(self, request: FuseRequest, inodes: bytes) -> None:
-        """A read checks its file's time, but an access to a mapping does not."""
-        changed = (inode for (inode,) in INODE.iter_unpack(inodes))
-        nodes = {file.node for inode in changed for file in self._files.of_inode(inode)}
+    async def _refresh(self, request: FuseRequest) -> None:
+        """Let the holder see all changes. One through a mapping of rank 0 leaves no new time."""
+        for file in self._files.by_handle.values():
+            file.is_cut = False
+        nodes = {file.node for file in self._files.by_handle.values() if file.is_cached}
+        if not nodes:
+            return
 
         def drop() -> None:
             for node in nodes:

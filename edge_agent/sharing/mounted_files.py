@@ -29,7 +29,7 @@ class MountedFile:
     node: int
     inode: int
     number: int
-    is_appending: bool
+    is_cached: bool
     borrowers: int = 0
     """How many requests use the handle, although the kernel has not named it in them."""
     range_owners: set[int] = field(default_factory=set)

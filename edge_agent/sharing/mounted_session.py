@@ -11,8 +11,6 @@ from edge_agent.sharing import packets, relay
 from edge_agent.sharing.dispatcher import FuseReply, PendingReply
 from edge_agent.sharing.packets import FileStatus, Operation, split_string, with_length
 
-_MAX_STATUSES = 4096
-"""sshfs asks for more statuses than it passes on, so the oldest are dropped."""
 _HIDDEN = b".fuse_hidden"
 
 
@@ -67,7 +65,7 @@ class MountedSession:
             self._writes.add(request_id)
         elif kind == packets.OPEN:
             flags = int.from_bytes(rest[:4])
-            if flags & packets.FLAG_TRUNCATE and not flags & packets.FLAG_APPEND:
+            if flags & packets.FLAG_TRUNCATE:
                 self._rewriting.add(request_id)
                 self._on_rewrite()
         elif kind == packets.CLOSE:
@@ -103,7 +101,7 @@ class MountedSession:
             self.confirmed_writes += 1
         elif kind == packets.ATTRS and len(packet) > packets.PLAIN_ATTRS_BYTES:
             self._statuses[int.from_bytes(request_id)] = FileStatus.at_end_of(packet)
-            if len(self._statuses) > _MAX_STATUSES:
+            if len(self._statuses) > packets.MAX_STATUSES:
                 self._statuses.popitem(last=False)
         elif kind == packets.HANDLE and request_id in self._rewriting:
             self.rewritten.add(split_string(packet[5:])[0])

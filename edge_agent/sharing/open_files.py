@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import count
 
 from edge_agent.sharing.locks import FileLocks, reopen
-from edge_agent.sharing.packets import INODE, FileStatus, Lock, Operation
+from edge_agent.sharing.packets import FileStatus, Lock, Operation
 
 _RECENT_NS = 20_000_000
 """Longer than a tick of the clock that gives files their times."""
@@ -23,10 +23,6 @@ _RECENT_NS = 20_000_000
 class _OpenFile:
     path_fd: int
     inode: int
-    is_cached: bool
-    """Whether the rank's kernel keeps its pages."""
-    version: tuple[int, int] | None = None
-    """Its time and size when the rank last dropped those pages, unless it was recent then."""
     append_end: int = 0
 
 
@@ -63,7 +59,7 @@ class OpenFiles:
         self._files: dict[int, _OpenFile] = {}
         self._locks = defaultdict[int, FileLocks](FileLocks)
 
-    def on_opened(self, handle: bytes, path: bytes, before: int | None, *, is_cached: bool) -> None:
+    def on_opened(self, handle: bytes, path: bytes, before: int | None) -> None:
         """Note a handle, unless its file is uncertain. `before` is an earlier result of `pin`."""
         if (path_fd := pin(path)) is None:
             return
@@ -72,7 +68,7 @@ class OpenFiles:
             os.close(path_fd)
             return
         file = self._by_handle[handle] = next(self._numbers)
-        self._files[file] = _OpenFile(path_fd, status.inode, is_cached, _version_of(status))
+        self._files[file] = _OpenFile(path_fd, status.inode)
 
     def on_closed(self, handle: bytes) -> None:
         """Forget a handle, and end its locks."""
@@ -107,26 +103,16 @@ class OpenFiles:
                 return locks.test_range(file, opened.path_fd, lock).pack()
             case Operation.RELEASE_RANGES:
                 locks.release_owner(lock.owner)
-                return b""
             case Operation.FLOCK:
                 locks.flock(file, opened.path_fd, lock)
             case Operation.LOCK_RANGE:
                 locks.lock_range(file, opened.path_fd, lock)
-        return b"".join(map(INODE.pack, self._take_changed()))
+        return b""
 
-    def _take_changed(self) -> set[int]:
-        changed = set()
-        for each in self._files.values():
-            if each.is_cached:
-                version = _version_of(status_of(os.fstat(each.path_fd)))
-                if version is None or version != each.version:
-                    changed.add(each.inode)
-                each.version = version
-        return changed
-
-
-def _version_of(status: FileStatus) -> tuple[int, int] | None:
-    return None if status.is_recent else (status.mtime_ns, status.size)
+    def path_of(self, handle: bytes) -> bytes | None:
+        """Return a path that leads to a handle's file even if it was renamed."""
+        file = self._by_handle.get(handle)
+        return None if file is None else b"/proc/self/fd/%d" % self._files[file].path_fd
 
 
 def _append(opened: _OpenFile, data: memoryview, *, must_follow: bool) -> None:

@@ -22,14 +22,14 @@ EXTENDED = 200
 CALL = 250
 ANSWER = 251
 POSIX_RENAME = b"posix-rename@openssh.com"
-FLAG_WRITE = 2
-FLAG_APPEND = 4
 FLAG_TRUNCATE = 16
 NO_SUCH_FILE = 2
 PLAIN_ATTRS_BYTES = 37
 OWNER_OFFSET = 17
 """Where `ATTRS` of sftp-server has the user ID. Rank 0 puts the request's ID there."""
 
+MAX_STATUSES = 4096
+"""sshfs asks for more statuses than it passes on, so both sides drop the oldest."""
 MAX_WRITE_BYTES = 64 << 10
 """The most that sshfs sends in one request."""
 MAX_APPEND_BYTES = 1 << 20
@@ -37,25 +37,27 @@ MAX_APPEND_BYTES = 1 << 20
 
 
 class Operation(IntEnum):
-    """What a call does with an open file."""
+    """What a call does with a file."""
 
     FLOCK = 1
     LOCK_RANGE = 2
-    """Like `FLOCK`, it never waits. If it succeeds, the answer lists the `INODE` of each changed
-    file that the rank has open for reading."""
+    """Like `FLOCK`, it never waits."""
     TEST_RANGE = 3
     RELEASE_RANGES = 4
     """Those of one owner, as closing any of its descriptors does."""
     APPEND = 5
     CONTINUE_APPEND = 6
     """Fails with EIO unless the data directly follows that of the previous call."""
+    SET_TIMES = 7
+    """Names a file by the ID of a recent request for its status. The answer has the new status."""
 
 
 CALL_HEADER = struct.Struct("!BIBq")
 """`CALL`, the call's ID, its `Operation`, and `FileStatus.file`."""
 ANSWER_HEADER = struct.Struct("!BIH")
 """`ANSWER`, the call's ID, and an errno or 0."""
-INODE = struct.Struct("!Q")
+TIMES = struct.Struct("!?qq")
+"""Whether both times are now, or else those of access and modification in nanoseconds."""
 _LOCK = struct.Struct("!QQQI")
 _STATUS = struct.Struct("!QQQIIqqq?q")
 

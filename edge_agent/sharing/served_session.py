@@ -2,6 +2,7 @@
 
 import os
 import socket
+from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from functools import partial
@@ -28,6 +29,7 @@ class ServedSession:
         self._on_lookup = on_lookup
         self._files = OpenFiles()
         self._on_replies: dict[bytes, OnReply] = {}
+        self._examined = OrderedDict[int, tuple[bytes, bool]]()
         self._requests = relay.Direction(rank, server, self._on_request)
         self._replies = relay.Direction(server, rank, self._on_reply)
 
@@ -46,17 +48,18 @@ class ServedSession:
         if kind == packets.CALL:
             self._replies.send(self._answer(packet))
             return relay.DROP
-        first, rest = split_string(packet[5:])
+        first, _ = split_string(packet[5:])
         match kind:
             case packets.OPEN:
-                is_cached = not int.from_bytes(rest[:4]) & packets.FLAG_WRITE
-                self._on_replies[request_id] = partial(self._on_open, first, pin(first), is_cached)
+                self._on_replies[request_id] = partial(self._on_open, first, pin(first))
             case packets.CLOSE:  # The rank's earlier writes are done when it is answered.
                 self._on_replies[request_id] = lambda _: self._files.on_closed(first)
             case packets.LSTAT:
                 self._on_lookup(first)
+                self._remember(request_id, first, is_handle=False)
                 self._on_replies[request_id] = partial(_with_status_of_path, first)
             case packets.FSTAT:
+                self._remember(request_id, first, is_handle=True)
                 self._on_replies[request_id] = partial(self._with_status_of_handle, first)
             case packets.SETSTAT if os.path.islink(first):  # noqa: PTH114 - the path is bytes
                 # The rank's kernel has resolved the links that its program wants followed. But this
@@ -71,15 +74,34 @@ class ServedSession:
 
     def _answer(self, packet: memoryview) -> bytes:
         _, call_id, operation, file = packets.CALL_HEADER.unpack_from(packet)
+        asked = packet[packets.CALL_HEADER.size :]
         try:
-            body = self._files.call(Operation(operation), file, packet[packets.CALL_HEADER.size :])
+            if operation == Operation.SET_TIMES:
+                body = self._set_times(file, asked)
+            else:
+                body = self._files.call(Operation(operation), file, asked)
         except OSError as error:
             return packets.ANSWER_HEADER.pack(packets.ANSWER, call_id, error.errno)
         return packets.ANSWER_HEADER.pack(packets.ANSWER, call_id, 0) + body
 
-    def _on_open(self, path: bytes, before: int | None, is_cached: bool, reply: memoryview) -> None:
+    def _remember(self, request_id: bytes, name: bytes, *, is_handle: bool) -> None:
+        self._examined[int.from_bytes(request_id)] = name, is_handle
+        if len(self._examined) > packets.MAX_STATUSES:
+            self._examined.popitem(last=False)
+
+    def _set_times(self, request_id: int, body: memoryview) -> bytes:
+        name, is_handle = self._examined.get(request_id, (b"", False))
+        path = (self._files.path_of(name) or b"") if is_handle else name
+        is_now, atime_ns, mtime_ns = packets.TIMES.unpack(body)
+        if is_now:
+            os.utime(path, follow_symlinks=is_handle)
+        else:
+            os.utime(path, ns=(atime_ns, mtime_ns), follow_symlinks=is_handle)
+        return status_of(os.stat(path, follow_symlinks=is_handle)).pack()  # noqa: PTH116 - bytes
+
+    def _on_open(self, path: bytes, before: int | None, reply: memoryview) -> None:
         if reply[0] == packets.HANDLE:
-            self._files.on_opened(split_string(reply[5:])[0], path, before, is_cached=is_cached)
+            self._files.on_opened(split_string(reply[5:])[0], path, before)
         if before is not None:
             os.close(before)
 

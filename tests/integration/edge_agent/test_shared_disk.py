@@ -199,3 +199,49 @@ def test_large_transfers_and_directories_are_complete(mounts: SharedMounts) -> N
     for name in names:
         (mounts.ranks[0] / name).touch()
     assert {each.name for each in mounts.ranks[1].iterdir()} == {"a", *names}
+
+
+def test_a_holder_sees_what_rank_0_has_written_through_a_mapping(mounts: SharedMounts) -> None:
+    own, mounted = (rank / "a" for rank in mounts.ranks[:2])
+    own.write_bytes(b"0")
+    with (
+        own.open("r+b") as writer,
+        mmap.mmap(writer.fileno(), 0) as mapped,
+        mounted.open("rb") as reader,
+    ):
+        for value in (b"1", b"2", b"3"):
+            mapped[:] = value
+            os.utime(own, (1, 1))
+            fcntl.flock(reader, fcntl.LOCK_SH)
+            assert os.pread(reader.fileno(), 1, 0) == value
+
+
+def test_locked_appends_lose_nothing_however_their_files_were_opened(mounts: SharedMounts) -> None:
+    first, second = (rank / "a" for rank in mounts.ranks[1:])
+    with first.open("ab", buffering=0) as opened, second.open("r+b", buffering=0) as changed:
+        fcntl.fcntl(changed, fcntl.F_SETFL, os.O_APPEND)
+        for file in (opened, changed) * 3:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            file.write(mmap.mmap(-1, 1 << 20))
+            fcntl.flock(file, fcntl.LOCK_UN)
+    assert first.stat().st_size == 6 << 20
+
+
+def test_times_are_set_exactly(mounts: SharedMounts) -> None:
+    source, target = mounts.ranks[1] / "source", mounts.ranks[1] / "target"
+    for path in (source, target):
+        path.write_text("a")
+    subprocess.run(["touch", source], check=True)
+    assert source.stat().st_mtime_ns >= target.stat().st_mtime_ns
+    os.utime(source, ns=(1, 1_500_000_001))
+    subprocess.run(["touch", "-a", source], check=True)
+    assert (mounts.ranks[0] / "source").stat().st_mtime_ns == 1_500_000_001
+
+
+def test_rank_0_can_execute_a_file_that_another_rank_has_locked(mounts: SharedMounts) -> None:
+    script = mounts.ranks[0] / "script"
+    script.write_text("#!/bin/sh\n")
+    script.chmod(0o755)
+    with (mounts.ranks[1] / "script").open() as file:
+        fcntl.flock(file, fcntl.LOCK_SH)
+        subprocess.run([script], check=True)
