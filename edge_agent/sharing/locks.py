@@ -16,6 +16,9 @@ _FLOCK_OPERATIONS = {
     fcntl.F_WRLCK: fcntl.LOCK_EX,
     fcntl.F_UNLCK: fcntl.LOCK_UN,
 }
+_F_OFD_GETLK = 36
+_F_OFD_SETLK = 37
+"""Portable builds of Python lack both names."""
 _RANGE = struct.Struct("hhqqi4x")
 """`struct flock` of fcntl(2)."""
 _END_OF_FILE = (1 << 63) - 1
@@ -57,12 +60,12 @@ class FileLocks:
 
     def lock_range(self, file: int, path_fd: int, lock: Lock) -> None:
         """Lock or unlock a range, as fcntl(2) does."""
-        fcntl.fcntl(self._fd_of(lock.owner, file, path_fd), fcntl.F_OFD_SETLK, _pack_range(lock))
+        fcntl.fcntl(self._fd_of(lock.owner, file, path_fd), _F_OFD_SETLK, _pack_range(lock))
 
     def test_range(self, file: int, path_fd: int, lock: Lock) -> Lock:
         """Return a lock that is in the way, or one of type `F_UNLCK`."""
         fd = self._fd_of(lock.owner, file, path_fd)
-        found = fcntl.fcntl(fd, fcntl.F_OFD_GETLK, _pack_range(lock))
+        found = fcntl.fcntl(fd, _F_OFD_GETLK, _pack_range(lock))
         kind, _, start, length, _ = _RANGE.unpack(found)
         return Lock(0, start, start + length - 1 if length else _END_OF_FILE, kind)
 
