@@ -32,8 +32,10 @@ async def test_the_journal_of_a_dead_supervisor_need_not_open(site: Site, versio
     agent = site.agent()
     supervisor = agent.state / "supervisor"
     supervisor.mkdir(parents=True)
+    (agent.state / "intertie-owner").write_text("agent")
     (supervisor / "schema.json").write_text(f'{{"schema": {version}, "supervisor": "x{version}"}}')
     await agent.up()
+    await site.region.attached("n1")
     command = site.command("/bin/true")
     site.region.send("n1", command)
     assert (await site.region.ended(command)).exit_code == 0

@@ -4,8 +4,10 @@ from hashlib import sha256
 
 import pytest
 
+from intertie.base.values import changed
 from intertie.model.evidence import Evidence
 from intertie.model.states import Outcome, RunState
+from intertie.model.task import CheckpointRef
 from intertie.rules.failure.signature import digest_of_tail
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.processes import task_pids
@@ -307,10 +309,11 @@ async def test_live_log_is_followed_by_offset(site: Site, agent: Agent) -> None:
     await site.region.ended(command)
 
 
-async def test_a_stored_merged_gang_fails_with_the_remedy(site: Site, agent: Agent) -> None:
+async def test_a_stored_merged_gang_does_not_resume(site: Site, agent: Agent) -> None:
     command = site.command("true", nodes=2, master="127.0.0.1:29500")
-    site.region.send("n1", command)
-    assert "gang.shared" in str((await site.region.ended(command)).evidence)
+    saved = CheckpointRef(step=1, manifest="b" * 64, size=7, token=command.token, committed_ms=1)
+    site.region.send("n1", changed(command, checkpoint=saved))
+    assert "gang.shared" in (await site.region.ended(command)).evidence[Evidence.STAGING_USER]
 
 
 async def test_log_read_of_unknown_run_is_not_found(site: Site, agent: Agent) -> None:
