@@ -13,7 +13,7 @@ from typing import Any
 from intertie.api.federation.v1 import blob_service_pb2_grpc, session_service_pb2_grpc
 from intertie.api.federation.v1.blob_service_pb2 import BlobScope
 from intertie.api.federation.v1.blob_service_pb2_grpc import BlobServiceStub
-from intertie.api.metering.v1 import metering_service_pb2_grpc
+from intertie.api.metering.v1 import key_service_pb2_grpc, metering_service_pb2_grpc
 from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.billing.metering.log.note import NoteKey
@@ -33,6 +33,7 @@ from serverlib.telemetry.registry import Metrics
 from tests.support.blob_table import RunBlobs, open_service
 from tests.support.fakes.agent import FakeAgent
 from tests.support.fakes.federation import FakeFederation
+from tests.support.fakes.keys import UnrotatedKeys
 from tests.support.fakes.witness import FakeWitness
 from tests.support.pki import FederationPki, federation_pki
 from tests.support.waiting import WAIT_TIMEOUT_S, eventually
@@ -239,6 +240,7 @@ async def open_harness(
     identity = IdentityDirectory(pki.directory("federation/r1"), pki.trust_domain)
     server = Server(identity, pki.check(), clock=clock, ids=SystemIds(), metrics=Metrics())
     session_service_pb2_grpc.add_FederationSessionServiceServicer_to_server(federation, server)
+    key_service_pb2_grpc.add_KeyServiceServicer_to_server(UnrotatedKeys(), server)
     metering_service_pb2_grpc.add_MeteringServiceServicer_to_server(witness, server)
     served = open_service(blobs)
     blob_service_pb2_grpc.add_BlobServiceServicer_to_server(served, server)
