@@ -18,7 +18,7 @@ from edge_agent.sharing import relay
 from edge_agent.sharing.dispatcher import Condition, Dispatcher
 from edge_agent.sharing.mount_filter import MountFilter
 from edge_agent.sharing.mounted_session import MountedSession
-from edge_agent.sharing.packets import MAX_WRITE_BYTES
+from edge_agent.sharing.packets import MAX_READ_BYTES
 from edge_agent.sharing.settings import SharingSettings
 from edge_agent.supervisor.machine.linux import boot_ns
 
@@ -28,7 +28,7 @@ _SAVE_GAP_NS = 10**9
 _MAX_SAVE_NS = 120 * 10**9
 """A file that stays open for longer is a log."""
 _NO_CACHES = "dir_cache=no,attr_timeout=0,entry_timeout=0,negative_timeout=0"
-_LARGEST_WRITES = f"max_write={MAX_WRITE_BYTES}"
+_LARGEST_WRITES = f"max_write={MAX_READ_BYTES}"
 _ANY_LINK = "no_contain_symlinks"
 """A link is resolved in the task's own sandbox. Only newer versions have and need this option."""
 
@@ -41,7 +41,6 @@ class MountedDirectory:
         self._settings = settings
         self._index = index
         self._session: MountedSession | None = None
-        self._filter: MountFilter | None = None
         self._lock = threading.RLock()
         self._secured: ssl.SSLSocket | None = None
         self._written_ns = 0
@@ -85,8 +84,8 @@ class MountedDirectory:
         try:
             self._secured = self._connect(connection, address)
             session = MountedSession(self._local, self._secured, self._on_rewrite)
-            self._filter = MountFilter(self._dispatcher, session, self._settings.owner, mark_writes)
-            self._dispatcher.handle = self._filter.handle
+            mount = MountFilter(self._dispatcher, session, self._settings.owner, mark_writes)
+            self._dispatcher.handle = mount.handle
             self._session = session
             requests, replies = session.directions
             relay.run((replies, self._dispatcher, requests), self._lock)
@@ -123,7 +122,7 @@ class MountedDirectory:
     def mark_writes(self) -> Condition:
         """Return a condition: rank 0 has all writes to this mount that have returned by now."""
         session = self._session
-        submitted = self._filter.submitted_writes if self._filter else 0
+        submitted = session.submitted_writes if session else 0
         return lambda: session is None or session.confirmed_writes >= submitted
 
     def _on_rewrite(self) -> None:
@@ -140,7 +139,7 @@ class MountedDirectory:
         return self._session.pending if self._session else set()
 
     def is_drained(self) -> bool:
-        """Return whether rank 0 has all writes that have returned. sshfs sends each before that."""
+        """Return whether rank 0 has all writes that have returned."""
         with self._lock:
             return not self._pending and not select.select([self._local], [], [], 0)[0]
 

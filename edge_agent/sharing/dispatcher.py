@@ -19,7 +19,7 @@ from typing import NamedTuple
 from edge_agent.sharing import fuse, packets
 
 Condition = Callable[[], bool]
-MAX_MESSAGE_BYTES = packets.MAX_WRITE_BYTES + 4096
+MAX_MESSAGE_BYTES = packets.MAX_READ_BYTES + 4096
 """A larger datagram needs contiguous memory, which the kernel may not find."""
 _NO_REPLY = (fuse.Opcode.FORGET, fuse.Opcode.BATCH_FORGET)
 _TICK_MS = 1
@@ -106,6 +106,10 @@ class Dispatcher:
     def drop_pages(self, node: int) -> None:
         """Empty a node's page cache. It waits for reads, so call it in another thread."""
         self._write(fuse.NOTIFY_INVAL_INODE, 0, fuse.INVAL_INODE_OUT.pack(node))
+
+    def extend(self, node: int, size: int, last_byte: bytes) -> None:
+        """Tell the kernel that a file has grown. It can wait, as `drop_pages` does."""
+        self._write(fuse.NOTIFY_STORE, 0, fuse.STORE_OUT.pack(node, size - 1, 1) + last_byte)
 
     def advance(self, ready: Container[int]) -> None:
         """See `relay.Part`."""

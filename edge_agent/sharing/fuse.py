@@ -20,6 +20,7 @@ class Opcode(IntEnum):
     READ = 15
     WRITE = 16
     RELEASE = 18
+    FSYNC = 20
     FLUSH = 25
     INIT = 26
     READDIR = 28
@@ -80,3 +81,6 @@ LOCK_OUT = struct.Struct("=QQI4x")
 IS_FLOCK = 1
 NOTIFY_INVAL_INODE = 2
 INVAL_INODE_OUT = struct.Struct("=Q16x")
+NOTIFY_STORE = 4
+STORE_OUT = struct.Struct("=QQI4x")
+"""Node, offset, size."""

@@ -29,6 +29,7 @@ from edge_agent.sharing.mounted_files import MountedFile, MountedFiles, node_of_
 from edge_agent.sharing.mounted_session import MountedSession
 from edge_agent.sharing.packets import (
     MAX_APPEND_BYTES,
+    MAX_READ_BYTES,
     MAX_WRITE_BYTES,
     TIMES,
     FileStatus,
@@ -50,8 +51,6 @@ class MountFilter:
         owner: int,
         mark_writes: Callable[[], Condition],
     ) -> None:
-        self.submitted_writes = 0
-        """How many writes sshfs has got. It sends each to rank 0 as one request."""
         self._dispatcher = dispatcher
         self._session = session
         self._owner = owner
@@ -71,6 +70,7 @@ class MountFilter:
             Opcode.READ: self._read,
             Opcode.READDIR: self._read_directory,
             Opcode.WRITE: self._write,
+            Opcode.FSYNC: self._sync,
             Opcode.FLUSH: self._flush,
             Opcode.RELEASE: self._release,
             Opcode.GETLK: self._locks.test,
@@ -229,7 +229,8 @@ class MountFilter:
                 else:
                     entry, status = b"", await self._status_of_handle(node, handle)
                 if status.file:
-                    self._files.add(MountedFile(handle, node, status.inode, status.file, is_cached))
+                    names = (handle, node, status.inode, status.file, status.handle)
+                    self._files.add(MountedFile(*names, is_cached, bool(flags & os.O_APPEND)))
                     if not is_cached:
                         open_flags |= fuse.DIRECT_IO
                     return entry + fuse.OPEN_OUT.pack(handle, open_flags)
@@ -247,8 +248,8 @@ class MountFilter:
     async def _read(self, request: FuseRequest) -> bytes:
         handle, offset, size, rest = fuse.TRANSFER_IN.unpack(request.body)
         pieces = []
-        for start in range(0, size, MAX_WRITE_BYTES):
-            piece_size = min(size - start, MAX_WRITE_BYTES)
+        for start in range(0, size, MAX_READ_BYTES):
+            piece_size = min(size - start, MAX_READ_BYTES)
             body = fuse.TRANSFER_IN.pack(handle, offset + start, piece_size, rest)
             pieces.append(self._ask(request, body))
         # sshfs must be done with the handle before the kernel can release it.
@@ -256,48 +257,50 @@ class MountFilter:
         data = []
         for piece in pieces:
             data.append(await piece.body())
-            if len(data[-1]) < MAX_WRITE_BYTES:
+            if len(data[-1]) < MAX_READ_BYTES:
                 break
         return b"".join(data)
 
     async def _read_directory(self, request: FuseRequest) -> bytes:
         handle, offset, size, rest = fuse.TRANSFER_IN.unpack(request.body)
-        body = fuse.TRANSFER_IN.pack(handle, offset, min(size, MAX_WRITE_BYTES), rest)
+        body = fuse.TRANSFER_IN.pack(handle, offset, min(size, MAX_READ_BYTES), rest)
         return await self._ask(request, body).body()
 
     async def _write(self, request: FuseRequest) -> bytes:
-        handle, offset, size, rest = fuse.TRANSFER_IN.unpack_from(request.body)
+        handle, offset, size, _ = fuse.TRANSFER_IN.unpack_from(request.body)
         file, data = self._files.by_handle[handle], request.body[fuse.TRANSFER_IN.size :]
-        _check_appends(file)
+        _check_writes(file)
         if fuse.U32.unpack_from(request.body, fuse.WRITE_FLAGS_OFFSET)[0] & os.O_APPEND:
             await self._append(request, file, data)
             return fuse.WRITE_OUT.pack(size)
-        # One piece at a time, so that a reader on another node never finds a hole.
+        await until(lambda: not self._session.is_congested)
         for start in range(0, size, MAX_WRITE_BYTES):
-            piece = data[start : start + MAX_WRITE_BYTES]
-            self.submitted_writes += 1
-            body = fuse.TRANSFER_IN.pack(handle, offset + start, len(piece), rest) + piece
-            await self._ask(request, body).body()
+            self._session.write(file, offset + start, data[start : start + MAX_WRITE_BYTES])
         return fuse.WRITE_OUT.pack(size)
 
     async def _append(self, request: FuseRequest, file: MountedFile, data: memoryview) -> None:
         operation = Operation.CONTINUE_APPEND if file.is_cut else Operation.APPEND
+        file.is_appending = True
         file.is_cut = len(data) > MAX_APPEND_BYTES - _PAGE_BYTES and data[-1] != ord("\n")
         await self._locks.wait_for_writes(request)
         try:
             await self._session.call(operation, file.number, data).body()
         except OSError as error:
             # The kernel hides the error of a later piece behind a short count.
-            file.append_error = error.errno or errno.EIO
+            file.write_error = error.errno or errno.EIO
             raise
 
     async def _flush(self, request: FuseRequest) -> bytes:
         handle, owner = fuse.CLOSE_IN.unpack(request.body)
         file = self._files.by_handle[handle]
         await self._locks.on_flush(request, file, owner)
-        reply = await self._pass_on(request)
-        _check_appends(file)
-        return reply
+        await _confirm_writes(file)
+        return b""
+
+    async def _sync(self, request: FuseRequest) -> bytes:
+        (handle,) = fuse.U64.unpack_from(request.body)
+        await _confirm_writes(self._files.by_handle[handle])
+        return await self._pass_on(request)
 
     async def _release(self, request: FuseRequest) -> bytes:
         handle, _ = fuse.CLOSE_IN.unpack(request.body)
@@ -310,6 +313,11 @@ class MountFilter:
         return await (self._locks.release(request, close()) if file.has_locked else close())
 
 
-def _check_appends(file: MountedFile) -> None:
-    if file.append_error:
-        raise OSError(file.append_error, "an earlier append has failed")
+def _check_writes(file: MountedFile) -> None:
+    if file.write_error:
+        raise OSError(file.write_error, "an earlier write has failed")
+
+
+async def _confirm_writes(file: MountedFile) -> None:
+    await until(lambda: not file.unconfirmed_writes)
+    _check_writes(file)

@@ -7,12 +7,13 @@ import errno
 import fcntl
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 
 from edge_agent.sharing import fuse
 from edge_agent.sharing.dispatcher import Condition, Dispatcher, FuseRequest, Handling, until
 from edge_agent.sharing.mounted_files import MountedFile, MountedFiles
 from edge_agent.sharing.mounted_session import MountedSession
-from edge_agent.sharing.packets import Lock, Operation
+from edge_agent.sharing.packets import SIZE, Lock, Operation
 from edge_agent.supervisor.machine.linux import boot_ns
 
 _FIRST_PAUSE_NS = 1_000_000
@@ -108,16 +109,35 @@ class MountLocks:
         for file in self._files.by_handle.values():
             file.is_cut = False
         nodes = {file.node for file in self._files.by_handle.values() if file.is_cached}
-        if not nodes:
+        ends = await self._find_ends()
+        if not nodes and not ends:
             return
 
         def drop() -> None:
             for node in nodes:
                 self._dispatcher.drop_pages(node)
+            for node, answer in ends.items():
+                (size,) = SIZE.unpack_from(answer)
+                self._dispatcher.extend(node, size, answer[SIZE.size :])
+                self._dispatcher.drop_pages(node)
 
         thread = threading.Thread(target=drop)
         thread.start()
         await poll(request, lambda: not thread.is_alive())
+
+    async def _find_ends(self) -> dict[int, bytes]:
+        """The kernel takes the offset of an append from the size that it has last seen."""
+        files = {each.node: each for each in self._files.by_handle.values() if each.is_appending}
+        calls = {
+            node: self._session.call(Operation.FIND_END, file.number, b"")
+            for node, file in files.items()
+        }
+        ends = {}
+        for node, call in calls.items():
+            with suppress(OSError):  # It was closed, or nobody may read it.
+                if len(answer := await call.body()) > SIZE.size:
+                    ends[node] = answer
+        return ends
 
 
 async def _pause(request: FuseRequest, pause_ns: int) -> None:

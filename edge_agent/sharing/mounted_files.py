@@ -23,20 +23,24 @@ def node_of_sshfs(node: int) -> int:
 
 @dataclass(slots=True, eq=False)
 class MountedFile:
-    """An open file. `handle` is that of sshfs, and `number` that of rank 0."""
+    """An open file. `handle` names it in sshfs, `number` in calls, and `sftp_handle` in SFTP."""
 
     handle: int
     node: int
     inode: int
     number: int
+    sftp_handle: bytes
     is_cached: bool
+    is_appending: bool
     borrowers: int = 0
     """How many requests use the handle, although the kernel has not named it in them."""
     range_owners: set[int] = field(default_factory=set)
     has_locked: bool = False
     is_cut: bool = False
     """Whether the next write may be the rest of an append."""
-    append_error: int = 0
+    unconfirmed_writes: int = 0
+    write_error: int = 0
+    """The errno of a write that has returned already. Each later write, sync and close gets it."""
 
 
 class MountedFiles:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from itertools import count
 
 from edge_agent.sharing.locks import FileLocks, reopen
-from edge_agent.sharing.packets import FileStatus, Lock, Operation
+from edge_agent.sharing.packets import SIZE, FileStatus, Lock, Operation
 
 _RECENT_NS = 20_000_000
 """Longer than a tick of the clock that gives files their times."""
@@ -33,7 +33,7 @@ def pin(path: bytes) -> int | None:
     return None
 
 
-def status_of(found: os.stat_result, file: int = 0) -> FileStatus:
+def status_of(found: os.stat_result) -> FileStatus:
     """Convert the result of stat(2)."""
     age_ns = time.time_ns() - found.st_mtime_ns  # noqa: TID251 - the kernel's clock for files
     return FileStatus(
@@ -46,7 +46,7 @@ def status_of(found: os.stat_result, file: int = 0) -> FileStatus:
         mtime_ns=found.st_mtime_ns,
         ctime_ns=found.st_ctime_ns,
         is_recent=abs(age_ns) < _RECENT_NS,
-        file=file,
+        file=0,
     )
 
 
@@ -88,7 +88,9 @@ class OpenFiles:
     def status(self, handle: bytes) -> FileStatus | None:
         """Return the status of a handle's file, if that is known."""
         file = self._by_handle.get(handle)
-        return None if file is None else status_of(os.fstat(self._files[file].path_fd), file)
+        if file is None:
+            return None
+        return status_of(os.fstat(self._files[file].path_fd))._replace(file=file, handle=handle)
 
     def call(self, operation: Operation, file: int, body: memoryview) -> bytes:
         """Return the body of the answer. Raises OSError."""
@@ -97,6 +99,8 @@ class OpenFiles:
         if operation in (Operation.APPEND, Operation.CONTINUE_APPEND):
             _append(opened, body, must_follow=operation is Operation.CONTINUE_APPEND)
             return b""
+        if operation is Operation.FIND_END:
+            return _find_end(opened)
         locks, lock = self._locks[opened.inode], Lock.unpack(body)
         match operation:
             case Operation.TEST_RANGE:
@@ -113,6 +117,15 @@ class OpenFiles:
         """Return a path that leads to a handle's file even if it was renamed."""
         file = self._by_handle.get(handle)
         return None if file is None else b"/proc/self/fd/%d" % self._files[file].path_fd
+
+
+def _find_end(opened: _OpenFile) -> bytes:
+    fd = reopen(opened.path_fd, os.O_RDONLY)
+    try:
+        size = os.fstat(fd).st_size
+        return SIZE.pack(size) + os.pread(fd, 1, max(size - 1, 0))
+    finally:
+        os.close(fd)
 
 
 def _append(opened: _OpenFile, data: memoryview, *, must_follow: bool) -> None:

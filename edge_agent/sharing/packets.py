@@ -23,6 +23,7 @@ CALL = 250
 ANSWER = 251
 POSIX_RENAME = b"posix-rename@openssh.com"
 FLAG_TRUNCATE = 16
+OK = 0
 NO_SUCH_FILE = 2
 PLAIN_ATTRS_BYTES = 37
 OWNER_OFFSET = 17
@@ -30,8 +31,10 @@ OWNER_OFFSET = 17
 
 MAX_STATUSES = 4096
 """sshfs asks for more statuses than it passes on, so both sides drop the oldest."""
-MAX_WRITE_BYTES = 64 << 10
-"""The most that sshfs sends in one request."""
+MAX_READ_BYTES = 64 << 10
+"""The most that sshfs is asked for in one request."""
+MAX_WRITE_BYTES = 255 << 10
+"""The most that sftp-server takes in one request."""
 MAX_APPEND_BYTES = 1 << 20
 """The most that the kernel sends in one request."""
 
@@ -50,16 +53,21 @@ class Operation(IntEnum):
     """Fails with EIO unless the data directly follows that of the previous call."""
     SET_TIMES = 7
     """Names a file by the ID of a recent request for its status. The answer has the new status."""
+    FIND_END = 8
+    """The answer has the size, and the last byte if there is one."""
 
 
 CALL_HEADER = struct.Struct("!BIBq")
 """`CALL`, the call's ID, its `Operation`, and `FileStatus.file`."""
 ANSWER_HEADER = struct.Struct("!BIH")
 """`ANSWER`, the call's ID, and an errno or 0."""
+WRITE_HEADER = struct.Struct("!BII4sQI")
+"""`WRITE`, the request's ID, the handle after its length, the offset, and the length of the data."""
+SIZE = struct.Struct("!Q")
 TIMES = struct.Struct("!?qq")
 """Whether both times are now, or else those of access and modification in nanoseconds."""
 _LOCK = struct.Struct("!QQQI")
-_STATUS = struct.Struct("!QQQIIqqq?q")
+_STATUS = struct.Struct("!QQQIIqqq?q4s")
 
 
 class Lock(NamedTuple):
@@ -95,6 +103,8 @@ class FileStatus(NamedTuple):
     """Whether a further write could leave `mtime_ns` as it is."""
     file: int
     """Names an open file in calls. It is 0 for a path, and for a file that rank 0 cannot find."""
+    handle: bytes = b""
+    """The name of that open file in sftp-server, which always has four bytes."""
 
     def pack(self) -> bytes:
         """Return the end of the packet."""

@@ -72,6 +72,8 @@ class Direction:
         self._on_packet = on_packet
         self._buffer = memoryview(bytearray(_BUFFER_BYTES))
         self._unsent = deque[memoryview]()
+        self._blocking_pieces = 0
+        """How many of `_unsent` must go before the buffer is free. Later ones do not delay it."""
         self._observed = 0
         self._received = 0
         self._has_more = True
@@ -85,12 +87,12 @@ class Direction:
         """See `Part`."""
         if self.is_sending:
             yield self.target.fileno(), select.POLLOUT
-        else:
+        if not self._blocking_pieces:
             yield self.source.fileno(), select.POLLIN
 
     def timeout_ms(self) -> int | None:
         """See `Part`."""
-        return 0 if self._has_more and not self.is_sending else None
+        return 0 if self._has_more and not self._blocking_pieces else None
 
     @property
     def is_sending(self) -> bool:
@@ -99,9 +101,10 @@ class Direction:
 
     def advance(self, ready: Container[int]) -> None:
         """See `Part`."""
-        if not self.is_sending and (self._has_more or self.source.fileno() in ready):
+        if not self._blocking_pieces and (self._has_more or self.source.fileno() in ready):
             self._has_more = self._receive()
             self._observe_packets()
+            self._blocking_pieces = len(self._unsent)
         try:
             while self._unsent:
                 piece = self._unsent[0]
@@ -110,6 +113,7 @@ class Direction:
                     self._unsent[0] = piece[sent:]
                 else:
                     self._unsent.popleft()
+                    self._blocking_pieces = max(0, self._blocking_pieces - 1)
         except _WOULD_BLOCK:
             return
 

@@ -245,3 +245,21 @@ def test_rank_0_can_execute_a_file_that_another_rank_has_locked(mounts: SharedMo
     with (mounts.ranks[1] / "script").open() as file:
         fcntl.flock(file, fcntl.LOCK_SH)
         subprocess.run([script], check=True)
+
+
+@pytest.mark.parametrize("others", [1, 4096, 5000])
+def test_a_holder_gets_the_offset_of_its_append(mounts: SharedMounts, others: int) -> None:
+    with (mounts.ranks[1] / "log").open("ab", buffering=0) as log:
+        (mounts.ranks[2] / "log").write_bytes(b"x" * others)
+        fcntl.flock(log, fcntl.LOCK_EX)
+        log.write(b"line")
+        assert log.tell() == others + 4
+        assert (mounts.ranks[1] / "log").read_bytes() == b"x" * others + b"line"
+
+
+def test_a_write_that_rank_0_refuses_fails_the_sync(mounts: SharedMounts) -> None:
+    fd = os.open(mounts.ranks[1] / "a", os.O_CREAT | os.O_WRONLY)
+    os.pwrite(fd, b"x", 1 << 62)
+    for end in (os.fsync, os.close):
+        with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+            end(fd)
