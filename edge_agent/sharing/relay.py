@@ -25,6 +25,7 @@ CONNECT_TIMEOUT_S = 300
 _LINK_TIMEOUT_S = 900
 _PROBES = 30
 _BUFFER_BYTES = MAX_APPEND_BYTES + 4096
+_RECORD_BYTES = 16 << 10
 _WOULD_BLOCK = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
@@ -134,6 +135,8 @@ class Direction:
             if not count:
                 break
             self._received += count
+            if count < _RECORD_BYTES and self._received < _BUFFER_BYTES:
+                return False  # TLS has yielded a whole record, and poll(2) announces the next.
         if self._received == before:
             raise EOFError("the connection was closed")
         return True
