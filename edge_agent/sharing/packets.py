@@ -62,7 +62,7 @@ CALL_HEADER = struct.Struct("!BIBq")
 ANSWER_HEADER = struct.Struct("!BIH")
 """`ANSWER`, the call's ID, and an errno or 0."""
 WRITE_HEADER = struct.Struct("!BII4sQI")
-"""`WRITE`, the request's ID, the handle after its length, the offset, and the length of the data."""
+"""`WRITE`, the request's ID, the handle after its length, the offset, and the size of the data."""
 SIZE = struct.Struct("!Q")
 TIMES = struct.Struct("!?qq")
 """Whether both times are now, or else those of access and modification in nanoseconds."""
