@@ -11,6 +11,7 @@ regions' lease, while the third lab goes on borrowing. Then, for 10 minutes, own
 back, uploads are slow, a disk fills, a volume hangs, and each of the two federations is killed
 again, and so is its billing system. The third lab is lost for good, with the only copy of a result.
 A second region of one lab refuses all runs, and leaves with the only copy of restricted data.
+At the end, an owner needs the node of a guest that cannot save, and a lab is restored.
 
 Disks, links, snapshot intervals and the regions' lease are scaled down. Tasks have a normal CPU
 and I/O weight, because all hosts share the same CPUs. The exit code is 1 unless
@@ -22,9 +23,10 @@ service; a service or workspace that does not work at the end; and restricted da
 at a forbidden site. Users download nothing before the site is lost, so its results must come from
 their copies, or from a printed command.
 
-admin_interventions: what is left for an administrator or operator, who only cause the faults. These
-are servers that have exited, checks of `intertie status` that newly fail and do not name the lost
-site, and surviving labs that cannot run a new task of either project on all their devices.
+admin_interventions: what is left for an administrator or operator, who only cause the faults and
+confirm the restore. These are servers that have exited, checks of `intertie status` that newly fail
+and do not name the lost site, and surviving labs that cannot run a new task of either project on
+all their devices.
 
 invoice_mismatches: differences in `bill reconcile`; projects without exactly one invoice that
 passes `bill verify`; device lines that do not match the tariff; and tasks whose device time in a
@@ -71,6 +73,7 @@ from bench import consortium_departure as departure
 from bench import consortium_faults as faults
 from bench import consortium_feed as feed
 from bench import consortium_homes as homes
+from bench import consortium_owners as owners
 from bench import consortium_setup as setup
 from bench import consortium_users as users
 from bench import consortium_visitor as visitor
@@ -123,6 +126,22 @@ def check_operations(sites: Consortium, failed_before: set[str]) -> None:
     sites.ended.wait(SETTLE_S)
     for name, check in failing_checks(sites).items():
         if name not in failed_before:
+            sites.count("admin_interventions", f"{name}: {check}")
+
+
+def check_owners(sites: Consortium, failed_before: set[str]) -> None:
+    """Run the steps that follow the invoices, because a restore of a lab loses its newest usage."""
+    sites.attempt(owners.evict_guest_that_cannot_save, sites)
+    sites.attempt(owners.restore_lab, sites)
+
+    def new_failures() -> dict[str, str]:
+        failing = failing_checks(sites)
+        return {name: failing[name] for name in failing.keys() - failed_before}
+
+    with sites.step("the status after the restore"):
+        with suppress(WaitTimeoutError):
+            eventually_sync(lambda: not new_failures(), SETTLE_S, 5)
+        for name, check in new_failures().items():
             sites.count("admin_interventions", f"{name}: {check}")
 
 
@@ -306,6 +325,7 @@ def run_trial(
     attempt(check_invoices, sites, ids["probe"])
     with sites.step("the search for leaks"):
         figures.insert(0, check_leaks(sites))
+    check_owners(sites, failed_before)
     for host, unit in list(sites.servers):
         if sites.survives(host):
             sites.release_server(host, unit)

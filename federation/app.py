@@ -33,6 +33,7 @@ from federation.domain.core import FederationCore
 from federation.domain.effects import ExternalEffect
 from federation.domain.events import AdmitRegion, PolicyChanged, WeightsChanged
 from federation.domain.regions.registry import RegionRecord
+from federation.domain.restore.generation import GENERATION, GENERATION_KEY, Generation
 from federation.domain.routing.latency import UNMEASURED
 from federation.domain.routing.prices import Prices
 from federation.domain.rows import LIVE, REGION
@@ -83,6 +84,7 @@ from intertie.identity.check import PeerCheck
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.requests import JoinRequest
 from intertie.model.names import SHARDS
+from intertie.model.restore import RestorePause
 from intertie.model.task import FIRST_EPOCH
 from intertie.rules.residency import EMPTY_POLICY, Policy
 from intertie.rules.scheduling.order import OrderPolicy
@@ -111,7 +113,7 @@ from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import LoadedRow, LogEntry, Runtime, commit_unconfirmed_error
 from serverlib.store.backup.schedule import BackupSchedule
 from serverlib.store.charges import open_charge_store
-from serverlib.store.erase import RowEraser
+from serverlib.store.erase import FINISH_INTERVAL_S, RowEraser
 from serverlib.store.open import open_store
 from serverlib.store.owner import claim_store
 from serverlib.store.ownership import claim_directory
@@ -172,6 +174,7 @@ class Application(BaseApplication):
         self._prices = Prices()
         self._latencies = LatencyTracker(self._clock, UNMEASURED, RTT_MAX_AGE_MS)
         self._specs = SpecCache()
+        self._eraser = RowEraser(config.store_url)
         self._backups = BackupSchedule(config, self._clock, self.metrics)
         self._archive = Archive(config.archive.url) if config.archive.url else None
 
@@ -415,6 +418,9 @@ class Application(BaseApplication):
             )
         for sweeper in self._sweepers:
             sweeper.start(self._is_clock_trusted)
+        erasing = Sweeper("deleted rows", self._eraser.finish, FINISH_INTERVAL_S)
+        self._sweepers += (erasing,)
+        erasing.start()  # It needs no trusted clock.
         self._backups.start()
 
     def _is_clock_trusted(self) -> bool:
@@ -443,7 +449,7 @@ class Application(BaseApplication):
             )
             self._renewal.start()
         enrollment = EnrollmentContext(
-            registry=Registry(backend.ledger, self._clock, self.bans),
+            registry=Registry(backend.ledger, self._clock, self.bans, self._restore_pause),
             bans=backend.bans,
             access=self._access(keys),
             clock=self._clock,
@@ -485,6 +491,11 @@ class Application(BaseApplication):
             witnesses=lambda: [key.vkey for key in keys.witness.trusted],
             tariff=lambda region: prices().of(region) if region else prices().common,
         )
+
+    def _restore_pause(self) -> RestorePause:
+        assert self._commit_loop is not None, "the commit loop starts before the listeners"
+        generation = self._commit_loop.runtime.view.get(GENERATION, GENERATION_KEY)
+        return generation.pause if isinstance(generation, Generation) else RestorePause()
 
     def _record_of(self, region: str) -> RegionRecord | None:
         assert self._commit_loop is not None, "not started"
@@ -745,7 +756,7 @@ class Application(BaseApplication):
             policies=policies,
             egress=egress,
             ingress=ingress,
-            scrub=RowEraser(self.config.store_url).erase,
+            scrub=self._eraser.erase,
             secrets=Secrets(commit_loop, tasks, ingress, keys.secrets, self._clock),
             trust_domain=self.config.trust_domain,
             idle_timeout_s=self.config.timing.session_timeout / 1000,

@@ -44,7 +44,7 @@ from regional.adapters.metrics import RegionMetrics
 from regional.adapters.partners.lifecycle import PartnerHooks, PartnerLifecycle
 from regional.adapters.planned_stop import extend_home_leases
 from regional.adapters.providers.runner import ProviderRunner
-from regional.adapters.rows import DECODERS, UNCACHED_KINDS
+from regional.adapters.rows import DECODERS, UNCACHED_KINDS, restore_pause
 from regional.adapters.serving.gateway import ServiceGateway
 from regional.config import Config
 from regional.data_plane import DataPlane
@@ -100,6 +100,7 @@ from serverlib.runtime.bulkhead import CoreBulkhead
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import LoadedRow, LogEntry, Runtime
 from serverlib.store.backup.schedule import BackupSchedule
+from serverlib.store.erase import FINISH_INTERVAL_S
 from serverlib.store.open import open_store
 from serverlib.store.ownership import claim_directory
 from serverlib.store.request_ids import Retention
@@ -339,7 +340,9 @@ class Application(BaseApplication):
         self._sweepers = (Sweeper("request ids", request_ids.sweep), *data.sweepers, auditing)
         for sweeper in self._sweepers:
             sweeper.start(self._server.is_clock_trusted)
-        jobs = (*data.collectors, data.observer.sampler)
+        assert self._access is not None, "the services are created first"
+        erasing = Sweeper("deleted rows", self._access.deleter.eraser.finish, FINISH_INTERVAL_S)
+        jobs = (*data.collectors, data.observer.sampler, erasing)
         self._sweepers += jobs
         for job in jobs:
             job.start()
@@ -514,7 +517,7 @@ class Application(BaseApplication):
         ledger = StoreLedger(store, REGION_ENROLLMENT_SHARD)
         ban_list = BanStore(ledger, self.bans)
         await ban_list.load()
-        registry = Registry(ledger, self._clock, self.bans)
+        registry = Registry(ledger, self._clock, self.bans, partial(restore_pause, commit_loop))
         self._add_console(self._server, registry)
         enrollment = NodeEnrollment(
             registry=registry,

@@ -38,6 +38,7 @@ from regional.adapters.membership import Memberships
 from regional.adapters.overview import PoolObserver
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.retention import RunRetention
+from regional.adapters.rows import restore_pause
 from regional.adapters.run_reader import RunReader
 from regional.adapters.secrets import CiphertextFiles
 from regional.config import Config
@@ -214,7 +215,14 @@ class DataPlane:
             self._config.blob.retention,
         )
         return CopyReceiver(
-            self.tasks, self._puller, self._peers, self._egress, proofs, handover, self._older
+            self.tasks,
+            self._puller,
+            self._peers,
+            self._egress,
+            proofs,
+            handover,
+            self._older,
+            lambda: restore_pause(self._commit_loop).is_paused,
         )
 
     def _make_sweepers(self, clock: Clock) -> None:

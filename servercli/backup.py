@@ -16,10 +16,10 @@ from intertie.base.clock import SystemClock
 from intertie.cli.options import Format, Output, Systemd, reject_options
 from intertie.cli.printing import Column, View, print_notice, print_result, should_show_progress
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.formats.restore_checklist import restore_notice
 from intertie.formats.text import format_size, format_time
 from servercli.server_files import LabDirectory, explain_failures, load_server
 from serverlib.store.backup.archive import CONFIG, STATE, STORE, BackupManifest, read_backup
-from serverlib.store.backup.losses import restore_warning
 
 app = typer.Typer(no_args_is_help=True, help="Back up and restore a lab, federation or region.")
 
@@ -38,7 +38,11 @@ _OneServer = Annotated[
     typer.Option("--config", metavar="FILE", help="A server's configuration. Default: the lab."),
 ]
 _WithFiles = Annotated[
-    bool, typer.Option("--with-files", help="Include a lab's uploads, checkpoints and outputs.")
+    bool | None,
+    typer.Option(
+        "--with-files/--without-files",
+        help="Include a lab's uploads, checkpoints and outputs. Default: yes, or as each night.",
+    ),
 ]
 
 
@@ -51,7 +55,7 @@ def save(
     ] = "",
     config: _OneServer = None,
     nightly: Annotated[bool, typer.Option("--nightly", help="Also repeat it each night.")] = False,
-    with_files: _WithFiles = False,
+    with_files: _WithFiles = None,
     directory: LabDirectory = None,
     recipients: Annotated[
         list[str] | None,
@@ -62,7 +66,7 @@ def save(
         ),
     ] = None,
     allow_unencrypted: Annotated[
-        bool, typer.Option("--allow-unencrypted", help="Write to S3 without encryption.")
+        bool, typer.Option("--allow-unencrypted", help="Store a server's private keys in clear.")
     ] = False,
     output: Output = Format.TABLE,
 ) -> None:
@@ -70,11 +74,11 @@ def save(
 
     A lab's backup goes into a directory, by default that of its nightly backups. It is encrypted
     for a recovery key, and `intertie server init --restore` restores it. The backup of a single
-    server has private keys too, so encrypt or protect it.
+    server has private keys too, so it needs --recipient or backup.recipients.
 
-    Example: intertie server backup save /mnt/backups --nightly --with-files
+    Example: intertie server backup save /mnt/backups --nightly
 
-    Example: intertie server backup save fed.tar --config fed/config.toml
+    Example: intertie server backup save fed.age --config fed/config.toml --recipient age1...
     """
     from serverlib.config import check_recipient
 
@@ -94,9 +98,7 @@ def save(
     lab = steps.load_lab(steps.find_directory(directory), "For a single server, pass --config.")
     saved = backups.back_up(lab, target, nightly=nightly, with_files=with_files, recipients=chosen)
     _print_backup(saved, output)
-    if Path(saved[0]).stat().st_dev == lab.directory.stat().st_dev:
-        print_notice("warning: the backup is on the same file system as the lab.")
-    print_notice("\n".join(backups.describe(lab)))
+    print_notice("\n".join((*backups.describe(lab), *backups.describe_key(lab))))
 
 
 def _save_server(
@@ -190,7 +192,9 @@ def restore(
     manifest, config = restored[1], directory / CONFIG
     service: units.Service = "regional" if manifest.owner.service == "regional" else "federation"
     if not keep_store:
-        for line in restore_warning(service):
+        for line in restore_notice(
+            federation=service == "federation", region=service == "regional"
+        ):
             print_notice(line)
     for line in _add_context(directory, manifest):
         print_notice(line)

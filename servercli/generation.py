@@ -23,11 +23,11 @@ def restore(
     """
     from federation.adapters.restore.new_generation import run_restore
     from federation.config import Config
+    from intertie.formats.restore_checklist import restore_notice
     from serverlib.config import load
-    from serverlib.store.backup.losses import restore_warning
 
     settings = load(Config, file=config, read=read_as_owner)
     with ServerUser(config, settings.state_dir, idle_limit_s=DATABASE_IDLE_LIMIT_S) as user:
         number = user.call(run_restore, settings, reason)
-    sys.stderr.writelines(f"{line}\n" for line in restore_warning("federation"))
+    sys.stderr.writelines(f"{line}\n" for line in restore_notice(federation=True, region=False))
     print_lines([f"The store is at generation {number} now. Start the federation."])

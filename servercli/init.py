@@ -92,7 +92,9 @@ def init(
     access = FederationAccess(trust_domain=trust_domain, endpoints=(settings.advertised(listen),))
     lines = [
         f"created the federation {trust_domain} in {directory}",
-        f"move {directory / 'root'} off this machine, and back up {directory / 'keys'}",
+        f"move {directory / 'root'} off this machine",
+        f"for a restore, set backup.url and backup.recipients in {config}, and keep the key of "
+        "`intertie server backup keygen` on another machine",
         *write_context(context, directory / "admin", access),
         *notes,
         *describe_ports(federation_ports(read_config(config))),

@@ -352,7 +352,7 @@ class BackupSection(Section):
         default=(), description="Public keys (age1...) for which each backup is encrypted."
     )
     allow_unencrypted: bool = Field(
-        default=False, description="Write to S3 without `recipients`. Backups hold private keys."
+        default=False, description="Write backups without `recipients`. They hold private keys."
     )
 
     @model_validator(mode="after")

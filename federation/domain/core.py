@@ -110,6 +110,7 @@ from intertie.model.account import BillingAccount, Spending
 from intertie.model.copies import CopyStatus
 from intertie.model.inputs import FEDERATION
 from intertie.model.members import ProjectMember
+from intertie.model.names import order_of_id
 from intertie.model.pool import Summary
 from intertie.model.project import DEFAULT_QUOTAS, Project, Quotas
 from intertie.model.secrets import StoredSecret
@@ -523,7 +524,7 @@ class FederationCore:
         )
 
     def _account_components(self) -> Iterator[Component]:
-        yield Component(rows={Generation: self.generations.load})
+        yield Component(rows={Generation: self._load_generation})
         yield Component(rows={ProjectMember: self.members.load})
         yield Component(rows={Project: self.projects.load}, on_task=self.projects.on_task_change)
         yield Component(on_task=self.quotas.on_task_change)
@@ -698,6 +699,10 @@ class FederationCore:
             on_task=notifications.on_task_change,
         )
 
+    def _load_generation(self, generation: Generation) -> None:
+        self.generations.load(generation)
+        self.copies.transfers.is_paused = generation.is_paused
+
     def _load_region(self, stored: RegionRecord) -> None:
         record = self._resync.with_lost_leases(stored)
         self.registry.records[record.id] = record
@@ -800,6 +805,8 @@ class FederationCore:
                 self.drains.cancel(event)
             case events.AcknowledgeCircuitBreaker():
                 self.circuit_breaker.acknowledge(event)
+            case events.ConfirmFederationRestore():
+                self._confirm_restore(event)
             case events.PolicyChanged():
                 self._change_policy(event)
             case events.WeightsChanged():
@@ -857,6 +864,12 @@ class FederationCore:
             return None
         name = f"projects/{project}/services/{spec.name}"
         return access_error(self.members, user, AccessKind.CHANGE, name, service.user)
+
+    def _confirm_restore(self, event: events.ConfirmFederationRestore) -> None:
+        if self.generations.confirm(event):
+            for task_id in sorted(self.tasks.live, key=order_of_id):
+                self._enqueuer.reclassify(task_id)
+            self.copies.resume()
 
     def _on_etcd_observed(self, event: events.EtcdObserved) -> None:
         self.circuit_breaker.on_etcd_observed(event)

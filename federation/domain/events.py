@@ -14,6 +14,7 @@ from intertie.model.account import AccountSettings, Package, Spending
 from intertie.model.federation_session import FederationHello, FromRegion, HighWater, RegionHello
 from intertie.model.members import ProjectMember
 from intertie.model.project import ProjectSettings, ProjectTrust
+from intertie.model.restore import RestorePause
 from intertie.model.retry import RetryLimits
 from intertie.model.run_identity import CallingRun
 from intertie.model.secrets import StoredSecret
@@ -321,6 +322,13 @@ class CancelDrain(Value, frozen=True, kw_only=True):
     actor: str
 
 
+class ConfirmFederationRestore(Value, frozen=True, kw_only=True):
+    """An administrator has repeated what the restore of `pause` has undone."""
+
+    correlation_id: int
+    pause: RestorePause
+
+
 class AcknowledgeCircuitBreaker(Value, frozen=True, kw_only=True):
     """An administrator confirms that the unreachable regions are down, so their runs may move."""
 
@@ -490,6 +498,7 @@ Event = (
     | CreateDrain
     | CancelDrain
     | AcknowledgeCircuitBreaker
+    | ConfirmFederationRestore
     | PolicyChanged
     | WeightsChanged
     | ScalerTrained

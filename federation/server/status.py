@@ -66,6 +66,7 @@ def add_status(
         sources.disk(id_, backups.config.state_dir),
         partial(space_conditions, id_, deps.blob_access.uploads.space),
         partial(deps.blob_access.scrubber.conditions, id_),
+        sources.restore_pause(id_, lambda: deps.tasks.core.generations.current.pause),
         _shards(id_, deps.commit_loop),
         *extra_sources,
         members(id_, etcd),

@@ -64,7 +64,7 @@ class Deleter:
         send: Callable[[str, PurgeCache], bool],
     ) -> None:
         self._region = region
-        self._eraser = RowEraser(store_url)
+        self.eraser = RowEraser(store_url)
         self._commit_loop = commit_loop
         self._data = data
         self._logs = logs
@@ -104,7 +104,7 @@ class Deleter:
             await references.adopt_unknown()
             for project in [each for each in references.usage if federation_of(each) == partner]:
                 await references.delete_project(project)
-        await self._eraser.erase()
+        await self.eraser.erase()
 
     async def _delete_runs(self, kind: str, keys: Sequence[str]) -> None:
         bodies = await self._commit_loop.store.get_many(SHARD, kind, keys)
@@ -135,7 +135,7 @@ class Deleter:
         await references.collect(project)
         self._purge_nodes(runs)
         await self._commit_loop.call(lambda id_: PurgeRuns(correlation_id=id_, runs=tuple(runs)))
-        await self._eraser.erase()
+        await self.eraser.erase()
         return True
 
     async def _drop_inputs(self, request: DeleteData, runs: Sequence[RegionRank]) -> None:

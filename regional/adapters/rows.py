@@ -8,6 +8,7 @@ from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.partners import OWN_FEDERATION, Partner
 from intertie.model.pilots import PilotRecord
 from intertie.model.reservations import NodeReservation
+from intertie.model.restore import RestorePause
 from regional.domain.admission.residency import KnownPolicy
 from regional.domain.core import RegionCore
 from regional.domain.forecasts import SeriesHistory
@@ -32,6 +33,7 @@ from regional.domain.rows import (
     LENDING,
     METERED,
     PARTNER,
+    PAUSE,
     PENDING,
     PILOT,
     POLICY,
@@ -45,6 +47,7 @@ from regional.domain.rows import (
     RESERVATION,
     RESTORED,
     RUN,
+    SINGLETON_KEY,
     UNFENCED,
     USAGE,
 )
@@ -73,6 +76,7 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     HIGH_WATER: decoder(HighWater),
     LEADER: decoder(Leader),
     RESTORED: decoder(RestoreMarker),
+    PAUSE: decoder(RestorePause),
     AWAITED: decoder(AwaitedNode),
     METERED: decoder(NodeRecord),
     PILOT: decoder(PilotRecord),
@@ -80,6 +84,12 @@ DECODERS: Mapping[str, Callable[[bytes], object]] = {
     LEASED: decoder(LeaseDuration),
     EXTENDED: decoder(LeaseExtension),
 }
+
+
+def restore_pause(commit_loop: CommitLoop) -> RestorePause:
+    """Return the committed pause after a restore."""
+    pause = commit_loop.runtime.view.get(PAUSE, SINGLETON_KEY)
+    return pause if isinstance(pause, RestorePause) else RestorePause()
 
 
 def high_water(commit_loop: CommitLoop, federation: str = OWN_FEDERATION) -> HighWater | None:

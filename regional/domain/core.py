@@ -58,6 +58,7 @@ from intertie.model.partners import OWN_FEDERATION, Partner, federation_of, fede
 from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.reservations import NodeReservation
+from intertie.model.restore import RestorePause
 from intertie.model.service_routes import ServiceRoutes
 from intertie.model.states import RunState
 from intertie.model.task import KeepSnapshots
@@ -84,6 +85,7 @@ from regional.domain.events import (
     AdjustUsage,
     Assigned,
     AssignRefused,
+    ConfirmRegionRestore,
     CreateNative,
     CreateReclaim,
     CreateReservation,
@@ -156,7 +158,7 @@ from regional.domain.provisioning.controller import PilotController
 from regional.domain.provisioning.record import ProviderRecord
 from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.reconciler import RestoreReconciler
-from regional.domain.restore.status import AwaitedNode, RestoreMarker, RestoreStatus
+from regional.domain.restore.status import PAUSED, AwaitedNode, RestoreMarker, RestoreStatus
 from regional.domain.rows import PREPARATION, RUN, UNFENCED, federation_of_key
 from regional.domain.runs.barrier import StartBarrier
 from regional.domain.runs.budgets import BudgetTimers
@@ -538,6 +540,8 @@ class RegionCore:
                 self._extensions.on_stopping(event)
             case RestoreDetected():
                 self._restorer.on_restore_detected(event)
+            case ConfirmRegionRestore():
+                self._restorer.confirm(event)
             case LogReplayed():
                 self._restorer.on_log_replayed(event)
             case NoFederation():
@@ -639,7 +643,10 @@ class RegionCore:
             if not is_valid_offer_request(request):
                 return self._offers.decline(request, "the request is out of range")
             request = partner_offer_request(request)
-        return self._offers.make_offer(request, is_resyncing=session.awaits_resync)
+        if self.restore.pause.is_paused:
+            return self._offers.make_offer(request, unavailable=PAUSED)
+        resyncing = "its store was restored a moment ago" if session.awaits_resync else ""
+        return self._offers.make_offer(request, unavailable=resyncing)
 
     def _on_federation_message(self, session: FederationSession, message: FromFederation) -> None:  # noqa: C901 - one case per type
         match message:
@@ -824,6 +831,8 @@ class RegionCore:
                 self._partnerships.load(value)
             case RestoreMarker():
                 self._restorer.load(federation_of_key(row.key), value)
+            case RestorePause():
+                self.restore.pause = value
             case AwaitedNode():
                 self.restore.awaited_nodes.add(value.node)
             case Lending() | Reclaim() | Quantity():

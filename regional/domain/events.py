@@ -20,6 +20,7 @@ from intertie.model.grid import GridData
 from intertie.model.lending import Lending, Quantity
 from intertie.model.partners import OWN_FEDERATION, Partner
 from intertie.model.reservations import NodeReservation
+from intertie.model.restore import RestorePause
 from intertie.model.spec import TaskSpec
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.rules.residency import Policy
@@ -113,6 +114,13 @@ class RestoreDetected(Value, frozen=True, kw_only=True):
     correlation_id: int
     size: int
     federation: str = OWN_FEDERATION
+
+
+class ConfirmRegionRestore(Value, frozen=True, kw_only=True):
+    """The operator has repeated what the restore of `pause` has undone."""
+
+    correlation_id: int
+    pause: RestorePause
 
 
 class LogReplayed(Value, frozen=True, kw_only=True):
@@ -426,6 +434,7 @@ RegionEvent = (
     | RenewalSent
     | SchedulerStopping
     | RestoreDetected
+    | ConfirmRegionRestore
     | LogReplayed
     | NoFederation
     | NodeEnrolled

@@ -62,6 +62,8 @@ LEADER = "leader"
 """The newest federation leader that the region has seen."""
 RESTORED = "restored"
 """Present for each federation that has not resynced since a restore (`RestoreMarker`)."""
+PAUSE = "pause"
+"""Present from a restore until the operator confirms it (`RestorePause`)."""
 AWAITED = "awaited"
 """A node that has not reported its runs since the restore."""
 

@@ -214,6 +214,8 @@ class FederationSession:
         A run at home needs no current lease. But it may have been fenced while the scheduler was
         off, so since its start the scheduler must have had a lease, or have seen the run alive.
         """
+        if self.restore.pause.is_paused:
+            return False
         if not run.is_autonomous:
             return self.has_lease_for(run)
         is_wanted = self._granted_ms > 0 or (run.task, run.token.epoch) in self._seen_alive

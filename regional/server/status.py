@@ -129,6 +129,7 @@ def add_status(
         sources.backup(id_, backups, commit_loop.store),
         sources.circuit_breaker(id_, lambda: core().breaker.status()),
         sources.alarms(id_, metrics),
+        sources.restore_pause(id_, lambda: core().restore.pause),
         restored,
         federation,
         partners.conditions,

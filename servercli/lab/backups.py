@@ -28,7 +28,14 @@ from serverlib.store.backup.archive import LAB, BackupManifest, BackupOwner
 from serverlib.store.backup.encryption import create_key, encrypt, recipient_of
 from serverlib.store.backup.locations import BackupDirectory, backup_name
 from serverlib.store.backup.record import BackupRecord, record_failure, write_record
-from serverlib.store.backup.save import check_target, collect, copy_keys, describe_files, write_tar
+from serverlib.store.backup.save import (
+    check_target,
+    collect,
+    copy_keys,
+    describe_files,
+    is_on_same_disk,
+    write_tar,
+)
 from serverlib.store.backup.source import (
     BLOBS_NOTE,
     ROOT_CA_NOTE,
@@ -41,7 +48,12 @@ from serverlib.store.lock import StateDirLock
 FILE_INDEX = "stored-files.json"
 """In a backup with stored files: its `FileIndex`."""
 _PLAN_FILE = "backup.toml"
+_DEFAULT_DIRECTORY = "backups/nightly"
 _RECOVERY_KEY = "recovery.key"
+_NO_SPACE = (
+    "some stored files, because backups may take only half of the free space of the lab's disk. "
+    "Use another disk: intertie server backup save DIRECTORY --nightly"
+)
 _MAX_AGE_MS = 48 * HOUR_MS
 _OWN_FILES = (
     "*.toml",
@@ -71,25 +83,53 @@ def read_plan(lab: LabSettings) -> BackupPlan:
     plan = read_table(file, BackupPlan) if file.exists() else BackupPlan()
     if plan.keep < 1:
         raise file_error(file, "must have a `keep` of at least 1", "Correct that line.")
-    return plan
+    return replace(plan, directory=plan.directory and str(lab.directory / plan.directory))
 
 
 def _write_plan(lab: LabSettings, plan: BackupPlan) -> None:
     file = lab.directory / _PLAN_FILE
+    if Path(plan.directory).is_relative_to(lab.directory):  # A restore may move the lab.
+        plan = replace(plan, directory=str(Path(plan.directory).relative_to(lab.directory)))
     write_config(file, {})
     edit_config(file, {**asdict(plan), "recipients": list(plan.recipients)})
 
 
+def plan_nightly_backups(lab: LabSettings) -> None:
+    """Give a new lab complete backups in its own directory, until its owner names another."""
+    _write_plan(lab, BackupPlan(directory=_DEFAULT_DIRECTORY, with_files=True))
+
+
+def ensure_first_backup(lab: LabSettings) -> list[str]:
+    """Make the first backup of the default plan. Return what its owner must keep for a restore."""
+    directory = lab.directory / _DEFAULT_DIRECTORY
+    if Path(read_plan(lab).directory) != directory or any(directory.glob("*.tar.age")):
+        return []
+    try:
+        back_up(lab)
+    except IntertieError as exc:
+        return [f"warning: {exc.message} {exc.remedy}\nThen run: intertie server backup save"]
+    return describe_key(lab)
+
+
 def describe(lab: LabSettings) -> list[str]:
-    """Return lines that tell the owner where backups go, and what is left to do."""
+    """Return lines that tell the owner where backups go."""
     plan = read_plan(lab)
-    lines = ["to back up each night: intertie server backup save DIRECTORY --nightly"]
-    if plan.directory:
-        files = "with" if plan.with_files else "without"
-        lines = [f"nightly backups go to {plan.directory}, {files} the stored files"]
-    if (key := lab.directory / _RECOVERY_KEY).exists():
-        lines.append(f"next: move {key} to another machine; no restore is possible without it")
+    command = "intertie server backup save DIRECTORY --nightly"
+    if not plan.directory:
+        return [f"to back up each night: {command}"]
+    files = "with" if plan.with_files else "without"
+    lines = [f"nightly backups go to {plan.directory}, {files} the stored files"]
+    if is_on_same_disk(Path(plan.directory), lab.directory):
+        lines.append(f"that is the lab's own disk; to use another: {command}")
     return lines
+
+
+def describe_key(lab: LabSettings) -> list[str]:
+    """Return what to do with the recovery key, if it is still on the head."""
+    key = lab.directory / _RECOVERY_KEY
+    if not key.exists():
+        return []
+    return [f"next: move {key} to another machine; no restore is possible without it"]
 
 
 def ensure_timer(lab: LabSettings) -> None:
@@ -122,7 +162,7 @@ def back_up(
     target: str = "",
     *,
     nightly: bool = False,
-    with_files: bool = False,
+    with_files: bool | None = None,
     recipients: tuple[str, ...] = (),
 ) -> tuple[str, BackupManifest]:
     """Write a backup, delete the oldest ones beside it, and return its location and manifest.
@@ -131,7 +171,7 @@ def back_up(
         lab: The lab, whose servers may run.
         target: A directory. Default: that of the nightly backups.
         nightly: If this backup succeeds, repeat it each night.
-        with_files: Also copy the blobs.
+        with_files: Whether to copy the blobs. Default: as planned, and yes for another target.
         recipients: Public keys in place of the lab's recovery key.
 
     Raises:
@@ -146,15 +186,19 @@ def back_up(
         _write_plan(lab, stored)
     directory = str(Path(target).absolute()) if target else stored.directory
     is_planned = directory == stored.directory and not nightly
+    if with_files is None:
+        with_files = stored.with_files if is_planned else True
     plan = replace(
         stored,
         directory=directory,
         recipients=recipients or stored.recipients,
-        with_files=with_files or (is_planned and stored.with_files),
+        with_files=with_files,
     )
+    is_inside = Path(directory).is_relative_to(lab.directory)
     try:
         with lock_backups(lab):
-            location, manifest = _save(lab, plan, may_be_first=bool(target), nightly=nightly)
+            may_be_first = bool(target) or is_inside
+            location, manifest = _save(lab, plan, may_be_first=may_be_first, nightly=nightly)
     except (IntertieError, StoreUnavailableError, OSError) as exc:
         failure = exc if isinstance(exc, IntertieError) else _disk_error(plan, exc)
         if is_planned:
@@ -164,13 +208,32 @@ def back_up(
         _write_plan(lab, plan)
         ensure_timer(lab)
         _end_separate_backups(lab, directory)
+        _remove_default_backups(lab, directory)
     # Another backup must not hide that the nightly ones fail, or that all are on the lab's disk.
     is_nightly = nightly or is_planned
-    if is_nightly or not (stored.directory or Path(directory).is_relative_to(lab.directory)):
-        record = BackupRecord(manifest.created_ms, location, _MAX_AGE_MS if is_nightly else 0)
-        for part in lab.parts:
-            write_record(lab.state(part), record)
+    if is_nightly or not (stored.directory or is_inside):
+        _record(lab, location, manifest, _MAX_AGE_MS if is_nightly else 0)
     return location, manifest
+
+
+def _record(lab: LabSettings, location: str, manifest: BackupManifest, max_age_ms: int) -> None:
+    record = BackupRecord(
+        manifest.created_ms,
+        location,
+        max_age_ms,
+        failure=f"it lacks {_NO_SPACE}" if _NO_SPACE in manifest.left_out else "",
+        is_on_same_disk=is_on_same_disk(Path(location).parent, lab.directory),
+    )
+    for part in lab.parts:
+        write_record(lab.state(part), record)
+
+
+def _remove_default_backups(lab: LabSettings, directory: str) -> None:
+    """Nothing would prune them any more, so they would keep deleted data for good."""
+    default = lab.directory / _DEFAULT_DIRECTORY
+    if default.exists() and not Path(directory).resolve().is_relative_to(default.resolve()):
+        delete_tree(default)
+        print_notice(f"notice: removed the earlier backups in {default}.")
 
 
 def _create_recovery_key(lab: LabSettings) -> str:
@@ -218,6 +281,8 @@ def _save(
         check_target(find_source(config), Path(directory.url))
     make_private_directory(Path(directory.url))
     mirror = FileMirror(Path(directory.url), owner.series, plan.recipients)
+    if is_on_same_disk(Path(directory.url), lab.directory):
+        mirror.limit_space()
     mirrored = {
         part: config
         for part, config in configs.items()
@@ -234,6 +299,8 @@ def _save(
         lost = sum(mirror.keep_lost(part, config) for part, config in mirrored.items())
         if mirrored:
             (files / FILE_INDEX).write_text(json.dumps(mirror.index))
+        if mirror.is_full:
+            manifest = replace(manifest, left_out=(*manifest.left_out, _NO_SPACE))
         manifest = replace(manifest, owner=owner, files=describe_files(files))
         write_tar(work / "plain", manifest, files)
         delete_tree(files)
@@ -243,6 +310,11 @@ def _save(
         directory.put(work / "encrypted", name)
     directory.prune(name, plan.keep)
     mirror.prune()
+    _warn_of_gaps(mirror, lost, directory)
+    return f"{directory.url}/{name}", manifest
+
+
+def _warn_of_gaps(mirror: FileMirror, lost: int, directory: BackupDirectory) -> None:
     for path in sorted(mirror.damaged):
         print_notice(f"warning: {path} is damaged, and was not copied.")
     if lost:
@@ -250,7 +322,6 @@ def _save(
             f"warning: {lost} stored files are missing. To put them back: intertie server backup "
             f"restore {directory.url} --missing-files --key FILE"
         )
-    return f"{directory.url}/{name}", manifest
 
 
 def _collect(

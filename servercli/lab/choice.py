@@ -16,7 +16,7 @@ from intertie.model.validate.iso3166 import code_error
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, load_contexts
 from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import write_config
-from servercli.lab import restore, steps
+from servercli.lab import backups, restore, steps
 from servercli.lab.host import check_ports
 from servercli.lab.server_backups import lab_of_servers
 from servercli.lab.steps import LabSettings
@@ -42,11 +42,11 @@ def find_lab(directory: Path, given: dict[str, Any], backup: str, key: Path | No
         del settings["directory"]
         directory.mkdir(parents=True, exist_ok=True)
         write_config(directory / steps.SETTINGS_FILE, settings)
+        backups.plan_nightly_backups(steps.load_lab(directory))
     lab = steps.load_lab(directory)
     check_given(lab, given)
     for part in lab.parts:
         systemd.check_unit_is_free(*lab.unit(part), lab.config(part))
-    restore.mark_joint_restore(lab)
     return lab
 
 

@@ -122,12 +122,12 @@ def init(
         lab = find_lab(directory, {**given, "port_offset": port_offset}, backup, key)
         lock = StateDirLock(directory)
         lab = reconcile(lab, host.lower())
-        restore.finish(lab)
         if replaced:
             workers.remove_worker(lab, replaced)
         if services:
             workers.enable_services(lab)
         result = _add_members(lab, invite or [], archive or [], with_worker=worker)
+        restore.finish(lab)
     lock.release()
     print_result({"name": lab.name, "project": lab.project, **result}, output, ())
 
@@ -173,6 +173,7 @@ def _add_members(
     print_lines(describe_accounts(read_config(lab.config("region"))))
     if with_worker:
         steps.start_node(lab, node_token)
+    print_lines([*backups.ensure_first_backup(lab), *backups.describe(lab)])
     installer = publish_installers(lab, archives)
     partners = _try_to_list_partners(lab)
     return {**_print_invitations(lab, installer, node_token, colleagues), "partners": partners}

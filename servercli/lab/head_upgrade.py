@@ -108,7 +108,7 @@ def _identify(archive: Path) -> tuple[str, str]:
 def _back_up(lab: LabSettings, build: str) -> None:
     """Nightly backups must not displace this one, which the old version can still restore."""
     directory = lab.directory / "backups" / f"before-{build}"
-    location, _ = backups.back_up(lab, str(directory))
+    location, _ = backups.back_up(lab, str(directory), with_files=False)
     for old in set(directory.parent.glob("before-*")) - {directory}:
         delete_tree(old)
     print_lines([f"saved the backup {location}"])

@@ -136,7 +136,6 @@ def _print_summary(lab: LabSettings, fingerprint: str) -> None:
         *(f"open this UDP port: {port}" for port in udp),
         *describe_access(read_config(region), region.parent),
         f"`intertie ui` opens the console; {certificate}",
-        *backups.describe(lab),
     ]
     if os.geteuid() != 0:
         lines.append(f"to run it without a login: sudo loginctl enable-linger {getpass.getuser()}")

@@ -13,9 +13,9 @@ from pathlib import Path
 
 from intertie.cli.printing import print_notice
 from intertie.errors import invalid
+from intertie.formats.restore_checklist import restore_notice
 from intertie.formats.text import format_time
 from intertie.identity.files import write_private
-from intertie.identity.sudo import call_as_owner
 from intertie.sdk.membership.config_file import edit_config, read_config
 from intertie.sdk.membership.features import host_of, port_of
 from intertie.transport.versions import release_number, software
@@ -26,11 +26,9 @@ from serverlib.store.backup.archive import (
     LAB,
     RESTORED,
     STATE,
-    WITH_REGION,
     BackupManifest,
     read_backup,
 )
-from serverlib.store.backup.losses import restore_warning
 from serverlib.store.backup.restore import SQLITE, configure, migrate_store, open_backup, write_file
 from serverlib.store.backup.workspace import workspace
 from serverlib.store.durable import sync_directory
@@ -94,19 +92,10 @@ def move_into_place(directory: Path) -> None:
         sync_directory(directory)
 
 
-def mark_joint_restore(lab: LabSettings) -> None:
-    """If both servers are about to start from backups, record that neither can resync the other."""
-    if not (lab.config("federation").exists() and lab.config("region").exists()):
-        return
-    marker = lab.state("federation") / RESTORED
-    if marker.exists() and (lab.state("region") / RESTORED).exists():
-        call_as_owner(marker.parent, write_private, marker, WITH_REGION)
-
-
 def finish(lab: LabSettings) -> None:
     """If the lab has just started from a backup, print what it has lost."""
     if (lab.directory / _COMMITTED).exists():
-        print_notice("\n".join(restore_warning(LAB)))
+        print_notice("\n".join(restore_notice(federation=True, region=True)))
         (lab.directory / _COMMITTED).rmdir()
 
 

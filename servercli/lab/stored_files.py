@@ -2,6 +2,9 @@
 
 A blob never changes, so a night copies only the new ones. A file stays while any kept backup lists
 it. A backup lists the blobs of each store, and those that a store needs but has lost.
+
+On the lab's own disk, backups take at most half of the space that would be free without them. The
+oldest ones go first. The newest always stays, and files that still do not fit are left out.
 """
 
 import errno
@@ -9,6 +12,7 @@ import hashlib
 import hmac
 import os
 import re
+import shutil
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -59,21 +63,52 @@ def _list_blobs(root: Path) -> Iterator[RelativeName]:
     yield from filter(_BLOB.fullmatch, found)
 
 
+def _size(path: Path) -> int:
+    return path.stat().st_size
+
+
 class FileMirror:
     """The directory `SERIES-files` among the backups. Methods block, and raise OSError.
 
     Attributes:
         index: The files of the backup that is being made.
         damaged: The blobs that were not copied, because they do not match their digests.
+        is_full: Whether blobs were not copied, because of `limit_space`.
     """
 
     def __init__(self, backups: Path, series: str, recipients: Sequence[str] = ()) -> None:
         self.directory = backups / f"{series}-files"
         self.index: FileIndex = {}
         self.damaged: set[Path] = set()
+        self.is_full = False
+        self._spare_bytes: int | None = None
         self._series = series
         self._recipients = recipients
         self._added: list[Path] = []
+
+    def limit_space(self) -> None:
+        """Keep the backups within their half of the disk from now on."""
+        self._measure_space()
+        self._reserve(0)
+
+    def _measure_space(self) -> None:
+        backups = self.directory.parent
+        files = (*backups.glob(f"{self._series}-*.age"), *self.directory.rglob("*.age"))
+        used_bytes = sum(path.lstat().st_size for path in files)
+        self._spare_bytes = (shutil.disk_usage(backups).free - used_bytes) // 2
+
+    def _reserve(self, size: int) -> bool:
+        """Return whether a file fits, after deleting as many old backups as that needs."""
+        assert self._spare_bytes is not None, "the space is limited"
+        while self._spare_bytes < size:
+            _, *older = BackupDirectory(str(self.directory.parent)).of_series(self._series) or [""]
+            if not older:
+                return False
+            (self.directory.parent / older[-1]).unlink()
+            self.prune()
+            self._measure_space()
+        self._spare_bytes -= size
+        return True
 
     def update(self, servers: Mapping[str, ServiceSettings]) -> None:
         """Copy the blobs that are missing. They are read with the rights of their server."""
@@ -82,23 +117,30 @@ class FileMirror:
             with ServerUser(config.state_dir, root) as user:
                 for path in list(user.iterate(_list_blobs, root)):
                     name = self._name(part, path)
-                    if not (self.directory / name).exists():
-                        try:
-                            blob = user.open(root / path, self.directory.parent)
-                        except FileNotFoundError:  # The server has just collected it.
-                            continue
-                        with blob:
-                            if not self._add(path, blob, self.directory / name):
-                                self.damaged.add(root / path)
-                                continue
-                    self.index.setdefault(part, {})[path] = name
+                    if (self.directory / name).exists() or self._copy(user, root, path, name):
+                        self.index.setdefault(part, {})[path] = name
         for directory in {path.parent for path in self._added}:
             sync_directory(directory)
+
+    def _copy(self, user: ServerUser, root: Path, path: str, name: str) -> bool:
+        """Return whether a blob was added to the mirror."""
+        try:
+            if self._spare_bytes is not None and not self._reserve(user.call(_size, root / path)):
+                self.is_full = True
+                return False
+            blob = user.open(root / path, self.directory.parent)
+        except FileNotFoundError:  # The server has just collected it.
+            return False
+        with blob:
+            if self._add(path, blob, self.directory / name):
+                return True
+        self.damaged.add(root / path)
+        return False
 
     def keep_lost(self, part: str, config: ServiceSettings) -> int:
         """After `update`, also list the copies of blobs that a server has lost. Count them."""
         count = 0
-        for path in needed_blobs(config).keys() - self.index[part].keys():
+        for path in needed_blobs(config).keys() - self.index.setdefault(part, {}).keys():
             name = self._name(part, path)
             if (self.directory / name).exists():
                 self.index[part][path] = name
@@ -123,11 +165,12 @@ class FileMirror:
             if any(os.strerror(code) in str(exc) for code in (errno.ENOSPC, errno.EDQUOT)):
                 for path in self._added:
                     path.unlink()
+                self.index.clear()
                 self.prune()
             raise
 
     def prune(self) -> None:
-        """Delete the files that no backup lists.
+        """Delete the files that no backup lists, including the one that is being made.
 
         A backup of version 0.6.0, or one whose list is damaged, may have any file. So all stay
         until that backup goes.
@@ -136,7 +179,7 @@ class FileMirror:
         lists = {self.directory / f"{name}{_LIST}" for name in backups}
         for path in set(self.directory.glob(f"*{_LIST}")) - lists:
             path.unlink()
-        kept: set[str] = set()
+        kept = {name for names in self.index.values() for name in names.values()}
         for path in lists:
             try:
                 kept.update(zlib.decompress(path.read_bytes()).decode().split())

@@ -21,6 +21,7 @@ from intertie.identity.join_string import JoinString, Purpose
 from intertie.identity.requests import JoinRequest, JoinState, apply_decision
 from intertie.identity.serials import credential_of, is_banned
 from intertie.identity.spiffe import parse
+from intertie.model.restore import CONFIRM_COMMAND, RestorePause
 from serverlib.enrollment.ledger import EnrollmentLedger
 from serverlib.enrollment.tokens import Redemption, StoredJoinToken, authenticate, check_new, redeem
 from serverlib.etcd.errors import OutcomeUnknownError
@@ -59,9 +60,19 @@ IssueRecords = Callable[[StoredJoinToken], tuple[Issuance, JoinRequest | None]]
 
 
 class Registry:
-    """Reads and changes enrollment records. Names in `bans` are never issued."""
+    """Reads and changes enrollment records.
 
-    def __init__(self, ledger: EnrollmentLedger, clock: Clock, bans: Bans | None = None) -> None:
+    Names in `bans` are never issued. `get_pause` returns the server's pause after a restore.
+    """
+
+    def __init__(
+        self,
+        ledger: EnrollmentLedger,
+        clock: Clock,
+        bans: Bans | None = None,
+        get_pause: Callable[[], RestorePause] = RestorePause,
+    ) -> None:
+        self._get_pause = get_pause
         self._ledger = ledger
         self._clock = clock
         self._bans = bans or Bans()
@@ -100,9 +111,21 @@ class Registry:
         }
 
     async def token(self, presented: JoinString) -> StoredJoinToken:
-        """Return a join string's token. Raises JOIN_TOKEN_INVALID if the secret is wrong."""
+        """Return a join string's token.
+
+        Raises:
+            IntertieError: JOIN_TOKEN_INVALID if the secret is wrong; WRONG_STATE during the pause
+                after a restore, which may have undone the use or the revocation of an older token.
+        """
         entry = await self._ledger.get(TOKENS + presented.token_id)
-        return authenticate(_token(entry.value) if entry is not None else None, presented.secret)
+        token = authenticate(_token(entry.value) if entry is not None else None, presented.secret)
+        if token.created_ms < self._get_pause().since_ms:
+            raise error(
+                Reason.WRONG_STATE,
+                "The server was restored from a backup, and accepts no older join token yet.",
+                remedy=f"Repeat this after its administrator has run: {CONFIRM_COMMAND}",
+            )
+        return token
 
     async def change_token(
         self, id_: str, change: Callable[[StoredJoinToken], StoredJoinToken]

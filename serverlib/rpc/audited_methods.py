@@ -65,6 +65,7 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     ),
     _FEDERATION + "RegionService/CancelDrain": _DEFAULT,
     _FEDERATION + "RegionService/RemoveRegion": _DEFAULT,
+    _FEDERATION + "RegionService/ConfirmRestore": _DEFAULT,
     _FEDERATION + "RegionService/AcknowledgeCircuitBreaker": _DEFAULT,
     _FEDERATION + "EnrollmentService/CreateJoinToken": AuditRule(
         details=(
@@ -111,6 +112,7 @@ AUDIT_RULES: Mapping[str, AuditRule] = {
     _REGIONAL + "PoolService/QuarantineNode": _DEFAULT,
     _REGIONAL + "PoolService/ReleaseNode": _DEFAULT,
     _REGIONAL + "PoolService/FenceRun": AuditRule("task", reason="attestation"),
+    _REGIONAL + "PoolService/ConfirmRestore": _DEFAULT,
     _REGIONAL + "PoolService/AcknowledgeCircuitBreaker": _DEFAULT,
     _REGIONAL + "PoolService/CreateNativeTask": AuditRule("task"),
     _REGIONAL + "PoolService/EvictRun": AuditRule("task"),

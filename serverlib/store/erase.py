@@ -9,6 +9,9 @@ from intertie.base.sqlite_errors import translate_errors
 from serverlib.store.open import sqlite_path
 from serverlib.store.sql.sqlite import SqliteDatabase
 
+FINISH_INTERVAL_S = 1.0
+"""How often a server calls `RowEraser.finish`."""
+
 _log = logger(__name__)
 
 
@@ -17,6 +20,7 @@ class RowEraser:
 
     A reader such as a backup can delay a pass for 10 s, and tenants decide how many deletions
     wait. So the passes have a thread of their own, and all waiting callers share the next one.
+    `finish` erases what a longer reader or a crash has left.
     """
 
     def __init__(self, url: str) -> None:
@@ -24,9 +28,10 @@ class RowEraser:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="erase-rows")
         self._last_started_pass = 0
         self._last_finished_pass = 0
+        self._has_leftovers = True  # The last process may have ended before its pass.
 
     async def erase(self) -> None:
-        """Erase the rows that were deleted before this call, or log a warning if readers stay.
+        """Erase the rows that were deleted before this call, or leave them to `finish`.
 
         Raises:
             StoreUnavailableError: The disk is unavailable.
@@ -38,15 +43,26 @@ class RowEraser:
         loop = asyncio.get_running_loop()
         await loop.run_in_executor(self._thread, self._run_pass, self._path, needed_pass)
 
+    async def finish(self) -> int:
+        """Erase leftovers, unless a reader still has them. It neither waits nor delays commits."""
+        if self._path is not None and self._has_leftovers:
+            loop = asyncio.get_running_loop()
+            await loop.run_in_executor(self._thread, self._erase_leftovers, self._path)
+        return 0  # SQLite does not count them.
+
+    def _erase_leftovers(self, path: Path) -> None:
+        with translate_errors(str(path)):
+            self._has_leftovers = not SqliteDatabase(path).truncate_wal(attempts=1, wait_ms=0)
+
     def _run_pass(self, path: Path, needed_pass: int) -> None:
         if self._last_finished_pass >= needed_pass:
             return
         self._last_started_pass += 1
+        self._has_leftovers = True
         with translate_errors(str(path)):
-            is_erased = SqliteDatabase(path).truncate_wal()
+            self._has_leftovers = not SqliteDatabase(path).truncate_wal()
         self._last_finished_pass = self._last_started_pass
-        if not is_erased:
-            _log.warning(
-                "the store is busy, so deleted rows stay in its files until a later checkpoint",
-                path=str(path),
+        if self._has_leftovers:
+            _log.info(
+                "deleted rows will be erased when the store's reader has left", path=str(path)
             )

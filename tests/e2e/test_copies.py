@@ -681,13 +681,16 @@ async def test_region_that_is_restored_without_files_gets_its_results_back(tmp_p
         backup, restored = tmp_path / "west.tar", tmp_path / "restored"
         tasks = {"before": await finish("before")}
         config = cluster.layout.config("west")
-        await cli(cluster, "server", "backup", "save", backup, "--config", config)
+        await cli(
+            cluster, "server", "backup", "save", backup, "--config", config, "--allow-unencrypted"
+        )
         tasks["after"] = await finish("after")
         cluster.crash("west")
         shutil.rmtree(cluster.layout.process("west"))
         await cli(cluster, "server", "backup", "restore", backup, "--dir", restored)
         shutil.move(restored / "state", cluster.layout.process("west"))
         await asyncio.to_thread(cluster.heal)
+        await cli(cluster, "--context", "west", "admin", "confirm-restore", "--yes")
 
         async def is_repaired() -> bool:
             events = [await cli(cluster, "task", "events", task.id) for task in tasks.values()]

@@ -209,6 +209,7 @@ async def test_each_side_verifies_its_bill_and_the_hours_agree(
     copy_database(tmp_path / "backup.sqlite", state / "store.sqlite")
     (state / RESTORED).touch()
     await asyncio.to_thread(west.cluster.heal)
+    await west.cli("admin", "confirm-restore", "--yes")
     await west.agree_on_home()  # The backup is older than the agreement.
     await assert_hours_agree(west, east)
     await asyncio.gather(west.verify_bill(), east.verify_bill())

@@ -169,6 +169,7 @@ async def test_a_lab_is_restored_beside_a_dead_partner_and_discards_it(labs: Two
     (labs.lender.layout.process("region") / RESTORED).touch()
     await asyncio.to_thread(labs.lender.heal)
     async with connect(labs.lender) as owner, labs.pool() as pool:
+        await pool.confirm_restore(await pool.get_restore_pause())
         assert await output(owner, await owner.submit("echo own"), REGION) == "own\n"
         remove = ("pool", "partner", "remove", PARTNER)
         assert f"{' '.join(remove)} --discard" in await labs.operate(*remove, code=7)

@@ -120,7 +120,8 @@ def back_up_servers(host: Host) -> None:
     for part in ("federation", "region"):
         config = f"{LAB}/{part}/config.toml"
         if host.path(config).exists():
-            host.run(f"intertie server backup save {SAVED}/{part}.tar --config {config}")
+            target = f"{SAVED}/{part}.tar --allow-unencrypted"
+            host.run(f"intertie server backup save {target} --config {config}")
 
 
 def make_state(bed: Bed, version: str) -> None:

@@ -77,12 +77,17 @@ def in_place(state: OpenState) -> None:
     _serve(state.head, state.east)
 
 
+def _confirm_restore(head: Host) -> None:
+    wait_until_prints(head, "intertie admin confirm-restore --yes", "the region has resumed")
+
+
 def from_lab_backup(state: OpenState) -> None:
     """Restore the head's lab on an empty host, and replace its worker. The east has its disk."""
     head = state.head
     state.copy_lab(state.east)
     _serve(state.east)
     head.run(f"intertie server init --restore {SAVED}/backups --key {SAVED}/recovery.key")
+    _confirm_restore(head)
     wait_until_prints(head, "intertie server init --replace head --worker", "joined region")
     head.configure(f"{LAB}/node/config.toml", {"fake_gpus": "H100:1"})
     head.run("systemctl restart intertie-agent-head")
@@ -123,6 +128,7 @@ def _restore_servers(state: OpenState, stores: dict[str, str]) -> None:
             cp -aT /var/lib/lost-{part}/state/blobs {LAB}/{part}/state/blobs""")
     state.head.run("intertie auth context use lab")  # A restore selects the administrator.
     _serve(state.head, state.east)
+    _confirm_restore(state.head)
 
 
 def from_server_backups(state: OpenState) -> None:

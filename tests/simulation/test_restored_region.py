@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 
 import pytest
 
-from federation.domain.events import CancelTask, RetryTask
+from federation.domain.events import CancelTask, ConfirmFederationRestore, RetryTask
 from federation.domain.restore.generation import GENERATION, GENERATION_KEY, next_generation
 from intertie.base.values import changed
 from intertie.model.arrays import new_member
@@ -350,11 +350,12 @@ def test_after_a_restore_of_both_sides_only_a_retry_repeats_a_task(
         node.reports_unknown_runs = True
 
     world.disconnect()
-    generation = next_generation(None, world.now.utc_ms, "root", "lab", with_region=True)
+    generation = next_generation(None, world.now.utc_ms, "root", "lab")
     world.federation_rows = {**federation_backup, (GENERATION, GENERATION_KEY): generation}
     world.restart_federation(connect=False)
     _restore(world, region_backup)
     _reconnect(world, [])
+    world.request(lambda id_: ConfirmFederationRestore(correlation_id=id_, pause=generation.pause))
     for _ in range(3):
         world.run(60_000)
         for node in world.nodes.values():

@@ -10,6 +10,7 @@ from tests.support.sites.runbook import LONG, follow_section, mount_shared_disk,
 pytestmark = pytest.mark.heavy
 
 PAGE = "operate/backup.md"
+CONFIRM = "intertie admin confirm-restore --yes"
 
 
 def test_federation_and_region_are_restored_on_empty_hosts(bed: Bed) -> None:
@@ -25,14 +26,15 @@ def test_federation_and_region_are_restored_on_empty_hosts(bed: Bed) -> None:
     wait_until_prints(laptop, "intertie task show long", "RUNNING")
     process = old.node.run("pgrep -x sleep")
 
-    follow_section(old.federation, PAGE, "Backup")
-    public_key = follow_section(federation, PAGE, "Encrypt backups").split()[-1]
+    public_key = follow_section(federation, PAGE, "Create a key").split()[-1]
+    follow_section(old.federation, PAGE, "Backup", PUBLIC_KEY=public_key)
     follow_section(old.federation, PAGE, "Schedule backups", PUBLIC_KEY=public_key)
     old.federation.service.restart()
     wait_until_prints(old.federation, "ls /mnt/backups || true", ".tar.age")
     old.federation.power_off()
     bed.set_name("fed.example.net", federation.address)
     follow_section(federation, PAGE, "Restore the federation")
+    wait_until_prints(federation, CONFIRM, "the federation has resumed")
 
     wait_until_prints(federation, "intertie region list", " REACHABLE")
     assert "hello from far away" in laptop.run("intertie task logs hello")
@@ -42,13 +44,15 @@ def test_federation_and_region_are_restored_on_empty_hosts(bed: Bed) -> None:
     )
     visitor.run(f"intertie join {token.strip()} --endpoint fed.example.net:7444")
 
-    old.region.run("intertie server backup save eu.tar --config eu/config.toml")
+    old.region.run("intertie server backup save eu.tar --config eu/config.toml --allow-unencrypted")
     old.region.copy_to(region, "eu.tar")
     laptop.run("intertie submit hello.yaml --set name=after-backup --wait")
     old.region.power_off()
     bed.set_name("eu.example.net", region.address)
     follow_section(region, PAGE, "Restore a region")
-    region.configure("eu/config.toml", {"backup.url": f"{HOME}/backups"})
+    wait_until_prints(region, CONFIRM, "the region has resumed")
+    schedule = {"backup.url": f"{HOME}/backups", "backup.allow_unencrypted": True}
+    region.configure("eu/config.toml", schedule)
     region.service.restart()
     wait_until_prints(region, "intertie server backup inspect backups", "region-eu")
 

@@ -192,7 +192,9 @@ def replace_leader_host(production: Production, workload: Workload) -> None:
         production.second.host.run(f"systemctl restart {production.second.name}")
         production.wait_until_healthy()
     lost = production.first.host
-    lost.run("intertie server backup save /mnt/fed.tar --config fed/config.toml")
+    lost.run(
+        "intertie server backup save /mnt/fed.tar --config fed/config.toml --allow-unencrypted"
+    )
     lost.power_off()
     workload.check_new_task_succeeds("without the leader's host")
 

@@ -166,7 +166,7 @@ def test_nightly_backups_are_small_encrypted_and_report_failures(lab: AgingLab) 
     link = f"{STATE}/region/state/stolen"
     head.run(f"ln -s {STATE}/federation/root/ca-key.pem {link}")
     head.run(f"chgrp intertie-console {STATE}/region/state")  # The server is in this group too.
-    for options in ("", f"one.tar --config {STATE}/region/config.toml"):
+    for options in ("", f"one.tar --allow-unencrypted --config {STATE}/region/config.toml"):
         assert "may not access" in refusal(head, f"intertie server backup save {options}")
     head.run(f"rm {link}; {night}")
     assert "attempt failed" not in head.attempt("intertie status -o json").stdout
@@ -204,6 +204,9 @@ def test_a_new_head_needs_only_the_backup_and_its_key(lab: AgingLab) -> None:
         interrupted.stop(signal.SIGKILL)
     assert "For bob" in head.run(f"{restore} --invite bob", WAIT_S)
     assert "is not empty" in refusal(head, restore)
+    assert head.attempt("intertie status").stdout.count("confirm-restore") == 2
+    assert "--yes" in refusal(head, "intertie admin confirm-restore")
+    assert head.run("intertie admin confirm-restore --yes").count("has resumed") == 2
     lab.check_works()
     assert "canary-in-a-log" in lab.laptop.run(f"{CLIENT} task logs kept")
     assert lab.long_task() == task
@@ -316,12 +319,14 @@ def test_old_versions_go_when_the_workers_are_empty(lab: AgingLab) -> None:
 def test_the_backups_of_single_servers_restore_a_lab(lab: AgingLab) -> None:
     head = lab.head
     for part in ("federation", "region"):
-        head.run(f"intertie server backup save {part}.tar --config {STATE}/{part}/config.toml")
+        config = f"{STATE}/{part}/config.toml"
+        head.run(f"intertie server backup save {part}.tar --allow-unencrypted --config {config}")
     assert head.path("region.tar").stat().st_size < 10e6
     start_again = code_blocks(test_lab.PAGE, "Start again")[0]
     head.run(start_again.replace("uninstall", "uninstall --yes") + "rm -r .config")
     assert "timer" not in head.run("ls /etc/systemd/system | grep ^intertie")
     assert "For bob" in head.run(block("Restore the backups of single servers"), WAIT_S)
+    head.run("intertie admin confirm-restore --yes")
     lab.check_works()
 
 

@@ -410,6 +410,7 @@ def test_a_lab_is_restored_while_a_partner_is_dead(module_bed: Bed, labs: Labs) 
     mount_shared_disk(north.head)
     restore = code_blocks(page, "Restore on a new head")[0].partition("/opt/intertie/bin/")[2]
     print(north.head.run(f"cd /mnt; 2>&1 {restore}", WAIT_S))
+    north.head.run("intertie admin confirm-restore --yes")
     north.check_works("restored")
     assert north.start("borrows-again", only("west")) == "west"
     assert west.pid_of("sweep") == sweep

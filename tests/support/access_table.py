@@ -147,6 +147,7 @@ RPCS = [
     *_rows("RegionService", "ListJoinRequests ApproveJoinRequest RejectJoinRequest", NOBODY),
     *_rows("RegionService", "CordonRegion UncordonRegion RemoveRegion", NOBODY),
     *_rows("RegionService", "CreateDrain GetDrain ListDrains CancelDrain", NOBODY),
+    *_rows("RegionService", "GetRestorePause ConfirmRestore", NOBODY),
     *_rows("RegionService", "GetCircuitBreaker AcknowledgeCircuitBreaker", NOBODY),
     *_rows(
         "EnrollmentService",
@@ -211,6 +212,7 @@ RPCS = [
 
 REGION_RPCS = [
     *_rows("PoolService", "ListNodes GetNode RemoveNode QuarantineNode ReleaseNode", NOBODY),
+    *_rows("PoolService", "GetRestorePause ConfirmRestore", NOBODY),
     *_rows("PoolService", "FenceRun GetCircuitBreaker AcknowledgeCircuitBreaker ListRuns", NOBODY),
     *_rows("PoolService", "CreateNativeTask EvictRun CreateAdjustment RotateLogKey", NOBODY),
     *_rows("PoolService", "AddPartner ListPartners RemovePartner", NOBODY),

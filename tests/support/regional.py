@@ -29,6 +29,7 @@ from regional.domain.core import RegionCore
 from regional.domain.effects import ToFederation, ToNode
 from regional.domain.events import (
     Assigned,
+    ConfirmRegionRestore,
     FederationConnected,
     FederationMessage,
     LogReplayed,
@@ -124,6 +125,10 @@ class Region:
 
     def advance_ms(self, ms: int) -> None:
         self.now_ns += ms * NS_PER_MS
+
+    def confirm_restore(self) -> list[object]:
+        """End the pause after a restore, as the operator."""
+        return self.handle(ConfirmRegionRestore(correlation_id=1, pause=self.core.restore.pause))
 
     def restart(self, *, site: Site = SITE, timing: Timing = TIMING) -> None:
         """Restart the scheduler on the same rows. All sessions end."""

@@ -53,7 +53,10 @@ class ServerFiles:
         return " ".join(result.stderr.split()) if fails or stderr else result.stdout
 
     def save(self, target: object, *options: object) -> Any:
+        arguments: tuple[object, ...]
         arguments = ("backup", "save", target, "--config", self.file, *options, "-o", "json")
+        if "--recipient" not in options:
+            arguments += ("--allow-unencrypted",)
         return json.loads(self.cli(*arguments))
 
     def restore(self, backup: object, *options: object, fails: bool = False) -> str:

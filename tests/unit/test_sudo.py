@@ -228,7 +228,7 @@ def test_a_backup_gets_nothing_that_the_server_cannot_read(host: Path) -> None:
     files = _federation(host, is_confined=True)
     secret = files.directory / "keys" / "grant.key"
     planted = files.directory / "state" / "planted"
-    command = ("backup", "save", host / "fed.tar", "--config", files.file)
+    command = ("backup", "save", host / "fed.tar", "--config", files.file, "--allow-unencrypted")
     for plant in (planted.symlink_to, planted.hardlink_to):
         plant(secret)
         assert f"user with ID {USER}" in files.cli(*command, fails=True)
@@ -243,7 +243,9 @@ def test_a_backup_gets_nothing_that_the_server_cannot_read(host: Path) -> None:
 @pytest.mark.parametrize("is_confined", [True, pytest.param(False, marks=pytest.mark.heavy)])
 def test_only_the_owner_of_a_whole_server_gets_its_backup(state: Path, is_confined: bool) -> None:
     files = _federation(state.parent, is_confined=is_confined)
-    files.cli("backup", "save", state, "--config", files.file, fails=is_confined)
+    files.cli(
+        "backup", "save", state, "--config", files.file, "--allow-unencrypted", fails=is_confined
+    )
     assert [path.stat().st_uid for path in state.iterdir()] == ([] if is_confined else [USER])
 
 
@@ -253,7 +255,15 @@ def test_a_server_of_root_in_a_users_directory_is_saved_after_the_remedy(host: P
     files.put({"a": b"1"})
     for path in (files.directory, files.directory / "state"):
         os.chown(path, USER, USER)
-    refusal = files.cli("backup", "save", host / "fed.tar", "--config", files.file, fails=True)
+    refusal = files.cli(
+        "backup",
+        "save",
+        host / "fed.tar",
+        "--config",
+        files.file,
+        "--allow-unencrypted",
+        fails=True,
+    )
     remedy = ("chown", "-R", "root:", str(files.directory))
     assert " ".join(remedy) in " ".join(refusal.split())
     subprocess.run(remedy, check=True)

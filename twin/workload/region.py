@@ -180,7 +180,7 @@ class SimulatedRegion:
         self.schedule()
         if request.at_home:
             self._record_snapshots()
-        return self.offers.make_offer(request, is_resyncing=False)
+        return self.offers.make_offer(request)
 
     def assign(self, task: SimulatedTask, assignment: SendAssignment) -> None:
         """Queue or reject a guest's run."""

@@ -78,6 +78,11 @@ def open_pool(ctx: typer.Context) -> "PoolClient":
     )
 
 
+def open_at(ctx: typer.Context, kind: type[ClientT], endpoint: Endpoint) -> ClientT:
+    """Return a client for an endpoint that need not be in the selected context."""
+    return kind(endpoint, timeouts=_timeouts(ctx), on_retry=_retry_notifier())
+
+
 def selected_context(ctx: typer.Context) -> Context:
     """Return the context that `--context`, the environment or the configuration selects."""
     return select_context(_context(ctx))

@@ -34,6 +34,9 @@ _ADMIN: Mapping[str, CommandEntry] = {
     "twin": CommandEntry(
         "intertie.cli.twin.app", "app", "Try a change in a simulation first.", _BOTH
     ),
+    "confirm-restore": CommandEntry(
+        "intertie.cli.setup.restore", "confirm_restore", "End the pause after a restore.", _BOTH
+    ),
     "identity": CommandEntry(
         f"{_JOINING}.identity", "app", "List and revoke identities.", _FEDERATION
     ),

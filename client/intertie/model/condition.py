@@ -8,8 +8,8 @@ class Condition(Value, frozen=True, kw_only=True):
 
     `subject` is the ID of the process, `regions/ID`, `nodes/ID` or `partners/NAME`. `runbook` is
     the heading in docs/operate/runbooks.md that explains how to fix a failed check. `is_warning`
-    marks a problem of another party, such as a partner. The check then passes, because this service
-    is healthy.
+    marks a risk, or a problem of another party such as a partner. The check then passes, because
+    this service is healthy.
     """
 
     subject: str

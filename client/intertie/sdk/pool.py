@@ -24,6 +24,7 @@ from intertie.model.pool_overview import (
 from intertie.model.providers import ProviderStatus
 from intertie.model.queueing import QueueStatus
 from intertie.model.reservations import InterruptedRun, NodeReservation
+from intertie.model.restore import RestorePause
 from intertie.model.spec import TaskSpec
 from intertie.model.storage import StorageReport
 from intertie.sdk.calls.client import ServiceClient
@@ -43,6 +44,7 @@ from intertie.wire.pool import (
     PROVIDER_STATUS,
     QUEUE_STATUS,
 )
+from intertie.wire.status import RESTORE_PAUSE
 from intertie.wire.tasks import spec_to_pb
 
 PAGE = 200
@@ -137,6 +139,16 @@ class PoolClient(ServiceClient):
         return circuit_breaker_from_pb(
             await self._unary("GetCircuitBreaker", pb.GetCircuitBreakerRequest())
         )
+
+    async def get_restore_pause(self) -> RestorePause:
+        """Return whether the server is paused after a restore."""
+        request = pb.GetRestorePauseRequest()
+        return RESTORE_PAUSE.from_pb(await self._unary("GetRestorePause", request))
+
+    async def confirm_restore(self, pause: RestorePause) -> None:
+        """End a pause that `get_restore_pause` has returned. Raises WRONG_STATE for a newer one."""
+        request = pb.ConfirmRestoreRequest(pause=RESTORE_PAUSE.to_pb(pause))
+        await self._unary("ConfirmRestore", request)
 
     async def acknowledge_circuit_breaker(self, reason: str) -> CircuitBreakerStatus:
         """Confirm that the unreachable nodes are down, so that rescheduling resumes."""

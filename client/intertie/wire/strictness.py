@@ -34,7 +34,7 @@ STRICT = _names(
     "(Import|Publish|Put|Quarantine|Reject|Remove|Retry|Revoke|Rotate|Set|Share|Store)*Request",
     "(Submit|Uncordon|Update|Upload)*Request",
     "(CancelDrain|CancelReclaim|Enroll|IssueCredit|Login|OpenDispute|ReleaseNode)Request",
-    "RequestJoinRequest DebugStart",
+    "ConfirmRestoreRequest RequestJoinRequest DebugStart",
 )
 TOLERANT = _names(
     # Requests that change nothing.

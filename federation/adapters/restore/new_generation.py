@@ -32,7 +32,7 @@ from intertie.model.states import RegionState
 from intertie.rules.audit.entry import AuditEntry, AuditEntryKind
 from serverlib.enrollment.registry import Registry
 from serverlib.rpc.log import AuditLog
-from serverlib.store.backup.archive import RESTORED, WITH_REGION
+from serverlib.store.backup.archive import RESTORED
 from serverlib.store.durable import sync_directory
 from serverlib.store.open import open_store
 
@@ -47,8 +47,6 @@ async def start_generation(
     reason: str,
     high_water: HighWater | None = None,
     joined: Sequence[JoinRequest] = (),
-    *,
-    with_region: bool = False,
 ) -> Generation:
     """Commit the next generation. This fences the current owner of shard 0.
 
@@ -61,14 +59,11 @@ async def start_generation(
             predate earlier restores.
         joined: Approved join requests. Regions that joined after the backup are added again, so
             that their tasks are not rescheduled before they resync.
-        with_region: Whether a region was restored at the same time.
     """
     head = await store.acquire(0)
     body = await store.get(0, GENERATION, GENERATION_KEY)
     before = _decode(body) if body is not None else None
-    after = next_generation(
-        before, clock.now().utc_ms, by, reason, high_water, with_region=with_region
-    )
+    after = next_generation(before, clock.now().utc_ms, by, reason, high_water)
     puts = [Put(GENERATION, GENERATION_KEY, encode(after))]
     newest = {each.region: each for each in sorted(joined, key=lambda each: each.decided_ms)}
     for region, request in newest.items():
@@ -121,7 +116,6 @@ async def restore(config: Config, reason: str) -> Generation:
     clock = SystemClock()
     by = _user_name()
     marker = config.state_dir / RESTORED
-    with_region = marker.exists() and marker.read_bytes() == WITH_REGION
     log = AuditLog(store)
     act = AuditEntry(
         kind=AuditEntryKind.ACTION,
@@ -135,9 +129,7 @@ async def restore(config: Config, reason: str) -> Generation:
         number = await log.append(act)
         outcome = AuditEntry(kind=AuditEntryKind.OUTCOME, at_ms=act.at_ms, of=number)
         try:
-            generation = await start_generation(
-                store, clock, by, reason, high_water, joined, with_region=with_region
-            )
+            generation = await start_generation(store, clock, by, reason, high_water, joined)
         except IntertieError as exc:
             await log.append(changed(outcome, at_ms=clock.now().utc_ms, outcome=exc.reason.value))
             raise

@@ -169,6 +169,12 @@ class CopyController:
         if self._terms and self._review_ns is None:
             self._review_ns = self._effects.now.boot_ns + NS_PER_S // 2
 
+    def resume(self) -> None:
+        """End the pause after a restore. Each transfer is checked again before it is sent."""
+        self.transfers.is_paused = False
+        self.departures.secrets.stop()
+        self._review_now()
+
     def _review_now(self) -> None:
         self.catalog.dirty.update(dict.fromkeys(self._attempts.states))
         self.queues.review()

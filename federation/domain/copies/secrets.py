@@ -59,7 +59,7 @@ class SecretHandover:
                 self._on_failure(stored, transfers[0].destination, stall)
 
     def stop(self) -> None:
-        """End all transfers, because no region is leaving."""
+        """End all transfers. `reconcile` starts those that are still needed."""
         for stored in list(self._stored.values()):
             self.on_change(stored)
 

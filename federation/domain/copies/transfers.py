@@ -97,11 +97,12 @@ class CopyTransfer:
 
 
 class CopyTransfers:
-    """The open transfers, by destination and by task."""
+    """The open transfers, by destination and by task. Nothing is sent while `is_paused`."""
 
     def __init__(self, effects: EffectBuffer, fleet: Fleet) -> None:
         self._effects = effects
         self._fleet = fleet
+        self.is_paused = False
         self._ids = count(1)
         self._by_destination: dict[str, dict[int, CopyTransfer]] = {}
         self._by_id: dict[int, CopyTransfer] = {}
@@ -158,6 +159,9 @@ class CopyTransfers:
     def advance(self, transfer: CopyTransfer) -> str:
         """Send a request that the recipient's session lacks. Return why it has stalled, or ""."""
         now_ns = self._effects.now.boot_ns
+        if self.is_paused:
+            transfer.progress_ns = now_ns
+            return ""
         if now_ns >= transfer.progress_ns + MAX_STALL_NS:
             stall = f"no progress for {format_millis(MAX_STALL_NS // NS_PER_MS)}"
             return transfer.last_error or stall

@@ -9,17 +9,20 @@ and stop unknown runs as superseded. The federation therefore becomes read-only:
 sessions and runs no timers. An operator then starts the next generation, whose epochs are higher
 than all earlier ones (docs/operate/runbooks.md).
 
+A new generation starts paused, until an administrator confirms what the restore may have undone.
+
 Marks carry an HMAC, so a region cannot stop the federation with a forged one.
 """
 
 import hmac
 
 from federation.domain.effects import CloseSession, EffectBuffer, FederationAlarm, PublishMark
-from federation.domain.events import Event, SessionClosed
+from federation.domain.events import ConfirmFederationRestore, Event, SessionClosed
 from federation.domain.regions.fleet import Fleet
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import HighWater, RegionHello
+from intertie.model.restore import RestorePause
 from intertie.model.task import FIRST_EPOCH
 from intertie.model.token import Epoch
 from serverlib.runtime.effects import Tick
@@ -34,8 +37,8 @@ MARK_INTERVAL_MS = 10_000
 class Generation(Value, frozen=True, kw_only=True):
     """The store's generation, its newest mark, and who started it, when and why (times: UTC ms).
 
-    `complete_since` is the last generation that began with a region restored too, or 0. No peer
-    knows all runs of the generations before it.
+    The tasks of generations before `complete_since` may have had runs that no peer remembers. Only
+    the restores of releases before 0.8 have left it below `number`.
     """
 
     number: int = 1
@@ -44,6 +47,12 @@ class Generation(Value, frozen=True, kw_only=True):
     by: str = ""
     reason: str = ""
     complete_since: int = 0
+    is_paused: bool = False
+
+    @property
+    def pause(self) -> RestorePause:
+        """The restore that awaits its confirmation, if any."""
+        return RestorePause(since_ms=self.since_ms if self.is_paused else 0)
 
 
 def next_generation(
@@ -52,8 +61,6 @@ def next_generation(
     by: str,
     reason: str,
     published: HighWater | None = None,
-    *,
-    with_region: bool = False,
 ) -> Generation:
     """Return the generation to start after a restore.
 
@@ -64,7 +71,6 @@ def next_generation(
         reason: The operator's reason.
         published: The mark in etcd. The result is higher than this too, so no epoch is reused
             (docs/internals/guarantees.md, I5).
-        with_region: Whether a region was restored at the same time, as in a lab.
     """
     before = before or Generation()
     number = max(before.number, published.generation if published else 0) + 1
@@ -74,7 +80,8 @@ def next_generation(
         since_ms=now_ms,
         by=by,
         reason=reason,
-        complete_since=number if with_region else before.complete_since,
+        complete_since=number,
+        is_paused=True,
     )
 
 
@@ -113,6 +120,17 @@ class Generations:
         self.current = generation
         if generation.number > FIRST_EPOCH.generation:
             self.first_epoch = Epoch(generation.number, 0)
+
+    def confirm(self, event: ConfirmFederationRestore) -> bool:
+        """End the pause after a restore, and reply. Return whether it has ended just now."""
+        if refusal := self.current.pause.confirmation_error(event.pause):
+            self._effects.fail(event.correlation_id, refusal)
+            return False
+        was_paused = self.current.is_paused
+        self.current = changed(self.current, is_paused=False)
+        self._effects.write_global(GENERATION, GENERATION_KEY, self.current)
+        self._effects.reply(event.correlation_id, None)
+        return was_paused
 
     def mark(self) -> HighWater:
         """Return the mark to send with a lease. It is stored in the same commit."""

@@ -2,14 +2,13 @@
 
 The backup does not contain the runs that were assigned after it was taken. So once per generation,
 before its first inventory, each region is asked for all its runs; `federation_resync.py` applies
-them. Until every region has answered:
+them. Until every region has answered, a task from the backup waits, because it may be running or
+finished anywhere. A task that sets `on_disconnect: move` waits for unreachable regions only until
+their leases expire.
 
-- A task from the backup is not assigned, because it may be running or finished anywhere. A task
-  that sets `on_disconnect: move` waits for unreachable regions only until their leases expire.
-- No run of an earlier generation may start, because it may already have a successor.
-
-If a region was restored too, the answers are incomplete. Runs of earlier generations then never
-start again, and a task from the backup is held until a user retries it.
+The answers can be incomplete: a region may have been restored too, or may be new to the backup. So
+runs of earlier generations never start again, and a task from the backup that needs a new run is
+held until a user retries it.
 """
 
 from collections.abc import Container
@@ -27,6 +26,7 @@ from intertie.base.values import changed
 from intertie.model.disconnect import is_autonomous
 from intertie.model.federation_session import RegionHello, ResyncRequest, RunUpdate
 from intertie.model.names import TaskName, order_of_id
+from intertie.model.restore import CONFIRM_COMMAND
 from intertie.model.states import Outcome, Party, RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.model.token import Epoch
@@ -122,6 +122,18 @@ class ResyncTracker:
         """The oldest generation whose runs may start, or 0 for any."""
         current = self._generations.current
         return current.number if self._pending_regions() else current.complete_since
+
+    @property
+    def pause_wait(self) -> Wait | None:
+        """Why no task is assigned, while the restore is not confirmed."""
+        if not self._generations.current.is_paused:
+            return None
+        return Wait(
+            reason=WaitReason.STALE,
+            detail="the federation was restored from a backup, and is paused",
+            since_ms=self._generations.current.since_ms,
+            next=f"waits until an administrator runs `{CONFIRM_COMMAND}`",
+        )
 
     def has_lost_history(self, task: Task) -> bool:
         """Return whether a task may have had runs that no region remembers."""

@@ -199,6 +199,11 @@ class Assigner:
         single = self._router.classes.of_task(changed(task, spec=sized)).of_variant(variant)
         return sized if self._router.has_usual_price(single, region, now) else spec
 
+    @property
+    def is_paused(self) -> bool:
+        """Whether a restore awaits its confirmation, so that no region may get a task."""
+        return self._generations.current.is_paused
+
     def prepare(self, task: Task, region: str, variant: int, number: int) -> Epoch:
         """Send a preparation of the queued run, or else of the next one, and return its epoch."""
         if task.runs[-1].state is not RunState.QUEUED or task.region != region:
@@ -213,7 +218,9 @@ class Assigner:
         return task.epoch
 
     def move_shortfall(self, task: Task, region: str, variant: int, run_ms: int) -> str:
-        """Return why a running task could not pay for `run_ms` in another region, or ""."""
+        """Return why a running task could not run for `run_ms` in another region, or ""."""
+        if task.epoch.generation < self._generations.current.complete_since:
+            return "it was restored from a backup, so it would be held"
         spec = spec_of(task)
         prices = self._router.prices.of(region, task.price_epoch)
         request = resource_requests(spec)[variant]

@@ -1,9 +1,9 @@
 """Decide which tasks are in the routing queue, and when routing may start for each of them.
 
-A PENDING task is queued at once, after a backoff if it came back from a region, or after the resync
-if the store was restored. It first waits for its upstream tasks and for its turn in its array, and
-while its checkpoint is unavailable (see `checkpoint_waits.py`) or a task that it connects to is not
-running (see `links.py`). It also waits while an input is unreachable (see `copies/inputs.py`).
+A PENDING task is queued at once, after a backoff if it came back from a region, or after the
+confirmation and the resync of a restore. It first waits for its upstream tasks and for its turn in
+its array, and while its checkpoint is unavailable (see `checkpoint_waits.py`), a task that it
+connects to is not running (see `links.py`), or an input is unreachable (see `copies/inputs.py`).
 """
 
 import random
@@ -119,7 +119,9 @@ class Enqueuer:
         """Return whether a region may get the task and its checkpoint. If not, requeue it."""
         router = self._router
         refusal = router.refusal(task.project, region) or missing_consent_error(task, router)
-        if not refusal and self._checkpoints.may_assign(task, region):
+        # The wait for a resync can end by a timer, which does not hold the task.
+        is_ready = self._resync.pause_wait is None and not self._is_in_doubt(task)
+        if is_ready and not refusal and self._checkpoints.may_assign(task, region):
             return True
         self.reclassify(task.id)
         return False
@@ -200,9 +202,11 @@ class Enqueuer:
             self.release(task)
 
     def _enqueue(self, task: Task, scheduling_class: SchedulingClass) -> None:
-        if self._resync.blocks(task):
+        if (wait := self._resync.pause_wait) is not None:
+            self._queue.add_delayed(task.id, DelayedTask(scheduling_class, NEVER, wait))
+        elif self._resync.blocks(task):
             self._queue.add_delayed(task.id, self._resync.block(task, scheduling_class))
-        elif self._resync.has_lost_history(task) and not (task.is_service or task.is_workspace):
+        elif self._is_in_doubt(task):
             self._restored.append(task.id)  # A watcher of tasks must not change them.
         elif (wait := self._links.wait_of(task) or self._inputs.wait_of(task)) is not None:
             self._queue.add_delayed(task.id, DelayedTask(scheduling_class, NEVER, wait))
@@ -216,6 +220,9 @@ class Enqueuer:
             self._queue.add_delayed(task.id, self._backoff(task, scheduling_class))
         else:
             self._queue.add(task.id, scheduling_class, self._effects.now.boot_ns)
+
+    def _is_in_doubt(self, task: Task) -> bool:
+        return self._resync.has_lost_history(task) and not (task.is_service or task.is_workspace)
 
     def _backoff(self, task: Task, scheduling_class: SchedulingClass) -> DelayedTask:
         """Delay a task that came back from a region. The delay doubles with each return."""

@@ -231,7 +231,7 @@ class TaskPreparations:
         is_active = task.state in (TaskState.ASSIGNED, TaskState.RUNNING)
         if not is_active or task.id in self._started or len(run.prepared_in) >= MAX_PREPARATIONS:
             return False
-        if not self._may_prepare(task, region):
+        if self.assigner.is_paused or not self._may_prepare(task, region):
             return False
         number = 1 + sum(len(each.prepared_in) for each in task.runs)
         epoch = self.assigner.prepare(self._as_prepared(task), region, variant, number)

@@ -18,7 +18,7 @@ from federation.server.enrollment.rejoin import RejoinHandler
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import join_pb2
 from intertie.base.logs import logger
-from intertie.errors import invalid
+from intertie.errors import IntertieError, Reason, invalid
 from intertie.identity.hosts import check_hosts
 from intertie.identity.issuance import Issuance
 from intertie.identity.issue import public_key_of_csr
@@ -147,11 +147,13 @@ class JoinHandler:
                 federation=self._enrollment.access.to_pb(),
             )
         assert join_request is not None, "a region's token creates a join request"
-        if token.pre_approved and join_request.state is JoinState.REQUESTED:
-            join_request = await self._approvals.approve(
-                join_request.id, token.creator, "pre-approved"
-            )
-        return await self._join_to_pb(join_request)
+        return await self._join_to_pb(await self._approve_if_due(join_request, token))
+
+    async def _approve_if_due(self, request: JoinRequest, token: StoredJoinToken) -> JoinRequest:
+        """Approve the request of a pre-approved token. The call that made it may have been cut."""
+        if token.pre_approved and not token.revoked and request.state is JoinState.REQUESTED:
+            return await self._approvals.approve(request.id, token.creator, "pre-approved")
+        return request
 
     async def get(self, request: pb.GetJoinRequest, address: str) -> join_pb2.Join:
         """Return a join request to the holder of its token, with the certificate if approved."""
@@ -165,7 +167,18 @@ class JoinHandler:
             raise invalid_token_error("unknown", "There is no join request for this token.")
         if request.name != f"joins/{join_request.id}":
             raise invalid("name", f"must be joins/{join_request.id} for this token.")
+        if join_request.state is JoinState.REQUESTED:
+            join_request = await self._continue_approval(join_request, presented)
         return await self._join_to_pb(join_request)
+
+    async def _continue_approval(self, request: JoinRequest, presented: JoinString) -> JoinRequest:
+        try:
+            token = await self._enrollment.registry.token(presented)
+        except IntertieError as exc:
+            if exc.reason is not Reason.JOIN_TOKEN_INVALID:
+                raise
+            return request  # A request outlives its token.
+        return await self._approve_if_due(request, token)
 
     async def _join_to_pb(self, join_request: JoinRequest) -> join_pb2.Join:
         message = request_to_pb(join_request)

@@ -1,7 +1,7 @@
 """RegionService: regions, round-trip times and the circuit breaker."""
 
 from federation.domain.core import FederationCore
-from federation.domain.events import AcknowledgeCircuitBreaker
+from federation.domain.events import AcknowledgeCircuitBreaker, ConfirmFederationRestore
 from federation.domain.regions.registry import RegionRecord, region_not_found
 from federation.domain.rows import REGION
 from federation.server.region.homes import home_agreements
@@ -9,7 +9,7 @@ from federation.server.region.latency import LatencyTracker
 from federation.server.task.lists import page_size
 from federation.server.task.reader import TaskReader
 from federation.server.task.submit import MAX_REASON
-from intertie.api.federation.v1 import failure_pb2
+from intertie.api.federation.v1 import failure_pb2, restore_pb2
 from intertie.api.federation.v1 import region_service_pb2 as pb
 from intertie.api.federation.v1 import region_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import NS_PER_MS, Clock
@@ -24,6 +24,7 @@ from intertie.wire.failures import circuit_breaker_to_pb
 from intertie.wire.pool import summary_to_pb
 from intertie.wire.projects import HOME_AGREEMENT
 from intertie.wire.scalars import fill_timestamp
+from intertie.wire.status import RESTORE_PAUSE
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.outbox import take_batch
 from serverlib.runtime.commit_loop import CommitLoop
@@ -103,11 +104,30 @@ class RegionServicer(pb_grpc.RegionServiceServicer):
         self, request: pb.GetCircuitBreakerRequest, context: Context
     ) -> failure_pb2.CircuitBreakerStatus:
         """Return whether the circuit breaker is holding back rescheduling."""
+        return circuit_breaker_to_pb(self._loaded_core().circuit_breaker.status())
+
+    async def GetRestorePause(
+        self, request: pb.GetRestorePauseRequest, context: Context
+    ) -> restore_pb2.RestorePause:
+        """Return whether the federation is paused after a restore."""
+        return RESTORE_PAUSE.to_pb(self._loaded_core().generations.current.pause)
+
+    async def ConfirmRestore(
+        self, request: pb.ConfirmRestoreRequest, context: Context
+    ) -> restore_pb2.RestorePause:
+        """End the pause after a restore."""
+        pause = RESTORE_PAUSE.from_pb(request.pause)
+        await self._commit_loop.call(
+            lambda id_: ConfirmFederationRestore(correlation_id=id_, pause=pause)
+        )
+        return restore_pb2.RestorePause()
+
+    def _loaded_core(self) -> FederationCore:
         core = self._commit_loop.runtime.core
         if core is None:
             raise error(Reason.STORE_UNAVAILABLE, "The store is unavailable.", remedy="Try again.")
         assert isinstance(core, FederationCore), "expected a FederationCore"
-        return circuit_breaker_to_pb(core.circuit_breaker.status())
+        return core
 
     async def AcknowledgeCircuitBreaker(
         self, request: pb.AcknowledgeCircuitBreakerRequest, context: Context

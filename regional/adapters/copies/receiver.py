@@ -39,6 +39,7 @@ from regional.adapters.copies.rows import (
     copy_of,
 )
 from regional.adapters.egress import RegionEgress
+from regional.domain.restore.status import brings_data, paused_status
 from regional.storage.older_snapshots import OlderSnapshots
 from regional.storage.peers import PeersOf
 from regional.storage.pull import Puller, PullSource, TransferProgress
@@ -79,6 +80,7 @@ class CopyReceiver:
         proofs: Computes the proofs of handovers.
         payloads: Hands over payloads and secrets.
         older: Finds the snapshot of a copy that can make space for the next.
+        is_paused: Returns whether a restore awaits its confirmation.
     """
 
     def __init__(
@@ -90,7 +92,9 @@ class CopyReceiver:
         proofs: CopyProofs,
         payloads: PayloadHandover,
         older: OlderSnapshots,
+        is_paused: Callable[[], bool],
     ) -> None:
+        self._is_paused = is_paused
         self._data = data
         self._references = data.references
         self._puller = puller
@@ -113,6 +117,9 @@ class CopyReceiver:
         self, request: CopyRequest | ReleaseCopy, send: Callable[[CopyStatus], None]
     ) -> None:
         """Send the progress and the result of a request. It replaces one for the same copy."""
+        if self._is_paused() and brings_data(request):
+            send(paused_status(request))
+            return
         key = f"{request.task}/{_name_of(request).replace('/', ' ')}"
         progress = self._puller.progress(self._reference(request))
         if isinstance(request, CopyRequest) and request.proof_only:

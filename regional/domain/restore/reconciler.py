@@ -1,7 +1,8 @@
 """Reconcile a store that was restored from a backup (ADR 10).
 
-The backup has runs that have since ended, moved or become forbidden, and it lacks newer runs. Only
-new native runs can start until the region has caught up. Running processes are unaffected.
+The backup has runs that have since ended, moved or become forbidden, and it lacks newer runs. No
+run starts until the operator has confirmed the restore, and then only new native runs until the
+region has caught up. Running processes are unaffected.
 
 1. The region fetches its metering log from the federation's mirror and replays it (`replay`).
 2. The federation checks the region's run inventory and resends the missing runs.
@@ -21,21 +22,22 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.federation_session import LastSeenRun
 from intertie.model.partners import OWN_FEDERATION
+from intertie.model.restore import RestorePause
 from intertie.model.states import RunState
 from intertie.model.token import Token
 from regional.domain.effects import CloseFederationSession, EffectBuffer, ReconnectNodes
-from regional.domain.events import LogReplayed, RestoreDetected
+from regional.domain.events import ConfirmRegionRestore, LogReplayed, RestoreDetected
 from regional.domain.federations import FederationSessions
 from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.nodes.removal import NodeRemoval
 from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.replay import LoggedRun, apply_log
 from regional.domain.restore.status import RestoreMarker, RestoreStatus
-from regional.domain.rows import RESTORED, SHARD, federation_key
+from regional.domain.rows import PAUSE, RESTORED, SHARD, SINGLETON_KEY, federation_key
 from regional.domain.runs.commands import probe_command
 from regional.domain.runs.run import RegionRank, key_of, ranks_of
 from regional.domain.runs.store import RunStore
-from serverlib.runtime.effects import Erase, Reply, Write
+from serverlib.runtime.effects import Erase, Fail, Reply, Write
 
 
 @dataclass(eq=False)
@@ -71,6 +73,10 @@ class RestoreReconciler:
         federations = [event.federation]
         if event.federation == OWN_FEDERATION and event.size < 0:
             federations += self.sessions.partners
+        # A log that is behind also reveals a restore with other tools, unless that one is known.
+        if event.size < 0 or not (self.status.markers or self.status.pause.is_paused):
+            self.status.pause = RestorePause(since_ms=self.effects.now.utc_ms)
+            self.effects.emit(Write(SHARD, PAUSE, SINGLETON_KEY, self.status.pause))
         for federation in filter(self.sessions.is_member, federations):
             old = self.status.markers.get(federation)
             if old is None or old.is_replayed or old.size < 0:
@@ -82,6 +88,18 @@ class RestoreReconciler:
                     is_overdue=self.status.is_overdue(federation),
                 )
                 self._save_marker(federation, marker)
+        self.effects.emit(Reply(event.correlation_id, None))
+
+    def confirm(self, event: ConfirmRegionRestore) -> None:
+        """End the pause. Nodes reconnect, so that the starts that have waited are sent."""
+        if refusal := self.status.pause.confirmation_error(event.pause):
+            self.effects.emit(Fail(event.correlation_id, refusal))
+            return
+        if self.status.pause.is_paused:
+            self.status.pause = RestorePause()
+            self.effects.emit(Erase(SHARD, PAUSE, SINGLETON_KEY))
+            self.effects.emit(ReconnectNodes(reason="The operator has confirmed the restore."))
+            self.pool.on_capacity_change()
         self.effects.emit(Reply(event.correlation_id, None))
 
     def on_log_replayed(self, event: LogReplayed) -> None:

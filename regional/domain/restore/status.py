@@ -3,8 +3,23 @@
 from collections.abc import Mapping
 
 from intertie.base.values import Value, field
+from intertie.errors import Reason
+from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
+from intertie.model.restore import CONFIRM_COMMAND, RestorePause
 from regional.domain.restore.replay import LoggedRun
 from regional.domain.runs.run import RegionRank
+
+PAUSED = f"it was restored from a backup, and is paused until its operator runs `{CONFIRM_COMMAND}`"
+
+
+def brings_data(request: CopyRequest | ReleaseCopy) -> bool:
+    """Return whether a request would make a copy in this region."""
+    return isinstance(request, CopyRequest) and not (request.proof_only or request.check_only)
+
+
+def paused_status(request: CopyRequest | ReleaseCopy) -> CopyStatus:
+    """Return the answer of a paused region, after which the federation repeats the request."""
+    return CopyStatus(id=request.id, done=True, error=Reason.REGION_UNREACHABLE, message=PAUSED)
 
 
 class RestoreMarker(Value, frozen=True, kw_only=True):
@@ -37,6 +52,7 @@ class RestoreStatus:
         self.markers: dict[str, RestoreMarker] = {}
         """By federation, for those whose log replay or resync is still outstanding."""
         self.awaited_nodes: set[str] = set()
+        self.pause = RestorePause()
 
     def is_restoring(self, federation: str) -> bool:
         """Return whether the region may still lack runs of a federation."""

@@ -127,8 +127,11 @@ class Offers:
         self._holds: dict[tuple[str, str], _Hold] = {}
         """By federation and offer ID."""
 
-    def make_offer(self, request: OfferRequest, *, is_resyncing: bool) -> Offer:
-        """Offer units of the first variant that starts soonest, and hold them if requested."""
+    def make_offer(self, request: OfferRequest, *, unavailable: str = "") -> Offer:
+        """Offer units of the first variant that starts soonest, and hold them if requested.
+
+        `unavailable` is a passing reason for which the region offers nothing.
+        """
         now_ns = self.effects.now.boot_ns
         self._holds = {key: hold for key, hold in self._holds.items() if hold.expiry_ns > now_ns}
         decision = self.residency.check_offer(request, federation_of(request.queue.project))
@@ -136,8 +139,8 @@ class Offers:
             return self._answer(request, -1, refusal=f"residency: {decision.reason}")
         if refusal := self.storage_refusal(request.queue.project):
             return changed(self._answer(request, -1, refusal), is_storage_full=True)
-        if is_resyncing:
-            return self._answer(request, 0, refusal="its store was restored a moment ago")
+        if unavailable:
+            return self._answer(request, 0, refusal=unavailable)
         policy = self.lender.policy
         if request.at_home and request.queue.project not in policy.home_projects:
             request = changed(request, at_home=False)

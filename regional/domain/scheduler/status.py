@@ -15,7 +15,7 @@ from intertie.model.units import MINUTE_MS, format_millis
 from intertie.rules.scheduling.order import PRIORITY_NAMES, service_rate
 from intertie.rules.scheduling.settings import PreemptionRule
 from regional.domain.effects import EffectBuffer
-from regional.domain.restore.status import RestoreStatus
+from regional.domain.restore.status import PAUSED, RestoreStatus
 from regional.domain.runs.controller import RunController
 from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.store import RunStore
@@ -159,6 +159,10 @@ class QueueReporter:
         reservation = estimate.reservation
         position = estimate.position
         region = self.runs.by_key[job.key].region_id(self.region)
+        if self.restore.pause.is_paused:
+            return Wait(
+                reason=WaitReason.STALE, detail=f"{region}: {PAUSED}", since_ms=job.queued_ms
+            )
         sentences = [_describe_position(position, region), shortage]
         if job.resources.nodes > 1:
             sentences.append(f"It needs {job.resources.nodes} nodes at once")
@@ -269,7 +273,7 @@ def _format_utc(utc_ms: int) -> str:
 
 def _differs(old: Wait | None, new: Wait, now_ms: int) -> bool:
     """Return whether an update is worth sending. Far from the start, small changes are not."""
-    if old is None or old.next != new.next:
+    if old is None or (old.reason, old.next) != (new.reason, new.next):
         return True
     if new.position <= _EXACT_POSITIONS and old.detail != new.detail:
         return True

@@ -1,14 +1,15 @@
-"""The PoolService methods for failures: quarantine, force-fencing and the circuit breaker."""
+"""The PoolService methods for failures: quarantine, fencing, the circuit breaker and restores."""
 
 from functools import partial
 
-from intertie.api.federation.v1 import failure_pb2
+from intertie.api.federation.v1 import failure_pb2, restore_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.errors import invalid
 from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.names import TaskName
 from intertie.wire.canonical import check_request_id
 from intertie.wire.failures import circuit_breaker_to_pb
+from intertie.wire.status import RESTORE_PAUSE
 from regional.domain import events
 from regional.domain.core import RegionCore
 from regional.server.pool.requests import submit_request
@@ -65,6 +66,22 @@ class FailureMethods:
             events.FenceRun, task=request.task, reason=attestation, actor=str(caller())
         )
         return await self._run(await submit_request(self._commit_loop, request, make_event))
+
+    async def GetRestorePause(
+        self, request: pb.GetRestorePauseRequest, context: Context
+    ) -> restore_pb2.RestorePause:
+        """Return whether the region is paused after a restore."""
+        return RESTORE_PAUSE.to_pb(self._core().restore.pause)
+
+    async def ConfirmRestore(
+        self, request: pb.ConfirmRestoreRequest, context: Context
+    ) -> restore_pb2.RestorePause:
+        """End the pause after a restore."""
+        pause = RESTORE_PAUSE.from_pb(request.pause)
+        await self._commit_loop.call(
+            lambda id_: events.ConfirmRegionRestore(correlation_id=id_, pause=pause)
+        )
+        return restore_pb2.RestorePause()
 
     async def GetCircuitBreaker(
         self, request: pb.GetCircuitBreakerRequest, context: Context

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from intertie.base.interfaces import Now, Store, StoreUnavailableError
+from intertie.base.values import changed
 from intertie.identity.clock_trust import ClockTrust
 from intertie.identity.identity import Identity
 from intertie.identity.load import IdentityDirectory
@@ -13,6 +14,7 @@ from intertie.identity.profile import LEAF_TTL_MS
 from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.condition import Condition
 from intertie.model.grid import GridData
+from intertie.model.restore import CONFIRM_COMMAND, RestorePause
 from intertie.model.units import (
     DAY_MS,
     HOUR_MS,
@@ -22,7 +24,7 @@ from intertie.model.units import (
 from intertie.transport.versions import are_compatible, software
 from serverlib.rpc.conditions.service import Source
 from serverlib.runtime.commit_loop import CommitLoop
-from serverlib.store.backup.record import read_record
+from serverlib.store.backup.record import BackupRecord, read_record
 from serverlib.store.backup.schedule import SLOW_MS, BackupSchedule
 from serverlib.store.chained import ChainedStore
 from serverlib.store.durable import database_reserve_bytes
@@ -100,12 +102,14 @@ def backup(id_: str, schedule: BackupSchedule, store: Store) -> Source:
     options = schedule.config.backup
 
     async def check(now: Now) -> Iterable[Condition]:
+        record = await asyncio.to_thread(read_record, schedule.config.state_dir)
         if options.url:
             max_age_ms = options.every + max(options.every, SLOW_MS)
-            return [_recent(id_, schedule.succeeded_ms, max_age_ms, schedule.failure, now)]
-        record = await asyncio.to_thread(read_record, schedule.config.state_dir)
+            recent = _recent(id_, schedule.succeeded_ms, max_age_ms, schedule.failure, now)
+            return [_with_place(recent, record)]
         max_age_ms = record.max_age_ms or BACKUP_EVERY_MS
         recent = _recent(id_, record.created_ms, max_age_ms, record.failure, now)
+        recent = _with_place(recent, record)
         if recent.passed or not isinstance(backend, Archived):
             return [recent]
         try:
@@ -127,6 +131,13 @@ def _recent(id_: str, created_ms: int, max_age_ms: int, failure: str, now: Now) 
         passed=created_ms > 0 and age_ms <= max_age_ms and not failure,
         runbook="No recent backup",
     )
+
+
+def _with_place(recent: Condition, record: BackupRecord) -> Condition:
+    if not (record.is_on_same_disk and recent.passed):
+        return recent
+    have = f"{recent.have}, but on the same disk as the server"
+    return changed(recent, have=have, is_warning=True)
 
 
 def _archived(id_: str, status: Archiving, now: Now) -> Condition:
@@ -227,6 +238,25 @@ def circuit_breaker(id_: str, get_status: Callable[[], CircuitBreakerStatus]) ->
                 runbook=RUNBOOKS["rescheduling_paused"],
             )
         ]
+
+    return check
+
+
+def restore_pause(id_: str, get_pause: Callable[[], RestorePause]) -> Source:
+    """Return a source that fails while a restore awaits its confirmation."""
+
+    async def check(now: Now) -> Iterable[Condition]:
+        pause = get_pause()
+        paused = Condition(
+            subject=id_,
+            name="restore",
+            need=f"confirmed with `{CONFIRM_COMMAND}`",
+            have=f"paused for {format_age(now.utc_ms - pause.since_ms)} after a restore from a "
+            "backup; no task starts",
+            passed=False,
+            runbook="A restored server is paused",
+        )
+        return [paused] if pause.is_paused else []
 
     return check
 

@@ -25,8 +25,6 @@ STATE = "state"
 STORE = "store.sqlite"
 RESTORED = "restored"
 """Marker file in the state directory. It exists from a restore until the next start."""
-WITH_REGION = b"with region"
-"""The content of a federation's `RESTORED` file, if its region was restored too."""
 LAB = "lab"
 """The service of a backup that has all servers of a lab (servercli/lab/backups.py)."""
 MAX_MANIFEST_BYTES = 256 << 20

@@ -24,7 +24,9 @@ def main() -> int:
         directory, name = split_location(location)
         directory.prune(name, source.options.keep)
     except (IntertieError, StoreUnavailableError, OSError) as exc:
-        sys.stdout.write(exc.message if isinstance(exc, IntertieError) else str(exc))
+        sys.stdout.write(
+            f"{exc.message} {exc.remedy}" if isinstance(exc, IntertieError) else str(exc)
+        )
         return 1
     return 0
 

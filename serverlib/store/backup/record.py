@@ -16,13 +16,14 @@ class BackupRecord:
     """The UTC time of a backup, or 0 if there is none, and where it was written.
 
     For the nightly backups of a lab, it also has the age at which the backup is overdue, and why a
-    later attempt has failed.
+    later attempt has failed. `is_on_same_disk` means that it would be lost with the server's disk.
     """
 
     created_ms: int = 0
     location: str = ""
     max_age_ms: int = 0
     failure: str = ""
+    is_on_same_disk: bool = False
 
 
 def read_record(state: Path) -> BackupRecord:

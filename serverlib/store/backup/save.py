@@ -57,15 +57,19 @@ def save(
         on_step: Receives the progress.
 
     Raises:
-        IntertieError: ALREADY_EXISTS for the target; NOT_FOUND for the store; INVALID_FIELD for S3
+        IntertieError: ALREADY_EXISTS for the target; NOT_FOUND for the store; INVALID_FIELD
             without encryption; WRONG_STATE for files of two owners; STORE_UNAVAILABLE.
         OSError: A disk operation failed.
     """
     recipients = source.options.recipients
     directory, name = split_location(target)
-    if not (directory.is_local or recipients or source.options.allow_unencrypted):
-        remedy = "Pass --recipient to encrypt it, or --allow-unencrypted."
-        raise invalid(target, "would get the server's private keys in plain text", remedy=remedy)
+    if not (recipients or source.options.allow_unencrypted):
+        raise invalid(
+            target,
+            "would get the server's private keys in plain text.",
+            remedy="Create a key with `intertie server backup keygen FILE`, and pass its public "
+            "key as --recipient or backup.recipients. Or pass --allow-unencrypted.",
+        )
     name = name or backup_name(source.owner, now_ms, is_encrypted=bool(recipients))
     location = f"{directory.url}/{name}"
     if name in directory.names():
@@ -96,8 +100,17 @@ def save(
         else:
             directory.put(file, name)
     if manifest.store is not None:
-        write_record(state, BackupRecord(now_ms, location))
+        is_near = directory.is_local and is_on_same_disk(Path(directory.url), state)
+        write_record(state, BackupRecord(now_ms, location, is_on_same_disk=is_near))
     return location, manifest
+
+
+def is_on_same_disk(backups: Path, data: Path) -> bool:
+    """Return whether two directories are known to be on one file system."""
+    try:
+        return backups.stat().st_dev == data.stat().st_dev
+    except OSError:
+        return False
 
 
 def check_target(source: BackupSource, directory: Path) -> None:

@@ -68,18 +68,18 @@ class SqliteDatabase:
         """Open the writer's connection, in autocommit mode."""
         return self._connect_read_write(bulk.SETUP)
 
-    def truncate_wal(self, attempts: int = 20) -> bool:
+    def truncate_wal(self, attempts: int = 20, wait_ms: int = _TRUNCATE_WAIT_MS) -> bool:
         """Write the write-ahead log into the file and empty it. Return whether that succeeded.
 
         Until then, both files keep old pages. A reader or another checkpoint makes an attempt fail.
         """
-        with closing(self._connect("rw", f"busy_timeout={_TRUNCATE_WAIT_MS}")) as connection:
+        with closing(self._connect("rw", f"busy_timeout={wait_ms}")) as connection:
             for _ in range(attempts):
                 [(is_busy, _, _)] = connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
                 if not is_busy:
                     return True
                 # An attempt blocks the writer while it waits for readers, so let commits through.
-                time.sleep(_TRUNCATE_WAIT_MS / 1000)
+                time.sleep(wait_ms / 1000)
         return False
 
     def connect_reader(self) -> sqlite3.Connection:

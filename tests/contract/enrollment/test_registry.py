@@ -12,6 +12,7 @@ from intertie.identity.issuance import Issuance
 from intertie.identity.join_string import JoinString, Purpose, hash_secret, new_join_string
 from intertie.identity.requests import JoinRequest, JoinState
 from intertie.identity.spiffe import parse
+from intertie.model.restore import RestorePause
 from intertie.model.units import HOUR_MS
 from serverlib.enrollment.ledger import EnrollmentLedger, StoreLedger
 from serverlib.enrollment.registry import Bearer, IssueRecords, Registry
@@ -219,3 +220,17 @@ async def test_lost_etcd_responses_do_not_block_enrollment(clock: FakeClock) -> 
     assert redeemed.token.uses == 1
     etcd.lose_responses = 1
     assert (await approve(registry, presented.token_id)).state is JoinState.APPROVED
+
+
+async def test_a_paused_server_accepts_only_tokens_from_after_its_restore() -> None:
+    clock = FakeClock()
+    pause = RestorePause()
+    registry = Registry(MemoryEtcd(clock), clock, get_pause=lambda: pause)
+    old = await token_for(registry, clock)
+    pause = RestorePause(since_ms=clock.now().utc_ms + 1)
+    new = await token_for(registry, clock, seed=2, created_ms=pause.since_ms)
+    assert (await registry.token(new)).id == new.token_id
+    with pytest.raises(IntertieError, match="restored from a backup"):
+        await registry.token(old)
+    pause = RestorePause()
+    assert (await registry.token(old)).id == old.token_id

@@ -8,6 +8,7 @@ import sqlite3
 import stat
 import tarfile
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import asyncpg
@@ -18,6 +19,7 @@ from federation.app import Application
 from intertie.base.interfaces import Put, ShardCommit
 from intertie.errors import IntertieError, Reason
 from intertie.sdk.contexts import load_contexts
+from serverlib.config import BackupSection
 from serverlib.store.backup.archive import MANIFEST, RESTORED, BackupManifest
 from serverlib.store.backup.encryption import create_key, decrypt, encrypt
 from serverlib.store.backup.restore import restore
@@ -76,7 +78,7 @@ def test_restore_needs_nothing_from_the_old_host(
         saved = old.save(tmp_path / "fed.tar")
     shutil.rmtree(old.directory.parent)
 
-    assert "Newer tasks, disputes" in new.restore(tmp_path / "fed.tar")
+    assert "intertie admin confirm-restore" in new.restore(tmp_path / "fed.tar")
 
     config = new.config
     assert new.rows() == ROWS
@@ -108,13 +110,24 @@ def test_federation_that_never_started_is_backed_up(new: ServerFiles, tmp_path: 
 
 def test_missing_store_is_not_left_out_silently(old: ServerFiles, tmp_path: Path) -> None:
     (old.directory / "state" / "store.sqlite").unlink()
-    refusal = old.cli("backup", "save", tmp_path / "b.tar", "--config", old.file, fails=True)
+    refusal = old.cli(
+        "backup",
+        "save",
+        tmp_path / "b.tar",
+        "--config",
+        old.file,
+        "--allow-unencrypted",
+        fails=True,
+    )
     assert "store.sqlite does not exist" in refusal
 
 
 async def test_backup_of_a_running_store_is_consistent(old: ServerFiles, tmp_path: Path) -> None:
     """Each commit writes the same number to two rows, so a mismatch shows a torn copy."""
-    store, source = open_store(old.config.store_url), find_source(old.config)
+    store, source = (
+        open_store(old.config.store_url),
+        replace(find_source(old.config), options=BackupSection(allow_unencrypted=True)),
+    )
     head = await store.acquire(SHARD)
     saving = asyncio.create_task(
         asyncio.to_thread(lambda: [save(source, f"{tmp_path}/", n)[0] for n in range(5)])
@@ -183,6 +196,12 @@ def test_unknown_url_is_not_taken_for_a_path(old: ServerFiles, url: str) -> None
     assert "s3://BUCKET/PREFIX" in refusal
 
 
+def test_private_keys_go_to_a_disk_only_by_choice(old: ServerFiles, tmp_path: Path) -> None:
+    refusal = old.cli("backup", "save", tmp_path / "clear.tar", "--config", old.file, fails=True)
+    assert "backup keygen" in refusal
+    assert not (tmp_path / "clear.tar").exists()
+
+
 def test_private_keys_go_to_s3_only_by_choice(old: ServerFiles) -> None:
     refusal = old.cli("backup", "save", "s3://bucket/a", "--config", old.file, fails=True)
     assert "--allow-unencrypted" in refusal
@@ -218,7 +237,9 @@ def test_truncated_or_extended_backup_is_not_restored(backup: Path, new: ServerF
 def test_existing_servers_and_backups_are_never_overwritten(
     old: ServerFiles, backup: Path, tmp_path: Path
 ) -> None:
-    assert "exists" in old.cli("backup", "save", backup, "--config", old.file, fails=True)
+    assert "exists" in old.cli(
+        "backup", "save", backup, "--config", old.file, "--allow-unencrypted", fails=True
+    )
     assert "is not empty" in old.restore(backup, fails=True)
     other = ServerFiles.create(tmp_path / "other")
     assert "backup of another server" in other.restore(backup, fails=True)

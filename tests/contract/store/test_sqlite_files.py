@@ -59,6 +59,32 @@ async def test_deletions_outlast_a_reader_and_leave_threads_for_other_work(tmp_p
         assert not files_that_keep(tmp_path, "the canary")
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_deleted_rows_are_erased_when_a_long_reader_has_left(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, restarts: bool
+) -> None:
+    monkeypatch.setattr(SqliteDatabase.truncate_wal, "__defaults__", (1, 1))
+    database = SqliteDatabase(tmp_path / "store.db")
+    url = f"sqlite:///{database.path}"
+    await open_store(url).close()
+    eraser = RowEraser(url)
+    await eraser.finish()
+    with closing(database.connect_writer()) as writer, closing(database.connect_reader()) as reader:
+        writer.execute("INSERT INTO meta VALUES ('row', 'the canary')")
+        reader.execute("BEGIN")
+        reader.execute("SELECT * FROM meta").fetchall()
+        writer.execute("DELETE FROM meta WHERE name = 'row'")
+        await eraser.erase()
+        if restarts:
+            eraser = RowEraser(url)
+        await eraser.finish()
+        assert files_that_keep(tmp_path, "the canary")
+
+        reader.rollback()
+        await eraser.finish()
+        assert not files_that_keep(tmp_path, "the canary")
+
+
 async def test_an_existing_directory_keeps_its_mode(tmp_path: Path) -> None:
     tmp_path.chmod(0o750)
     await open_store(f"sqlite:///{tmp_path}/store.db").close()

@@ -44,7 +44,15 @@ class Operator:
 
     async def backup(self, name: str) -> None:
         config = self.cluster.layout.config(name)
-        await self.cli("server", "backup", "save", self.root / f"{name}.tar", "--config", config)
+        await self.cli(
+            "server",
+            "backup",
+            "save",
+            self.root / f"{name}.tar",
+            "--config",
+            config,
+            "--allow-unencrypted",
+        )
 
     async def restore(self, name: str) -> None:
         state = self.cluster.layout.process(name)
@@ -53,6 +61,13 @@ class Operator:
         await self.cli("server", "backup", "restore", self.root / f"{name}.tar", "--dir", restored)
         (restored / "state").rename(state)  # The cluster writes its configuration at each start.
         shutil.copytree(damaged / "blobs", state / "blobs")
+
+    async def confirm(self, name: str) -> None:
+        async def has_resumed() -> bool:
+            printed = await self.cli("admin", "confirm-restore", "--yes", "-o", "json")
+            return bool(json.loads(printed)["resumed"] == [name])
+
+        await eventually(has_resumed, what=f"the confirmation of the {name}")
 
     async def submit(self, name: str, code: int = 0) -> Task:
         self.tasks[name] = await self.user.submit(SCRIPT, str(self.root), name, str(code))
@@ -74,6 +89,7 @@ async def _region_is_restored(operator: Operator) -> None:
     (operator.root / "unheard.end").touch()
     await operator.restore("region")
     cluster.start("region")
+    await operator.confirm("region")
     assert await operator.finish("unheard") == (TaskState.FAILED, 3)
     await user.wait_running(operator.tasks["lives"])
 
@@ -92,6 +108,7 @@ async def _federation_is_restored(operator: Operator) -> None:
     cluster.crash("federation")
     await operator.restore("federation")
     cluster.start("federation")
+    await operator.confirm("federation")
     await user.wait_running(operator.tasks["goes-on"])
     for name in ("lives", "waited", "goes-on"):
         assert await operator.finish(name) == (TaskState.SUCCEEDED, 0)

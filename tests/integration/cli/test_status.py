@@ -48,8 +48,19 @@ def test_backup_condition_passes_after_backup(harness: CliHarness, tmp_path: Pat
     config.write_text(
         f'state_dir = "{harness.path}/state"\nidentity_dir = "{harness.path}/identity-r1"'
     )
-    harness.ok("server", "backup", "save", str(tmp_path / "b.tar"), "--config", str(config))
-    assert conditions(harness)["r1", "backup"]["passed"]
+    harness.ok(
+        "server",
+        "backup",
+        "save",
+        str(tmp_path / "b.tar"),
+        "--config",
+        str(config),
+        "--allow-unencrypted",
+    )
+    backup = conditions(harness)["r1", "backup"]
+    assert backup["passed"]
+    assert backup["is_warning"]
+    assert "on the same disk" in backup["have"]
 
 
 def test_unreachable_region_fails_session_condition(harness: CliHarness) -> None:

@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 
 from devcluster.ports import free_ports
+from federation.server.enrollment.approvals import Approvals
+from intertie.errors import Reason, error
 from intertie.identity.ca_files import CA_CERT
 from regional.adapters.partners import joining
 from regional.app import Application
@@ -99,6 +101,20 @@ def test_a_request_waits_for_approval_across_a_restart(lender: Lender) -> None:
     assert lender.partner.reachability("lent") == "REACHABILITY_REACHABLE"
 
 
+def test_an_interrupted_approval_of_a_pre_approved_token_continues(
+    lender: Lender, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def interrupted(*_: object) -> None:
+        raise error(Reason.STORE_UNAVAILABLE, "The call was cut.", remedy="Repeat it.")
+
+    token = lender.token("lent")
+    with monkeypatch.context() as patch:
+        patch.setattr(Approvals, "approve", interrupted)
+        lender.run("add", "east", token, "--no-wait", expect=7)
+    assert lender.partner.json("region", "list")["joins"], "the token is used, without an approval"
+    assert "ACTIVE" in lender.run("add", "east", token, "--no-wait")
+
+
 def test_certificates_renew_after_a_long_outage(
     lender: Lender, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -139,7 +155,15 @@ def test_a_region_starts_without_the_row_or_the_directory(lender: Lender, tmp_pa
 def test_a_backup_has_the_keys_for_a_partner(lender: Lender, tmp_path: Path) -> None:
     lender.run("add", "east", lender.token())
     home, backup = lender.own.path / "eu", str(tmp_path / "backup.tar")
-    lender.own.cli("server", "backup", "save", backup, "--config", str(home / "config.toml"))
+    lender.own.cli(
+        "server",
+        "backup",
+        "save",
+        backup,
+        "--config",
+        str(home / "config.toml"),
+        "--allow-unencrypted",
+    )
     lender.stop()
     shutil.rmtree(home)
     lender.own.cli("server", "backup", "restore", backup, "--dir", str(home))

@@ -105,7 +105,7 @@ def test_three_commands_install_units_that_recover_and_keep_tasks_running(host: 
     eventually_sync(lambda: not {host.main_pid(u) for u in units} & {"0", *before}, every_s=0.5)
     assert host.run("pgrep", "-x", "sleep") == sleeper
 
-    host.cli("server backup save eu.tar --config eu/config.toml")
+    host.cli("server backup save eu.tar --config eu/config.toml --allow-unencrypted")
     host.run("systemctl", "disable", "--now", units[1])
     host.run("rm", "-r", "eu", f"/etc/systemd/system/{units[1]}.service")
     host.cli("server backup restore eu.tar --dir eu-restored --systemd")

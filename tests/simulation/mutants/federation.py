@@ -299,7 +299,13 @@ MUTANTS = (
         "assign_before_resync",
         "After a restore, a task is assigned only after the regions have resynced",
         ("I2a",),
-        (Cut(f"{_TASKS}.enqueuer:Enqueuer._enqueue", "self._resync.blocks(task)", "False"),),
+        (
+            Cut(
+                "federation.domain.restore.resync_tracker:ResyncTracker.blocks",
+                "not self._pending_regions()",
+                "True",
+            ),
+        ),
     ),
     Mutant(
         "start_old_generation_run",

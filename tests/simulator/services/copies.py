@@ -9,6 +9,8 @@ from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
 from regional.adapters.copies.rows import copy_name
+from regional.domain.restore.status import brings_data, paused_status
+from regional.domain.rows import PAUSE, SINGLETON_KEY
 from tests.simulator.engine.history import ItemName
 from tests.simulator.engine.host import Host
 from tests.simulator.services.files import (
@@ -52,6 +54,9 @@ class SimulatedHolder:
 
     def serve(self, request: CopyRequest | ReleaseCopy) -> None:
         """Start a request. It replaces one for the same copy."""
+        if brings_data(request) and self._host.disk.get(PAUSE, SINGLETON_KEY):
+            self._send(paused_status(request))
+            return
         self._running[_key(request)] = request
         leased = frozenset[ItemName]()
         max_ms = 20

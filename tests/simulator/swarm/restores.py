@@ -3,21 +3,38 @@
 import random
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 
+from federation.domain.events import ConfirmFederationRestore, RetryTask
 from federation.domain.restore.generation import (
     GENERATION,
     GENERATION_KEY,
     Generation,
     next_generation,
 )
-from federation.domain.rows import REGION
+from federation.domain.rows import LIVE, REGION
 from intertie.base.values import changed
+from intertie.model.codes import HoldCode
 from intertie.model.partners import OWN_FEDERATION
+from intertie.model.restore import RestorePause
 from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
+from intertie.model.task import Task
+from regional.domain.events import ConfirmRegionRestore
 from regional.domain.restore.status import RestoreMarker
-from regional.domain.rows import METERED, PARTNER, PENDING, REMOVED, RESTORED, RUN, federation_key
+from regional.domain.rows import (
+    METERED,
+    PARTNER,
+    PAUSE,
+    PENDING,
+    REMOVED,
+    RESTORED,
+    RUN,
+    SINGLETON_KEY,
+    federation_key,
+)
 from regional.domain.runs.run import RegionRank
 from tests.simulator.engine.history import StoreRestored
+from tests.simulator.engine.host import EventFactory
 from tests.simulator.services.federation import FEDERATION
 from tests.simulator.swarm.cluster import Cluster
 from tests.simulator.swarm.plan import ClientRequest, Fault, Plan, RegionPlan
@@ -25,9 +42,63 @@ from tests.simulator.swarm.plan import ClientRequest, Fault, Plan, RegionPlan
 _DOWN_MS = 100
 """Database downtime during a restore. It keeps writes of crashed replicas out of the restored data.
 """
+_REPEAT_MS = 1_500
+_PAUSES_MS = (0, 500, 3_000, 12_000)
 
 
-def federation_restore(cluster: Cluster, _: Fault) -> Callable[[], None]:
+def _attend(cluster: Cluster, fault: Fault, step: Callable[[], bool]) -> None:
+    """Call `step` some time after a restore, and repeat it for as long as it returns True."""
+
+    def repeat() -> None:
+        if step():
+            cluster.loop.after(_REPEAT_MS, repeat)
+
+    cluster.loop.after(_PAUSES_MS[fault.for_ms % len(_PAUSES_MS)], repeat)
+
+
+def _attend_federation(cluster: Cluster) -> bool:
+    """The administrator confirms the restore, and users retry the tasks that it holds."""
+    disk = cluster.hosts[FEDERATION].disk
+    generation = disk.get(GENERATION, GENERATION_KEY)
+    if isinstance(generation, Generation) and generation.is_paused:
+        pause = generation.pause
+        _send(
+            cluster,
+            FEDERATION,
+            lambda id_: ConfirmFederationRestore(correlation_id=id_, pause=pause),
+        )
+    for task in list(disk.rows.get(LIVE, {}).values()):
+        if isinstance(task, Task) and task.held and task.held.code is HoldCode.RESTORED:
+            _send(cluster, FEDERATION, partial(_retry, task))
+    return True
+
+
+def _retry(task: Task, correlation_id: int) -> RetryTask:
+    name = f"retry {task.id} after a restore, {task.version}/{correlation_id}"
+    return RetryTask(
+        correlation_id=correlation_id,
+        id=task.id,
+        project=task.project,
+        reason="restored",
+        actor="p",
+        request_id=name,
+        request_digest=name,
+    )
+
+
+def _attend_region(cluster: Cluster, region: str) -> bool:
+    pause = cluster.hosts[region].disk.get(PAUSE, SINGLETON_KEY)
+    if not isinstance(pause, RestorePause):
+        return False
+    _send(cluster, region, lambda id_: ConfirmRegionRestore(correlation_id=id_, pause=pause))
+    return True
+
+
+def _send(cluster: Cluster, server: str, make_event: EventFactory) -> None:
+    cluster.request(server, cluster.loop.now_ms // _REPEAT_MS, make_event, lambda _: None, None)
+
+
+def federation_restore(cluster: Cluster, fault: Fault) -> Callable[[], None]:
     """Follow the runbook: stop all replicas, restore the backup and start a new generation."""
     hosts = [cluster.hosts[name] for name in cluster.plan.federations]
     disk = hosts[0].disk
@@ -49,6 +120,7 @@ def federation_restore(cluster: Cluster, _: Fault) -> Callable[[], None]:
         cluster.recorder.add(StoreRestored(cluster.loop.now_ms, FEDERATION, disk.restore(backup)))
         for host in hosts:
             host.start()
+        _attend(cluster, fault, partial(_attend_federation, cluster))
 
     return restore
 
@@ -91,6 +163,7 @@ def region_restore(cluster: Cluster, fault: Fault) -> Callable[[], None]:
             backup.rows.setdefault(PENDING, {}).update(newer)
             membership.fetched = [body for _, body in newer if isinstance(body, bytes)]
         marker = RestoreMarker(detected_ms=host.clock.now().utc_ms)
+        backup.rows[PAUSE] = {SINGLETON_KEY: RestorePause(since_ms=marker.detected_ms)}
         federations = (OWN_FEDERATION, *backup.rows.get(PARTNER, {}))
         backup.rows[RESTORED] = dict.fromkeys(map(federation_key, federations), marker)
         runs = backup.rows.get(RUN, {}).values()
@@ -101,6 +174,7 @@ def region_restore(cluster: Cluster, fault: Fault) -> Callable[[], None]:
         )
         if was_up:
             host.start()
+        _attend(cluster, fault, partial(_attend_region, cluster, fault.target))
 
     return restore
 

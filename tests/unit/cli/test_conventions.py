@@ -148,9 +148,9 @@ def test_every_command(rule: Callable[[str, Any], Iterator[str]]) -> None:
     assert not problems, "\n".join(problems)
 
 
-def test_there_are_at_most_185_commands() -> None:
+def test_there_are_at_most_186_commands() -> None:
     development = list(_walk(COMMANDS["dev"].load("dev"), "dev"))
-    assert len(commands()) + len(development) <= 185, "merge commands that answer one question"
+    assert len(commands()) + len(development) <= 186, "merge commands that answer one question"
 
 
 def test_an_option_takes_a_value_everywhere_or_nowhere() -> None:

@@ -9,6 +9,7 @@ import tempfile
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -23,6 +24,7 @@ from servercli.server_files import load_server
 from serverlib.blobs.references import References, StorageClass
 from serverlib.blobs.store import BlobHealth
 from serverlib.store.backup.locations import BackupDirectory
+from serverlib.store.backup.record import read_record
 from serverlib.store.backup.restore import open_backup
 from serverlib.store.open import open_store
 from serverlib.store.ownership import LAST_ROOT
@@ -263,3 +265,72 @@ async def test_the_first_backup_has_the_nightly_plan(head: Head, tmp_path: Path)
     plan = backups.read_plan(head.restore(tmp_path / "new"))
     assert plan == backups.read_plan(head.lab)
     assert (plan.directory, plan.with_files, plan.keep) == (str(head.disk), True, 2)
+
+
+def limit_disk(monkeypatch: pytest.MonkeyPatch, directory: Path, free_bytes: int) -> None:
+    """Let the mirror see a disk on which the backups in `directory` share `free_bytes`."""
+
+    def usage(path: Path) -> object:
+        used = sum(file.stat().st_size for file in directory.rglob("*.age"))
+        return shutil.disk_usage(path)._replace(free=free_bytes - used)
+
+    monkeypatch.setattr("servercli.lab.stored_files.shutil", SimpleNamespace(disk_usage=usage))
+
+
+async def store_large(head: Head, name: str) -> bytes:
+    data = os.urandom(1 << 20)
+    await head.table.add(head.table.new("ada", "task", name), {digest(data): len(data)})
+    await head.table.blobs.of("ada").put(data)
+    return data
+
+
+async def test_a_new_lab_has_a_complete_encrypted_backup(head: Head) -> None:
+    await head.store(b"a result")
+    backups.plan_nightly_backups(head.lab)
+    (advice,) = await asyncio.to_thread(backups.ensure_first_backup, head.lab)
+    assert str(head.key) in advice
+    assert not backups.ensure_first_backup(head.lab), "the owner is told once"
+    assert read_record(head.lab.state("region")).is_on_same_disk
+    head.disk = Path(backups.read_plan(head.lab).directory)
+    assert not any(b"a result" in file.read_bytes() for file in head.disk.rglob("*.age"))
+
+    lab = head.restore(head.lab.directory.with_name("restored"))
+    result = head.file(b"a result").relative_to(head.lab.directory)
+    assert (lab.directory / result).read_bytes() == b"a result"
+    assert Path(backups.read_plan(lab).directory).is_relative_to(lab.directory)
+
+
+async def test_another_disk_replaces_the_default_backups(head: Head) -> None:
+    backups.plan_nightly_backups(head.lab)
+    await head.cli("save")
+    default = Path(backups.read_plan(head.lab).directory)
+    await head.cli("save", head.disk, "--nightly")
+    assert backups.read_plan(head.lab).with_files
+    assert not default.exists()
+
+
+async def test_old_backups_make_space_on_the_labs_disk(
+    head: Head, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backups.plan_nightly_backups(head.lab)
+    head.disk = Path(backups.read_plan(head.lab).directory)
+    limit_disk(monkeypatch, head.disk, 7 << 20)
+    for night in range(6):
+        await store_large(head, str(night))
+        await head.cli("save")
+        assert not read_record(head.lab.state("region")).failure
+        await head.delete(str(night).encode())
+    assert 2 <= len(list(head.disk.glob("*.tar.age"))) <= 3
+
+
+async def test_files_that_do_not_fit_fail_the_status(
+    head: Head, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backups.plan_nightly_backups(head.lab)
+    head.disk = Path(backups.read_plan(head.lab).directory)
+    limit_disk(monkeypatch, head.disk, 3 << 20)
+    for name in "abc":
+        await store_large(head, name)
+    assert "not included: some stored files" in await head.cli("save", stderr=True)
+    assert "Use another disk" in read_record(head.lab.state("region")).failure
+    assert sum(file.stat().st_size for file in head.copies()) < 3 << 19

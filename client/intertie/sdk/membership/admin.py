@@ -16,6 +16,7 @@ from intertie.identity.spiffe import Role
 from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.members import MemberRemoval, ProjectMember
 from intertie.model.names import full_name
+from intertie.model.restore import RestorePause
 from intertie.sdk.calls.client import ServiceClient
 from intertie.sdk.changes import Gate
 from intertie.sdk.membership.values import (
@@ -39,6 +40,7 @@ from intertie.wire.failures import circuit_breaker_from_pb
 from intertie.wire.join import purpose_to_pb
 from intertie.wire.projects import MEMBER, MEMBER_REMOVAL
 from intertie.wire.scalars import fill_duration
+from intertie.wire.status import RESTORE_PAUSE
 
 PAGE = 200
 
@@ -218,6 +220,16 @@ class AdminClient(ServiceClient):
                 RegionServiceStub, "GetCircuitBreaker", region_pb.GetCircuitBreakerRequest()
             )
         )
+
+    async def get_restore_pause(self) -> RestorePause:
+        """Return whether the server is paused after a restore."""
+        request = region_pb.GetRestorePauseRequest()
+        return RESTORE_PAUSE.from_pb(await self._region("GetRestorePause", request))
+
+    async def confirm_restore(self, pause: RestorePause) -> None:
+        """End a pause that `get_restore_pause` has returned. Raises WRONG_STATE for a newer one."""
+        request = region_pb.ConfirmRestoreRequest(pause=RESTORE_PAUSE.to_pb(pause))
+        await self._region("ConfirmRestore", request)
 
     async def acknowledge_circuit_breaker(self, reason: str) -> CircuitBreakerStatus:
         """Confirm that the unreachable regions are down, so that rescheduling resumes."""

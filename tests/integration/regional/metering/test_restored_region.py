@@ -2,6 +2,7 @@
 
 import shutil
 from collections.abc import Sequence
+from dataclasses import replace
 
 from intertie.base.clock import SystemClock
 from intertie.billing.metering.audit.auditor import Auditor
@@ -10,6 +11,8 @@ from intertie.errors import Reason, error
 from intertie.model.spec import Resources, RunSpec, TaskSpec
 from regional.app import Application
 from regional.domain.core import RegionCore
+from regional.domain.events import ConfirmRegionRestore
+from serverlib.config import BackupSection
 from serverlib.store.backup.restore import restore
 from serverlib.store.backup.save import save
 from serverlib.store.backup.source import find_source
@@ -43,7 +46,8 @@ async def test_restored_region_does_not_run_or_end_a_task_twice(harness: RegionH
     second = harness.federation.assign("eu", WHOLE_NODE).task
     await eventually(lambda: harness.federation.ack(second), what="the second run waits")
     backup = harness.path / "region.tar"
-    save(find_source(application.config), str(backup), SystemClock().now().utc_ms)
+    source = replace(find_source(application.config), options=BackupSection(allow_unencrypted=True))
+    save(source, str(backup), SystemClock().now().utc_ms)
     await _run_to_its_end(agent, harness, first)
     await _run_to_its_end(agent, harness, second)
     await application.stop()
@@ -60,6 +64,10 @@ async def test_restored_region_does_not_run_or_end_a_task_twice(harness: RegionH
 
     harness.federation.session_error, harness.witness.is_unavailable = None, False
     await eventually(lambda: not _core(application).restore.markers, what="the comparison")
+    pause = _core(application).restore.pause
+    await commit_loop_of(application).call(
+        lambda id_: ConfirmRegionRestore(correlation_id=id_, pause=pause)
+    )
     third = harness.federation.assign("eu", WHOLE_NODE).task
     await _run_to_its_end(agent, harness, third)
     assert sorted(_ends(harness)) == sorted(t.rpartition("/")[2] for t in (first, second, third))

@@ -3,7 +3,7 @@
 import pytest
 
 from federation.domain.effects import CloseSession, FederationAlarm, PublishMark
-from federation.domain.events import EtcdObserved, SessionOpened
+from federation.domain.events import ConfirmFederationRestore, EtcdObserved, SessionOpened
 from federation.domain.restore.generation import (
     GENERATION,
     GENERATION_KEY,
@@ -120,7 +120,10 @@ def test_next_generation_accepts_regions_and_uses_higher_epochs(
     harness.receive(ResyncPage())
     (task,) = harness.core.tasks.live.values()
     harness.send_summary("eu")
+    pause = harness.core.generations.current.pause
+    harness.handle(ConfirmFederationRestore(correlation_id=9, pause=pause))
     harness.end(task, Outcome.EVICTED)
+    harness.retry(task)
     harness.place_after_backoff()
     after = harness.task(task)
     assert after.state is TaskState.ASSIGNED

@@ -33,8 +33,9 @@ def _spec(**tolerance: Any) -> TaskSpec:
 
 
 def _restore(harness: CoreHarness, backup: dict[Any, Any]) -> None:
+    """Restore a backup, and confirm that at once."""
     started = next_generation(None, harness.clock.now().utc_ms, "olga", "disk died")
-    harness.rows = {**backup, (GENERATION, GENERATION_KEY): started}
+    harness.rows = {**backup, (GENERATION, GENERATION_KEY): changed(started, is_paused=False)}
     harness.effects.clear()
     harness._answered.clear()
     harness.restart()
@@ -66,8 +67,8 @@ def _assigned_since(harness: CoreHarness, spec: TaskSpec | None = None) -> SendA
         (None, TaskState.RUNNING),
         (Outcome.SUCCEEDED, TaskState.SUCCEEDED),
         (Outcome.CANCELLED, TaskState.CANCELLED),
-        (Outcome.EVICTED, TaskState.PENDING),
-        (Outcome.SUPERSEDED, TaskState.PENDING),
+        (Outcome.EVICTED, TaskState.HELD),
+        (Outcome.SUPERSEDED, TaskState.HELD),
     ],
 )
 def test_resync_applies_reported_run_to_pending_task(
@@ -102,25 +103,29 @@ def test_restored_task_waits_until_regions_resync_or_are_removed(
     else:
         harness.open_session("eu")
         harness.receive(ResyncPage())
-    assert [str(sent.task.epoch) for sent in harness.place("us")] == ["2-1"]
+    harness.advance(1)
+    assert harness.state(task) is TaskState.HELD
 
 
 def test_restored_move_task_waits_for_planned_stop_lease(
     harness: CoreHarness,
 ) -> None:
-    _assigned_since(harness, _spec(on_disconnect=OnDisconnect.MOVE))
+    task = _assigned_since(harness, _spec(on_disconnect=OnDisconnect.MOVE)).task
     harness.advance(2 * harness.timing.lease_ms / 1000 - 1)
     harness.send_summary("us")
     harness.advance(1)
     assert not harness.place("us")
-    assert harness.place_after_backoff("us")
+    assert harness.state(task) is TaskState.PENDING
+    assert not harness.place_after_backoff("us")
+    assert harness.state(task) is TaskState.HELD
 
 
 def test_restored_task_waits_although_clock_was_set_back(
     harness: CoreHarness,
 ) -> None:
     _assigned_since(harness)
-    harness.rows[GENERATION, GENERATION_KEY] = next_generation(None, 1, "olga", "disk died")
+    started = next_generation(None, 1, "olga", "disk died")
+    harness.rows[GENERATION, GENERATION_KEY] = changed(started, is_paused=False)
     harness.restart()
     harness.connect("us")
     assert not harness.place_after_backoff("us")
@@ -176,7 +181,7 @@ def test_resync_accepts_only_authentic_matching_grants(harness: CoreHarness) -> 
     assert not is_granted(changed(run, update=later), "eu", [signer.key])
     harness.connect()
     harness.receive(ResyncPage(runs=(ResyncRun(update=run.update),)))
-    assert harness.state(sent.task) is TaskState.PENDING
+    assert harness.state(sent.task) is TaskState.HELD
 
 
 def test_run_lost_by_restored_region_can_be_fenced(

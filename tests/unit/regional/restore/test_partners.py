@@ -67,6 +67,7 @@ class Lab:
     def restore(self, backup: Backup) -> None:
         backup.restore()
         self.region.handle(RestoreDetected(correlation_id=1, size=-1))
+        self.region.confirm_restore()
 
     def resync_own(self) -> None:
         self.region.handle(LogReplayed(correlation_id=1, known_runs={}))

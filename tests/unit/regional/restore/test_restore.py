@@ -186,6 +186,7 @@ def submit_native(region: Region, spec: TaskSpec) -> None:
 def test_new_native_runs_start_during_the_restore(connected: Region, spec: TaskSpec) -> None:
     Backup(connected).restore()
     connected.handle(RestoreDetected(correlation_id=1, size=-1))
+    connected.confirm_restore()
     submit_native(connected, spec)
     assert sent(connected.attach("n2"), StartRun)
 
@@ -204,6 +205,7 @@ def test_native_run_in_the_backup_starts_only_if_it_has_not_run(
         connected.report_ended("n1", start)
     records = backup.restore()
     connected.handle(RestoreDetected(correlation_id=1, size=-1))
+    connected.confirm_restore()
     connected.restart()
     assert not sent(connected.attach("n1"), StartRun)
     out = backup.replay(records) + connected.connect_federation() + connected.attach("n1")
@@ -235,6 +237,7 @@ def test_standalone_region_finishes_the_restore_unless_it_has_guests(
     submit_native(connected, spec)
     Backup(connected).restore()
     connected.handle(RestoreDetected(correlation_id=1, size=-1))
+    connected.confirm_restore()
     connected.handle(NoFederation())
     assert MARK in connected.rows, "the backup has guest runs"
     assert [start.task for start in sent(connected.attach("n1"), StartRun)] == [NATIVE]

@@ -28,66 +28,71 @@ from intertie.api.federation.v1 import change_service_pb2 as intertie_dot_api_do
 from intertie.api.federation.v1 import failure_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2
 from intertie.api.federation.v1 import join_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_join__pb2
 from intertie.api.federation.v1 import pool_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_pool__pb2
+from intertie.api.federation.v1 import restore_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2
 from intertie.api.federation.v1 import states_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_states__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/intertie/api/federation/v1/region_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a/intertie/api/federation/v1/change_service.proto\x1a(intertie/api/federation/v1/failure.proto\x1a%intertie/api/federation/v1/join.proto\x1a%intertie/api/federation/v1/pool.proto\x1a\'intertie/api/federation/v1/states.proto\"\xbe\x04\n\x06Region\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x36\n\x05state\x18\x02 \x01(\x0e\x32\'.intertie.api.federation.v1.RegionState\x12>\n\x0creachability\x18\x03 \x01(\x0e\x32(.intertie.api.federation.v1.Reachability\x12\x14\n\x0cjurisdiction\x18\x04 \x01(\t\x12-\n\tseen_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08software\x18\x06 \x01(\t\x12\x34\n\x07summary\x18\x07 \x01(\x0b\x32#.intertie.api.federation.v1.Summary\x12\x15\n\rassigned_runs\x18\x08 \x01(\x05\x12\x14\n\x0cstate_reason\x18\t \x01(\t\x12\x13\n\x0bstate_actor\x18\n \x01(\t\x12.\n\nuntil_time\x18\x0b \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06\x62\x65\x61\x63on\x18\x0c \x01(\t\x12\x11\n\tbandwidth\x18\r \x01(\x03\x12\x18\n\x10\x62\x61ndwidth_age_ms\x18\x0e \x01(\x03\x12\x0f\n\x07gateway\x18\x0f \x01(\t\x12\x13\n\x0b\x63oordinates\x18\x10 \x01(\t\x12\x38\n\x05homes\x18\x11 \x03(\x0b\x32).intertie.api.federation.v1.HomeAgreement\x12\x12\n\nonly_lends\x18\x12 \x01(\x08\"f\n\rHomeAgreement\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\x34\n\x05state\x18\x03 \x01(\x0e\x32%.intertie.api.federation.v1.HomeState\" \n\x10GetRegionRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\";\n\x12ListRegionsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"c\n\x13ListRegionsResponse\x12\x33\n\x07regions\x18\x01 \x03(\x0b\x32\".intertie.api.federation.v1.Region\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"8\n\x0fListRttsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"l\n\x10ListRttsResponse\x12-\n\x04rtts\x18\x01 \x03(\x0b\x32\x1f.intertie.api.federation.v1.Rtt\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x03\"\x86\x01\n\x03Rtt\x12\x0e\n\x06origin\x18\x01 \x01(\t\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\x10\n\x08measured\x18\x03 \x01(\x08\x12\x0e\n\x06p50_us\x18\x04 \x01(\x03\x12\x0e\n\x06p95_us\x18\x05 \x01(\x03\x12\x0f\n\x07samples\x18\x06 \x01(\x05\x12\x0c\n\x04lost\x18\x07 \x01(\x05\x12\x0e\n\x06\x61ge_ms\x18\x08 \x01(\x03\"V\n\x17ListJoinRequestsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\x14\n\x0cshow_decided\x18\x03 \x01(\x08\"d\n\x18ListJoinRequestsResponse\x12/\n\x05joins\x18\x01 \x03(\x0b\x32 .intertie.api.federation.v1.Join\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"M\n\x19\x41pproveJoinRequestRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"L\n\x18RejectJoinRequestRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"q\n\x13\x43ordonRegionRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12(\n\x05until\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\"I\n\x15UncordonRegionRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"G\n\x13RemoveRegionRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\xc3\x03\n\x05\x44rain\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x35\n\x05state\x18\x02 \x01(\x0e\x32&.intertie.api.federation.v1.DrainState\x12\x0e\n\x06guests\x18\x03 \x01(\x05\x12\x13\n\x0bguests_left\x18\x04 \x01(\x05\x12\x19\n\x11guests_waited_for\x18\x05 \x01(\x05\x12,\n\x08\x64\x65\x61\x64line\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05leave\x18\x07 \x01(\x08\x12\x0e\n\x06reason\x18\x08 \x01(\t\x12\x0f\n\x07\x63reator\x18\t \x01(\t\x12/\n\x0b\x63reate_time\x18\n \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x65nd_time\x18\x0b \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x14\n\x0c\x64iscard_data\x18\x0c \x01(\x08\x12\x16\n\x0ehandover_tasks\x18\r \x01(\x05\x12\x16\n\x0ehandover_bytes\x18\x0e \x01(\x03\x12\x18\n\x10handover_problem\x18\x0f \x01(\t\x12\x18\n\x10handover_secrets\x18\x1e \x01(\x05\"\xe4\x01\n\x12\x43reateDrainRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12+\n\x08\x64\x65\x61\x64line\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\r\n\x05leave\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x05 \x01(\t\x12\x35\n\x04gate\x18\x06 \x01(\x0b\x32\'.intertie.api.federation.v1.GateOptions\x12\x14\n\x0c\x64iscard_data\x18\x07 \x01(\x08\x12\x11\n\timmediate\x18\x08 \x01(\x08\"\x1f\n\x0fGetDrainRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"J\n\x11ListDrainsRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\"`\n\x12ListDrainsResponse\x12\x31\n\x06\x64rains\x18\x01 \x03(\x0b\x32!.intertie.api.federation.v1.Drain\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"F\n\x12\x43\x61ncelDrainRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\x1a\n\x18GetCircuitBreakerRequest\"F\n AcknowledgeCircuitBreakerRequest\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t*\xad\x01\n\tHomeState\x12\x1a\n\x16HOME_STATE_UNSPECIFIED\x10\x00\x12\x15\n\x11HOME_STATE_AGREED\x10\x01\x12\x1d\n\x19HOME_STATE_NEEDS_OPERATOR\x10\x02\x12\x1c\n\x18HOME_STATE_NEEDS_MANAGER\x10\x03\x12\x18\n\x14HOME_STATE_UNTRUSTED\x10\x04\x12\x16\n\x12HOME_STATE_UNKNOWN\x10\x05*s\n\nDrainState\x12\x1b\n\x17\x44RAIN_STATE_UNSPECIFIED\x10\x00\x12\x17\n\x13\x44RAIN_STATE_RUNNING\x10\x01\x12\x14\n\x10\x44RAIN_STATE_DONE\x10\x02\x12\x19\n\x15\x44RAIN_STATE_CANCELLED\x10\x03\x32\xeb\x0c\n\rRegionService\x12]\n\tGetRegion\x12,.intertie.api.federation.v1.GetRegionRequest\x1a\".intertie.api.federation.v1.Region\x12n\n\x0bListRegions\x12..intertie.api.federation.v1.ListRegionsRequest\x1a/.intertie.api.federation.v1.ListRegionsResponse\x12\x65\n\x08ListRtts\x12+.intertie.api.federation.v1.ListRttsRequest\x1a,.intertie.api.federation.v1.ListRttsResponse\x12}\n\x10ListJoinRequests\x12\x33.intertie.api.federation.v1.ListJoinRequestsRequest\x1a\x34.intertie.api.federation.v1.ListJoinRequestsResponse\x12m\n\x12\x41pproveJoinRequest\x12\x35.intertie.api.federation.v1.ApproveJoinRequestRequest\x1a .intertie.api.federation.v1.Join\x12k\n\x11RejectJoinRequest\x12\x34.intertie.api.federation.v1.RejectJoinRequestRequest\x1a .intertie.api.federation.v1.Join\x12\x63\n\x0c\x43ordonRegion\x12/.intertie.api.federation.v1.CordonRegionRequest\x1a\".intertie.api.federation.v1.Region\x12g\n\x0eUncordonRegion\x12\x31.intertie.api.federation.v1.UncordonRegionRequest\x1a\".intertie.api.federation.v1.Region\x12`\n\x0b\x43reateDrain\x12..intertie.api.federation.v1.CreateDrainRequest\x1a!.intertie.api.federation.v1.Drain\x12Z\n\x08GetDrain\x12+.intertie.api.federation.v1.GetDrainRequest\x1a!.intertie.api.federation.v1.Drain\x12k\n\nListDrains\x12-.intertie.api.federation.v1.ListDrainsRequest\x1a..intertie.api.federation.v1.ListDrainsResponse\x12`\n\x0b\x43\x61ncelDrain\x12..intertie.api.federation.v1.CancelDrainRequest\x1a!.intertie.api.federation.v1.Drain\x12\x63\n\x0cRemoveRegion\x12/.intertie.api.federation.v1.RemoveRegionRequest\x1a\".intertie.api.federation.v1.Region\x12{\n\x11GetCircuitBreaker\x12\x34.intertie.api.federation.v1.GetCircuitBreakerRequest\x1a\x30.intertie.api.federation.v1.CircuitBreakerStatus\x12\x8b\x01\n\x19\x41\x63knowledgeCircuitBreaker\x12<.intertie.api.federation.v1.AcknowledgeCircuitBreakerRequest\x1a\x30.intertie.api.federation.v1.CircuitBreakerStatusb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n/intertie/api/federation/v1/region_service.proto\x12\x1aintertie.api.federation.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\x1a/intertie/api/federation/v1/change_service.proto\x1a(intertie/api/federation/v1/failure.proto\x1a%intertie/api/federation/v1/join.proto\x1a%intertie/api/federation/v1/pool.proto\x1a(intertie/api/federation/v1/restore.proto\x1a\'intertie/api/federation/v1/states.proto\"\xbe\x04\n\x06Region\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x36\n\x05state\x18\x02 \x01(\x0e\x32\'.intertie.api.federation.v1.RegionState\x12>\n\x0creachability\x18\x03 \x01(\x0e\x32(.intertie.api.federation.v1.Reachability\x12\x14\n\x0cjurisdiction\x18\x04 \x01(\t\x12-\n\tseen_time\x18\x05 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x10\n\x08software\x18\x06 \x01(\t\x12\x34\n\x07summary\x18\x07 \x01(\x0b\x32#.intertie.api.federation.v1.Summary\x12\x15\n\rassigned_runs\x18\x08 \x01(\x05\x12\x14\n\x0cstate_reason\x18\t \x01(\t\x12\x13\n\x0bstate_actor\x18\n \x01(\t\x12.\n\nuntil_time\x18\x0b \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x0e\n\x06\x62\x65\x61\x63on\x18\x0c \x01(\t\x12\x11\n\tbandwidth\x18\r \x01(\x03\x12\x18\n\x10\x62\x61ndwidth_age_ms\x18\x0e \x01(\x03\x12\x0f\n\x07gateway\x18\x0f \x01(\t\x12\x13\n\x0b\x63oordinates\x18\x10 \x01(\t\x12\x38\n\x05homes\x18\x11 \x03(\x0b\x32).intertie.api.federation.v1.HomeAgreement\x12\x12\n\nonly_lends\x18\x12 \x01(\x08\"f\n\rHomeAgreement\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\x34\n\x05state\x18\x03 \x01(\x0e\x32%.intertie.api.federation.v1.HomeState\" \n\x10GetRegionRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\";\n\x12ListRegionsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"c\n\x13ListRegionsResponse\x12\x33\n\x07regions\x18\x01 \x03(\x0b\x32\".intertie.api.federation.v1.Region\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"8\n\x0fListRttsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\"l\n\x10ListRttsResponse\x12-\n\x04rtts\x18\x01 \x03(\x0b\x32\x1f.intertie.api.federation.v1.Rtt\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x03\"\x86\x01\n\x03Rtt\x12\x0e\n\x06origin\x18\x01 \x01(\t\x12\x0e\n\x06region\x18\x02 \x01(\t\x12\x10\n\x08measured\x18\x03 \x01(\x08\x12\x0e\n\x06p50_us\x18\x04 \x01(\x03\x12\x0e\n\x06p95_us\x18\x05 \x01(\x03\x12\x0f\n\x07samples\x18\x06 \x01(\x05\x12\x0c\n\x04lost\x18\x07 \x01(\x05\x12\x0e\n\x06\x61ge_ms\x18\x08 \x01(\x03\"V\n\x17ListJoinRequestsRequest\x12\x11\n\tpage_size\x18\x01 \x01(\x05\x12\x12\n\npage_token\x18\x02 \x01(\t\x12\x14\n\x0cshow_decided\x18\x03 \x01(\x08\"d\n\x18ListJoinRequestsResponse\x12/\n\x05joins\x18\x01 \x03(\x0b\x32 .intertie.api.federation.v1.Join\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"M\n\x19\x41pproveJoinRequestRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"L\n\x18RejectJoinRequestRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"q\n\x13\x43ordonRegionRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\x12(\n\x05until\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\"I\n\x15UncordonRegionRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"G\n\x13RemoveRegionRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\xc3\x03\n\x05\x44rain\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x35\n\x05state\x18\x02 \x01(\x0e\x32&.intertie.api.federation.v1.DrainState\x12\x0e\n\x06guests\x18\x03 \x01(\x05\x12\x13\n\x0bguests_left\x18\x04 \x01(\x05\x12\x19\n\x11guests_waited_for\x18\x05 \x01(\x05\x12,\n\x08\x64\x65\x61\x64line\x18\x06 \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\r\n\x05leave\x18\x07 \x01(\x08\x12\x0e\n\x06reason\x18\x08 \x01(\t\x12\x0f\n\x07\x63reator\x18\t \x01(\t\x12/\n\x0b\x63reate_time\x18\n \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12,\n\x08\x65nd_time\x18\x0b \x01(\x0b\x32\x1a.google.protobuf.Timestamp\x12\x14\n\x0c\x64iscard_data\x18\x0c \x01(\x08\x12\x16\n\x0ehandover_tasks\x18\r \x01(\x05\x12\x16\n\x0ehandover_bytes\x18\x0e \x01(\x03\x12\x18\n\x10handover_problem\x18\x0f \x01(\t\x12\x18\n\x10handover_secrets\x18\x1e \x01(\x05\"\xe4\x01\n\x12\x43reateDrainRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12+\n\x08\x64\x65\x61\x64line\x18\x03 \x01(\x0b\x32\x19.google.protobuf.Duration\x12\r\n\x05leave\x18\x04 \x01(\x08\x12\x12\n\nrequest_id\x18\x05 \x01(\t\x12\x35\n\x04gate\x18\x06 \x01(\x0b\x32\'.intertie.api.federation.v1.GateOptions\x12\x14\n\x0c\x64iscard_data\x18\x07 \x01(\x08\x12\x11\n\timmediate\x18\x08 \x01(\x08\"\x1f\n\x0fGetDrainRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"J\n\x11ListDrainsRequest\x12\x0e\n\x06parent\x18\x01 \x01(\t\x12\x11\n\tpage_size\x18\x02 \x01(\x05\x12\x12\n\npage_token\x18\x03 \x01(\t\"`\n\x12ListDrainsResponse\x12\x31\n\x06\x64rains\x18\x01 \x03(\x0b\x32!.intertie.api.federation.v1.Drain\x12\x17\n\x0fnext_page_token\x18\x02 \x01(\t\"F\n\x12\x43\x61ncelDrainRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0e\n\x06reason\x18\x02 \x01(\t\x12\x12\n\nrequest_id\x18\x03 \x01(\t\"\x1a\n\x18GetCircuitBreakerRequest\"\x18\n\x16GetRestorePauseRequest\"P\n\x15\x43onfirmRestoreRequest\x12\x37\n\x05pause\x18\x01 \x01(\x0b\x32(.intertie.api.federation.v1.RestorePause\"F\n AcknowledgeCircuitBreakerRequest\x12\x0e\n\x06reason\x18\x01 \x01(\t\x12\x12\n\nrequest_id\x18\x02 \x01(\t*\xad\x01\n\tHomeState\x12\x1a\n\x16HOME_STATE_UNSPECIFIED\x10\x00\x12\x15\n\x11HOME_STATE_AGREED\x10\x01\x12\x1d\n\x19HOME_STATE_NEEDS_OPERATOR\x10\x02\x12\x1c\n\x18HOME_STATE_NEEDS_MANAGER\x10\x03\x12\x18\n\x14HOME_STATE_UNTRUSTED\x10\x04\x12\x16\n\x12HOME_STATE_UNKNOWN\x10\x05*s\n\nDrainState\x12\x1b\n\x17\x44RAIN_STATE_UNSPECIFIED\x10\x00\x12\x17\n\x13\x44RAIN_STATE_RUNNING\x10\x01\x12\x14\n\x10\x44RAIN_STATE_DONE\x10\x02\x12\x19\n\x15\x44RAIN_STATE_CANCELLED\x10\x03\x32\xcb\x0e\n\rRegionService\x12]\n\tGetRegion\x12,.intertie.api.federation.v1.GetRegionRequest\x1a\".intertie.api.federation.v1.Region\x12n\n\x0bListRegions\x12..intertie.api.federation.v1.ListRegionsRequest\x1a/.intertie.api.federation.v1.ListRegionsResponse\x12\x65\n\x08ListRtts\x12+.intertie.api.federation.v1.ListRttsRequest\x1a,.intertie.api.federation.v1.ListRttsResponse\x12}\n\x10ListJoinRequests\x12\x33.intertie.api.federation.v1.ListJoinRequestsRequest\x1a\x34.intertie.api.federation.v1.ListJoinRequestsResponse\x12m\n\x12\x41pproveJoinRequest\x12\x35.intertie.api.federation.v1.ApproveJoinRequestRequest\x1a .intertie.api.federation.v1.Join\x12k\n\x11RejectJoinRequest\x12\x34.intertie.api.federation.v1.RejectJoinRequestRequest\x1a .intertie.api.federation.v1.Join\x12\x63\n\x0c\x43ordonRegion\x12/.intertie.api.federation.v1.CordonRegionRequest\x1a\".intertie.api.federation.v1.Region\x12g\n\x0eUncordonRegion\x12\x31.intertie.api.federation.v1.UncordonRegionRequest\x1a\".intertie.api.federation.v1.Region\x12`\n\x0b\x43reateDrain\x12..intertie.api.federation.v1.CreateDrainRequest\x1a!.intertie.api.federation.v1.Drain\x12Z\n\x08GetDrain\x12+.intertie.api.federation.v1.GetDrainRequest\x1a!.intertie.api.federation.v1.Drain\x12k\n\nListDrains\x12-.intertie.api.federation.v1.ListDrainsRequest\x1a..intertie.api.federation.v1.ListDrainsResponse\x12`\n\x0b\x43\x61ncelDrain\x12..intertie.api.federation.v1.CancelDrainRequest\x1a!.intertie.api.federation.v1.Drain\x12\x63\n\x0cRemoveRegion\x12/.intertie.api.federation.v1.RemoveRegionRequest\x1a\".intertie.api.federation.v1.Region\x12{\n\x11GetCircuitBreaker\x12\x34.intertie.api.federation.v1.GetCircuitBreakerRequest\x1a\x30.intertie.api.federation.v1.CircuitBreakerStatus\x12\x8b\x01\n\x19\x41\x63knowledgeCircuitBreaker\x12<.intertie.api.federation.v1.AcknowledgeCircuitBreakerRequest\x1a\x30.intertie.api.federation.v1.CircuitBreakerStatus\x12o\n\x0fGetRestorePause\x12\x32.intertie.api.federation.v1.GetRestorePauseRequest\x1a(.intertie.api.federation.v1.RestorePause\x12m\n\x0e\x43onfirmRestore\x12\x31.intertie.api.federation.v1.ConfirmRestoreRequest\x1a(.intertie.api.federation.v1.RestorePauseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.federation.v1.region_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_HOMESTATE']._serialized_start=3211
-  _globals['_HOMESTATE']._serialized_end=3384
-  _globals['_DRAINSTATE']._serialized_start=3386
-  _globals['_DRAINSTATE']._serialized_end=3501
-  _globals['_REGION']._serialized_start=355
-  _globals['_REGION']._serialized_end=929
-  _globals['_HOMEAGREEMENT']._serialized_start=931
-  _globals['_HOMEAGREEMENT']._serialized_end=1033
-  _globals['_GETREGIONREQUEST']._serialized_start=1035
-  _globals['_GETREGIONREQUEST']._serialized_end=1067
-  _globals['_LISTREGIONSREQUEST']._serialized_start=1069
-  _globals['_LISTREGIONSREQUEST']._serialized_end=1128
-  _globals['_LISTREGIONSRESPONSE']._serialized_start=1130
-  _globals['_LISTREGIONSRESPONSE']._serialized_end=1229
-  _globals['_LISTRTTSREQUEST']._serialized_start=1231
-  _globals['_LISTRTTSREQUEST']._serialized_end=1287
-  _globals['_LISTRTTSRESPONSE']._serialized_start=1289
-  _globals['_LISTRTTSRESPONSE']._serialized_end=1397
-  _globals['_RTT']._serialized_start=1400
-  _globals['_RTT']._serialized_end=1534
-  _globals['_LISTJOINREQUESTSREQUEST']._serialized_start=1536
-  _globals['_LISTJOINREQUESTSREQUEST']._serialized_end=1622
-  _globals['_LISTJOINREQUESTSRESPONSE']._serialized_start=1624
-  _globals['_LISTJOINREQUESTSRESPONSE']._serialized_end=1724
-  _globals['_APPROVEJOINREQUESTREQUEST']._serialized_start=1726
-  _globals['_APPROVEJOINREQUESTREQUEST']._serialized_end=1803
-  _globals['_REJECTJOINREQUESTREQUEST']._serialized_start=1805
-  _globals['_REJECTJOINREQUESTREQUEST']._serialized_end=1881
-  _globals['_CORDONREGIONREQUEST']._serialized_start=1883
-  _globals['_CORDONREGIONREQUEST']._serialized_end=1996
-  _globals['_UNCORDONREGIONREQUEST']._serialized_start=1998
-  _globals['_UNCORDONREGIONREQUEST']._serialized_end=2071
-  _globals['_REMOVEREGIONREQUEST']._serialized_start=2073
-  _globals['_REMOVEREGIONREQUEST']._serialized_end=2144
-  _globals['_DRAIN']._serialized_start=2147
-  _globals['_DRAIN']._serialized_end=2598
-  _globals['_CREATEDRAINREQUEST']._serialized_start=2601
-  _globals['_CREATEDRAINREQUEST']._serialized_end=2829
-  _globals['_GETDRAINREQUEST']._serialized_start=2831
-  _globals['_GETDRAINREQUEST']._serialized_end=2862
-  _globals['_LISTDRAINSREQUEST']._serialized_start=2864
-  _globals['_LISTDRAINSREQUEST']._serialized_end=2938
-  _globals['_LISTDRAINSRESPONSE']._serialized_start=2940
-  _globals['_LISTDRAINSRESPONSE']._serialized_end=3036
-  _globals['_CANCELDRAINREQUEST']._serialized_start=3038
-  _globals['_CANCELDRAINREQUEST']._serialized_end=3108
-  _globals['_GETCIRCUITBREAKERREQUEST']._serialized_start=3110
-  _globals['_GETCIRCUITBREAKERREQUEST']._serialized_end=3136
-  _globals['_ACKNOWLEDGECIRCUITBREAKERREQUEST']._serialized_start=3138
-  _globals['_ACKNOWLEDGECIRCUITBREAKERREQUEST']._serialized_end=3208
-  _globals['_REGIONSERVICE']._serialized_start=3504
-  _globals['_REGIONSERVICE']._serialized_end=5147
+  _globals['_HOMESTATE']._serialized_start=3361
+  _globals['_HOMESTATE']._serialized_end=3534
+  _globals['_DRAINSTATE']._serialized_start=3536
+  _globals['_DRAINSTATE']._serialized_end=3651
+  _globals['_REGION']._serialized_start=397
+  _globals['_REGION']._serialized_end=971
+  _globals['_HOMEAGREEMENT']._serialized_start=973
+  _globals['_HOMEAGREEMENT']._serialized_end=1075
+  _globals['_GETREGIONREQUEST']._serialized_start=1077
+  _globals['_GETREGIONREQUEST']._serialized_end=1109
+  _globals['_LISTREGIONSREQUEST']._serialized_start=1111
+  _globals['_LISTREGIONSREQUEST']._serialized_end=1170
+  _globals['_LISTREGIONSRESPONSE']._serialized_start=1172
+  _globals['_LISTREGIONSRESPONSE']._serialized_end=1271
+  _globals['_LISTRTTSREQUEST']._serialized_start=1273
+  _globals['_LISTRTTSREQUEST']._serialized_end=1329
+  _globals['_LISTRTTSRESPONSE']._serialized_start=1331
+  _globals['_LISTRTTSRESPONSE']._serialized_end=1439
+  _globals['_RTT']._serialized_start=1442
+  _globals['_RTT']._serialized_end=1576
+  _globals['_LISTJOINREQUESTSREQUEST']._serialized_start=1578
+  _globals['_LISTJOINREQUESTSREQUEST']._serialized_end=1664
+  _globals['_LISTJOINREQUESTSRESPONSE']._serialized_start=1666
+  _globals['_LISTJOINREQUESTSRESPONSE']._serialized_end=1766
+  _globals['_APPROVEJOINREQUESTREQUEST']._serialized_start=1768
+  _globals['_APPROVEJOINREQUESTREQUEST']._serialized_end=1845
+  _globals['_REJECTJOINREQUESTREQUEST']._serialized_start=1847
+  _globals['_REJECTJOINREQUESTREQUEST']._serialized_end=1923
+  _globals['_CORDONREGIONREQUEST']._serialized_start=1925
+  _globals['_CORDONREGIONREQUEST']._serialized_end=2038
+  _globals['_UNCORDONREGIONREQUEST']._serialized_start=2040
+  _globals['_UNCORDONREGIONREQUEST']._serialized_end=2113
+  _globals['_REMOVEREGIONREQUEST']._serialized_start=2115
+  _globals['_REMOVEREGIONREQUEST']._serialized_end=2186
+  _globals['_DRAIN']._serialized_start=2189
+  _globals['_DRAIN']._serialized_end=2640
+  _globals['_CREATEDRAINREQUEST']._serialized_start=2643
+  _globals['_CREATEDRAINREQUEST']._serialized_end=2871
+  _globals['_GETDRAINREQUEST']._serialized_start=2873
+  _globals['_GETDRAINREQUEST']._serialized_end=2904
+  _globals['_LISTDRAINSREQUEST']._serialized_start=2906
+  _globals['_LISTDRAINSREQUEST']._serialized_end=2980
+  _globals['_LISTDRAINSRESPONSE']._serialized_start=2982
+  _globals['_LISTDRAINSRESPONSE']._serialized_end=3078
+  _globals['_CANCELDRAINREQUEST']._serialized_start=3080
+  _globals['_CANCELDRAINREQUEST']._serialized_end=3150
+  _globals['_GETCIRCUITBREAKERREQUEST']._serialized_start=3152
+  _globals['_GETCIRCUITBREAKERREQUEST']._serialized_end=3178
+  _globals['_GETRESTOREPAUSEREQUEST']._serialized_start=3180
+  _globals['_GETRESTOREPAUSEREQUEST']._serialized_end=3204
+  _globals['_CONFIRMRESTOREREQUEST']._serialized_start=3206
+  _globals['_CONFIRMRESTOREREQUEST']._serialized_end=3286
+  _globals['_ACKNOWLEDGECIRCUITBREAKERREQUEST']._serialized_start=3288
+  _globals['_ACKNOWLEDGECIRCUITBREAKERREQUEST']._serialized_end=3358
+  _globals['_REGIONSERVICE']._serialized_start=3654
+  _globals['_REGIONSERVICE']._serialized_end=5521
 # @@protoc_insertion_point(module_scope)

@@ -6,6 +6,7 @@ from intertie.api.federation.v1 import change_service_pb2 as _change_service_pb2
 from intertie.api.federation.v1 import failure_pb2 as _failure_pb2
 from intertie.api.federation.v1 import join_pb2 as _join_pb2
 from intertie.api.federation.v1 import pool_pb2 as _pool_pb2
+from intertie.api.federation.v1 import restore_pb2 as _restore_pb2
 from intertie.api.federation.v1 import states_pb2 as _states_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
@@ -315,6 +316,16 @@ class CancelDrainRequest(_message.Message):
 class GetCircuitBreakerRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class GetRestorePauseRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ConfirmRestoreRequest(_message.Message):
+    __slots__ = ("pause",)
+    PAUSE_FIELD_NUMBER: _ClassVar[int]
+    pause: _restore_pb2.RestorePause
+    def __init__(self, pause: _Optional[_Union[_restore_pb2.RestorePause, _Mapping]] = ...) -> None: ...
 
 class AcknowledgeCircuitBreakerRequest(_message.Message):
     __slots__ = ("reason", "request_id")

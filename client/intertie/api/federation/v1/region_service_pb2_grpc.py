@@ -6,6 +6,7 @@ import warnings
 from intertie.api.federation.v1 import failure_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2
 from intertie.api.federation.v1 import join_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_join__pb2
 from intertie.api.federation.v1 import region_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2
+from intertie.api.federation.v1 import restore_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2
 
 GRPC_GENERATED_VERSION = '1.76.0'
 GRPC_VERSION = grpc.__version__
@@ -112,6 +113,16 @@ class RegionServiceStub(object):
                 '/intertie.api.federation.v1.RegionService/AcknowledgeCircuitBreaker',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.AcknowledgeCircuitBreakerRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.FromString,
+                _registered_method=True)
+        self.GetRestorePause = channel.unary_unary(
+                '/intertie.api.federation.v1.RegionService/GetRestorePause',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.GetRestorePauseRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2.RestorePause.FromString,
+                _registered_method=True)
+        self.ConfirmRestore = channel.unary_unary(
+                '/intertie.api.federation.v1.RegionService/ConfirmRestore',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.ConfirmRestoreRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2.RestorePause.FromString,
                 _registered_method=True)
 
 
@@ -225,6 +236,20 @@ class RegionServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetRestorePause(self, request, context):
+        """Returns whether the server is paused after a restore.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ConfirmRestore(self, request, context):
+        """Ends the pause after a restore. It changes nothing if the server is not paused.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_RegionServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -302,6 +327,16 @@ def add_RegionServiceServicer_to_server(servicer, server):
                     servicer.AcknowledgeCircuitBreaker,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.AcknowledgeCircuitBreakerRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.SerializeToString,
+            ),
+            'GetRestorePause': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRestorePause,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.GetRestorePauseRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2.RestorePause.SerializeToString,
+            ),
+            'ConfirmRestore': grpc.unary_unary_rpc_method_handler(
+                    servicer.ConfirmRestore,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.ConfirmRestoreRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2.RestorePause.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -711,6 +746,60 @@ class RegionService(object):
             '/intertie.api.federation.v1.RegionService/AcknowledgeCircuitBreaker',
             intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.AcknowledgeCircuitBreakerRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRestorePause(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.RegionService/GetRestorePause',
+            intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.GetRestorePauseRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2.RestorePause.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ConfirmRestore(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.RegionService/ConfirmRestore',
+            intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2.ConfirmRestoreRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2.RestorePause.FromString,
             options,
             channel_credentials,
             insecure,

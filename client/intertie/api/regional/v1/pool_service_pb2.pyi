@@ -7,6 +7,7 @@ from intertie.api.federation.v1 import failure_pb2 as _failure_pb2
 from intertie.api.federation.v1 import files_pb2 as _files_pb2
 from intertie.api.federation.v1 import forecast_pb2 as _forecast_pb2
 from intertie.api.federation.v1 import pool_pb2 as _pool_pb2
+from intertie.api.federation.v1 import restore_pb2 as _restore_pb2
 from intertie.api.federation.v1 import run_conditions_pb2 as _run_conditions_pb2
 from intertie.api.federation.v1 import states_pb2 as _states_pb2
 from intertie.api.federation.v1 import task_pb2 as _task_pb2
@@ -479,6 +480,16 @@ class FenceRunRequest(_message.Message):
 class GetCircuitBreakerRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
+
+class GetRestorePauseRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class ConfirmRestoreRequest(_message.Message):
+    __slots__ = ("pause",)
+    PAUSE_FIELD_NUMBER: _ClassVar[int]
+    pause: _restore_pb2.RestorePause
+    def __init__(self, pause: _Optional[_Union[_restore_pb2.RestorePause, _Mapping]] = ...) -> None: ...
 
 class AcknowledgeCircuitBreakerRequest(_message.Message):
     __slots__ = ("reason", "request_id")

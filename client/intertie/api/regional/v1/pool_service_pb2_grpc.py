@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from intertie.api.federation.v1 import failure_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2
+from intertie.api.federation.v1 import restore_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2
 from intertie.api.regional.v1 import lending_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_lending__pb2
 from intertie.api.regional.v1 import partners_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_partners__pb2
 from intertie.api.regional.v1 import pool_service_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2
@@ -184,6 +185,16 @@ class PoolServiceStub(object):
                 '/intertie.api.regional.v1.PoolService/AcknowledgeCircuitBreaker',
                 request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.AcknowledgeCircuitBreakerRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.FromString,
+                _registered_method=True)
+        self.GetRestorePause = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/GetRestorePause',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetRestorePauseRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2.RestorePause.FromString,
+                _registered_method=True)
+        self.ConfirmRestore = channel.unary_unary(
+                '/intertie.api.regional.v1.PoolService/ConfirmRestore',
+                request_serializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ConfirmRestoreRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2.RestorePause.FromString,
                 _registered_method=True)
 
 
@@ -396,6 +407,20 @@ class PoolServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetRestorePause(self, request, context):
+        """Returns whether the server is paused after a restore.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ConfirmRestore(self, request, context):
+        """Ends the pause after a restore. It changes nothing if the server is not paused.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_PoolServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -543,6 +568,16 @@ def add_PoolServiceServicer_to_server(servicer, server):
                     servicer.AcknowledgeCircuitBreaker,
                     request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.AcknowledgeCircuitBreakerRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.SerializeToString,
+            ),
+            'GetRestorePause': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRestorePause,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetRestorePauseRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2.RestorePause.SerializeToString,
+            ),
+            'ConfirmRestore': grpc.unary_unary_rpc_method_handler(
+                    servicer.ConfirmRestore,
+                    request_deserializer=intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ConfirmRestoreRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2.RestorePause.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1329,6 +1364,60 @@ class PoolService(object):
             '/intertie.api.regional.v1.PoolService/AcknowledgeCircuitBreaker',
             intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.AcknowledgeCircuitBreakerRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_failure__pb2.CircuitBreakerStatus.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRestorePause(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.PoolService/GetRestorePause',
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.GetRestorePauseRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2.RestorePause.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ConfirmRestore(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.regional.v1.PoolService/ConfirmRestore',
+            intertie_dot_api_dot_regional_dot_v1_dot_pool__service__pb2.ConfirmRestoreRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2.RestorePause.FromString,
             options,
             channel_credentials,
             insecure,
