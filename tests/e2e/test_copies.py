@@ -690,7 +690,7 @@ async def test_region_that_is_restored_without_files_gets_its_results_back(tmp_p
         await cli(cluster, "server", "backup", "restore", backup, "--dir", restored)
         shutil.move(restored / "state", cluster.layout.process("west"))
         await asyncio.to_thread(cluster.heal)
-        await cli(cluster, "--context", "west", "admin", "confirm-restore", "--yes")
+        await cli(cluster, "--context", "west-operator", "admin", "confirm-restore", "--yes")
 
         async def is_repaired() -> bool:
             events = [await cli(cluster, "task", "events", task.id) for task in tasks.values()]

@@ -75,11 +75,11 @@ def _confirm(server: "AdminClient | PoolClient", pause: "RestorePause") -> None:
 
 def _with_lab_context(context: Context) -> list[Context]:
     """Return a context, followed by the other context of its lab if this host is the head."""
-    lab = context.region.id if context.region else context.name.removesuffix(_LAB_ADMIN)
+    lab = context.name.removesuffix(_LAB_ADMIN).removesuffix("-operator")
     by_name = load_contexts(missing_ok=True).by_name
     owner = by_name.get(lab)
     admin = by_name.get(lab + _LAB_ADMIN)
-    if owner is None or admin is None or owner.region is None or owner.region.id != lab:
+    if owner is None or admin is None or owner.trust_domain != admin.trust_domain:
         return [context]
     return [context, owner, admin]
 
