@@ -208,9 +208,10 @@ def back_up(
         _write_plan(lab, plan)
         ensure_timer(lab)
         _end_separate_backups(lab, directory)
-        _remove_default_backups(lab, directory)
     # Another backup must not hide that the nightly ones fail, or that all are on the lab's disk.
     is_nightly = nightly or is_planned
+    if is_nightly:
+        _expire_default_backups(lab, plan, manifest.owner.series)
     if is_nightly or not (stored.directory or is_inside):
         _record(lab, location, manifest, _MAX_AGE_MS if is_nightly else 0)
     return location, manifest
@@ -228,12 +229,13 @@ def _record(lab: LabSettings, location: str, manifest: BackupManifest, max_age_m
         write_record(lab.state(part), record)
 
 
-def _remove_default_backups(lab: LabSettings, directory: str) -> None:
-    """Nothing would prune them any more, so they would keep deleted data for good."""
+def _expire_default_backups(lab: LabSettings, plan: BackupPlan, series: str) -> None:
+    """Remove the default backups when `keep` others are newer, or they would keep deleted data."""
     default = lab.directory / _DEFAULT_DIRECTORY
-    if default.exists() and not Path(directory).resolve().is_relative_to(default.resolve()):
+    if not default.exists() or Path(plan.directory).resolve().is_relative_to(default.resolve()):
+        return
+    if len(BackupDirectory(plan.directory).of_series(series)) >= plan.keep:
         delete_tree(default)
-        print_notice(f"notice: removed the earlier backups in {default}.")
 
 
 def _create_recovery_key(lab: LabSettings) -> str:

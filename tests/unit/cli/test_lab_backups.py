@@ -15,6 +15,7 @@ from unittest.mock import patch
 
 import pytest
 
+from intertie.sdk.membership.config_file import edit_config
 from intertie.errors import IntertieError
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, VARIABLE
 from intertie.sdk.membership.config_file import write_config
@@ -306,6 +307,9 @@ async def test_another_disk_replaces_the_default_backups(head: Head) -> None:
     default = Path(backups.read_plan(head.lab).directory)
     await head.cli("save", head.disk, "--nightly")
     assert backups.read_plan(head.lab).with_files
+    assert default.exists()
+    edit_config(head.lab.directory / "backup.toml", {"keep": 2})
+    await head.cli("save")
     assert not default.exists()
 
 
