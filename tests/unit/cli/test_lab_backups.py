@@ -15,10 +15,9 @@ from unittest.mock import patch
 
 import pytest
 
-from intertie.sdk.membership.config_file import edit_config
 from intertie.errors import IntertieError
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, VARIABLE
-from intertie.sdk.membership.config_file import write_config
+from intertie.sdk.membership.config_file import edit_config, write_config
 from servercli.lab import backups, missing_files, restore, steps
 from servercli.lab.reconcile import reconcile
 from servercli.server_files import load_server

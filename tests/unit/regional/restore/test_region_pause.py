@@ -3,7 +3,7 @@
 import pytest
 
 from intertie.errors import Reason
-from intertie.model.agent_session import AgentRun, StartRun, StopRun
+from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.restore import CONFIRM_COMMAND, RestorePause
 from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState
@@ -51,11 +51,10 @@ def test_a_native_task_starts_with_the_confirmation(connected: Region, spec: Tas
 
 def test_running_work_continues(connected: Region, spec: TaskSpec) -> None:
     task, out = connected.assign(spec)
-    connected.report_running("n1", *sent(out, StartRun))
+    (start,) = sent(out, StartRun)
+    connected.report_running("n1", start)
     restore(connected, Backup(connected))
-    token = connected.run(task).token
-    alive = AgentRun(task=task, token=token, state=RunState.RUNNING)
-    assert not sent(connected.attach("n1", runs=(alive,)) + connected.heartbeat(), StopRun)
+    assert not sent(connected.attach("n1", runs=[start]) + connected.heartbeat(), StopRun)
     assert connected.run(task).state is RunState.RUNNING
 
 
