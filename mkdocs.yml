@@ -121,7 +121,7 @@ nav:
           - The runtime environment: tasks/runtime-environment.md
           - The sandbox: tasks/sandbox.md
           - Choose a region: tasks/routing.md
-          - Move to cheaper or greener regions: tasks/savings.md
+          - Move to better regions: tasks/savings.md
           - Get devices and start sooner: tasks/scheduling.md
           - Recover from failures: tasks/failures.md
   - Operate:

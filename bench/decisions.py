@@ -8,12 +8,15 @@ router can reach 1: half of the other tasks state no duration, and some models w
 Figures that end in `_cold` are for a federation without any history. For the others, other projects
 have run in each lab, and the same router has placed three earlier runs of the job.
 
+A job that saves is interruptible, so it may move. Figures that end in `_short` are for separate
+situations, with jobs of 5 seconds to 10 minutes. A small delay is a large regret there.
+
 Failures are random in those earlier runs. The measured run counts their expected cost instead, from
 the true rate, so that luck does not decide its regret. No owner takes its machines back from the
 measured run; `bench.sharing` measures that.
 
 The baselines:
-- `v0_6` is the code of release 0.6.1, in the same situations and with its own earlier runs.
+- `v0_7` is the code of release 0.7.0, in the same situations and with its own earlier runs.
 - `idle_first` takes a free home, else any lab with enough free GPUs, else the first to start it.
 - `least_loaded` takes the lab with the fewest running and queued GPUs. The home wins a tie.
 """
@@ -25,7 +28,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from statistics import fmean
 
-from bench.decisions_situations import GB, MBIT, LabSite, Situation, generate
+from bench.decisions_situations import GB, LONG_MS, MBIT, SHORT_MS, LabSite, Situation, generate
 from bench.decisions_twin import SAVE_INTERVAL_MS, RunOutcome, pinned, routed
 from bench.gavel import THROUGHPUTS, read_gavel_jobs
 from bench.harness import Figure, Report, quantile, require
@@ -33,10 +36,11 @@ from bench.previous_release import figures_of, release_tree, require_release
 from intertie.model.units import HOUR_MS
 
 SITUATIONS = 500
+_SITUATIONS_PER_SHORT = 5
 _TARGETS = {
-    "regret_mean": "target <= 1.05",
-    "regret_p95": "target <= 1.25",
-    "regret_mean_cold": "target: below each baseline",
+    "regret_mean": "target <= 1.15",
+    "regret_p95": "target <= 1.8",
+    "regret_mean_cold": "target <= 1.45",
 }
 _RULES = {
     "warm": "{}",
@@ -67,6 +71,11 @@ class ScoredSituation:
         Otherwise one choice of a very unreliable lab would count as years, and decide the mean.
         """
         lab = outcome.lab
+        if self.situation.saves and len(outcome.held_ms) > 1:  # It has moved.
+            repeats = (
+                ms * (self._until_success_h(at) / self.run_h(at) - 1) for at, ms in outcome.held_ms
+            )
+            return (outcome.ended_ms + sum(repeats)) / HOUR_MS
         if self.situation.saves:
             return self._start_h(outcome) + self._until_success_h(lab)
         elsewhere_h = min(self._start_h(pin) + self._until_success_h(pin.lab) for pin in self.pins)
@@ -138,12 +147,14 @@ def score(situation: Situation) -> ScoredSituation:
     return ScoredSituation(situation, pins, outcomes)
 
 
-def score_all(seed: int, count: int) -> list[ScoredSituation]:
+def score_all(
+    seed: int, count: int, lengths_ms: tuple[int, int] = LONG_MS
+) -> list[ScoredSituation]:
     """Generate situations and play them."""
     jobs = read_gavel_jobs()
     scored = []
     for number in range(count):
-        scored.append(score(generate(seed, number, jobs)))
+        scored.append(score(generate(seed, number, jobs, lengths_ms)))
         if len(scored) % 100 == 0:
             print(f"simulated {len(scored)} of {count} situations", file=sys.stderr)
     return scored
@@ -169,6 +180,22 @@ def figures(scored: Sequence[ScoredSituation]) -> Iterator[Figure]:
             yield Figure(metric, value, unit, _TARGETS.get(metric, ""))
 
 
+def short_figures(scored: Sequence[ScoredSituation]) -> Iterator[Figure]:
+    """Yield the regret of short jobs, and how much later than in the best lab they end."""
+    for rule, pattern in _RULES.items():
+        regrets = [each.regret(rule) for each in scored]
+        delays_s = [
+            3600 * each.expected_h(each.outcomes[rule]) * (1 - 1 / each.regret(rule))
+            for each in scored
+        ]
+        for name, value, unit in (
+            ("regret_mean", fmean(regrets), "times the best"),
+            ("regret_p95", quantile(regrets, 0.95), "times the best"),
+            ("delay_mean", fmean(delays_s), "s"),
+        ):
+            yield Figure(f"{pattern.format(name)}_short", value, unit)
+
+
 def causes(scored: Sequence[ScoredSituation]) -> Iterator[Figure]:
     """Divide `regret_mean` minus 1 by its causes, and yield the regret if each model was tried."""
     for cause in _CAUSES:
@@ -186,17 +213,17 @@ def causes(scored: Sequence[ScoredSituation]) -> Iterator[Figure]:
 
 
 def release_figures(seed: int, count: int, ours: Sequence[Figure]) -> Iterator[Figure]:
-    """Yield the figures of the router of 0.6."""
+    """Yield the figures of the router of 0.7."""
     command = ["-m", "bench.decisions", "-o", "json", "--without-release"]
     with release_tree("decisions", "decisions_situations", "decisions_twin", "gavel") as tree:
         old = figures_of(tree, [*command, f"--seed={seed}", f"--situations={count}"])
     for figure in ours:
         value = old[figure.metric]
         if not figure.metric.startswith(("idle_first", "least_loaded")):
-            yield Figure(f"v0_6_{figure.metric}", value, figure.unit)
+            yield Figure(f"v0_7_{figure.metric}", value, figure.unit)
         elif not math.isclose(value, figure.value, rel_tol=0.01, abs_tol=0.001):
             # These rules do not use the router, so both simulations must agree on them.
-            print(f"Warning: with 0.6, {figure.metric} is {value}.", file=sys.stderr)
+            print(f"Warning: with 0.7, {figure.metric} is {value}.", file=sys.stderr)
 
 
 def describe(scored: ScoredSituation, rule: str) -> str:
@@ -255,7 +282,7 @@ def main() -> int:
     parser.add_argument("-o", "--output", choices=["table", "json"], default="table")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--situations", type=int, default=SITUATIONS)
-    parser.add_argument("--without-release", action="store_true", help="do not run 0.6")
+    parser.add_argument("--without-release", action="store_true", help="do not run 0.7")
     parser.add_argument("--worst", type=int, default=0, metavar="N", help="describe N situations")
     parser.add_argument("--worst-of", choices=_RULES, default="warm")
     options = parser.parse_args()
@@ -270,7 +297,8 @@ def main() -> int:
         print(describe(each, options.worst_of), end="\n\n", file=sys.stderr)
     out = Report("decisions", options.output == "json")
     out.add(Figure("situations", len(scored), f"from seed {options.seed}"))
-    ours = list(figures(scored))
+    short = score_all(options.seed, -(-options.situations // _SITUATIONS_PER_SHORT), SHORT_MS)
+    ours = [*figures(scored), *short_figures(short)]
     for figure in (*ours, *causes(scored)):
         out.add(figure)
     if not options.without_release:

@@ -13,6 +13,9 @@ from bench.gavel import K80, P100, V100, GavelJob
 from intertie.model.units import HOUR_MS, MINUTE_MS
 
 EARLIER_RUNS = 3
+LONG_MS = (15 * MINUTE_MS, 24 * HOUR_MS)
+SHORT_MS = (5_000, 10 * MINUTE_MS)
+"""The ranges of a job's typical duration on a V100."""
 BUCKET = "bucket"
 """A source of data outside the federation."""
 GB = 10**9
@@ -96,7 +99,9 @@ class Situation:
         return [lab for lab in self.labs if not origin or origin.rtt_ms(lab) <= self.max_rtt_ms]
 
 
-def generate(seed: int, number: int, jobs: Sequence[GavelJob]) -> Situation:
+def generate(
+    seed: int, number: int, jobs: Sequence[GavelJob], lengths_ms: tuple[int, int] = LONG_MS
+) -> Situation:
     """Return one situation. It does not depend on how many others there are."""
     rng = random.Random(f"{seed}/{number}")
     labs = tuple(_lab(rng, f"lab-{letter}") for letter in "abcdef"[: rng.randint(3, 6)])
@@ -110,7 +115,7 @@ def generate(seed: int, number: int, jobs: Sequence[GavelJob]) -> Situation:
     (gpus,) = rng.choices((1, 2, 4, 8), (70, 10, 15, 5))
     source_choices = ((), (BUCKET,), (rng.choice(names),), tuple(rng.sample(names, 2)))
     (sources,) = rng.choices(source_choices, (35, 20, 35, 10))
-    typical_ms = _log_uniform(rng, 15 * MINUTE_MS, 24 * HOUR_MS)
+    typical_ms = _log_uniform(rng, *lengths_ms)
     *earlier, measured = (
         Submission(
             work_ms=round(typical_ms * rng.lognormvariate(0, 0.1)),

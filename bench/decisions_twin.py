@@ -18,6 +18,7 @@ from intertie.model.spec import (
     Resources,
     RunSpec,
     TaskSpec,
+    Tolerance,
 )
 from intertie.model.units import HOUR_MS, MINUTE_MS
 from intertie.model.validate.defaults import with_defaults
@@ -44,6 +45,8 @@ class RunOutcome(NamedTuple):
     guests_lost_gpu_h: float
     earlier_models: frozenset[str] = frozenset()
     """The device models on which the job has finished before."""
+    held_ms: tuple[tuple[LabSite, int], ...] = ()
+    """How long each of its runs has held devices in a lab."""
 
 
 def routed(situation: Situation, *, has_history: bool) -> RunOutcome:
@@ -116,6 +119,7 @@ class _Play:
                 name="train",
                 data=self._data(name, situation.data_bytes),
                 checkpoint=CheckpointSpec(interval=SAVE_INTERVAL_MS) if situation.saves else None,
+                tolerance=Tolerance(interruptible=situation.saves),
                 latency=origin and Latency(origin=origin.name, max_rtt=situation.max_rtt_ms),
             )
             self._add(spec, name, _PROJECT, lead_ms, submission.work_ms)
@@ -142,13 +146,14 @@ class _Play:
             (lost.end_ms - lost.start_ms) * lost.devices
             for guest in guests
             for lost in guest.runs[:-1]
-            if lost.region == run.region and lost.region in unsaved
+            if lost.region in unsaved & {each.region for each in result.runs}
         )
         return RunOutcome(
             lab=self._labs[run.region],
             placed_ms=run.start_ms - result.submit_ms,
             ended_ms=run.end_ms - result.submit_ms,
             guests_lost_gpu_h=lost_ms / HOUR_MS,
+            held_ms=tuple((self._labs[r.region], r.end_ms - r.start_ms) for r in result.runs),
         )
 
     def _add(

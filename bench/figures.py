@@ -91,7 +91,7 @@ def regret() -> None:
     patterns = {
         "Intertie": "{}",
         "Intertie without history": "{}_cold",
-        "Intertie 0.6": "v0_6_{}",
+        "Intertie 0.7": "v0_7_{}",
         "idle first": "idle_first_{}",
         "least loaded": "least_loaded_{}",
     }

@@ -15,16 +15,13 @@ from pathlib import Path
 
 from bench.datasets import DATA, ROOT
 
-RELEASE_COMMIT = "eca36288f203bd1a370880ef49c7a85b7251cc65"
-TWIN_COMMIT = "c4a13334414b06eddaad6c5be9c49a1c904eb6c4"
-"""This commit added true link rates and device speeds to the twin. The release gets its changes."""
+RELEASE_COMMIT = "6cf731121f8e30817868a3a91be8d3f9610711aa"
 _PACKAGES = ("client", "serverlib", "federation", "regional", "edge_agent", "twin", "devcluster")
 
 
 def require_release(option: str) -> None:
-    """Exit if git lacks release 0.6.1. `option` is how to run the benchmark without it."""
-    for commit in (RELEASE_COMMIT, TWIN_COMMIT):
-        require_commit(commit, "0.6", option)
+    """Exit if git lacks release 0.7.0. `option` is how to run the benchmark without it."""
+    require_commit(RELEASE_COMMIT, "0.7", option)
 
 
 def require_commit(commit: str, version: str, option: str) -> None:
@@ -41,13 +38,11 @@ def require_commit(commit: str, version: str, option: str) -> None:
 
 
 @contextmanager
-def release_tree(*modules: str) -> Iterator[Path]:
-    """Unpack release 0.6.1, and copy the named modules of today's `bench` into it."""
+def release_tree(*modules: str, commit: str = RELEASE_COMMIT) -> Iterator[Path]:
+    """Unpack a release, and copy the named modules of today's `bench` into it."""
     with tempfile.TemporaryDirectory(prefix="intertie-bench-") as directory:
-        archive = _git("archive", RELEASE_COMMIT, *_PACKAGES, "bench", "tests", "tools")
+        archive = _git("archive", commit, *_PACKAGES, "servercli", "bench", "tests", "tools")
         subprocess.run(["tar", "-x"], cwd=directory, input=archive, check=True)
-        patch = _git("diff-tree", "--patch", "--unified=1", TWIN_COMMIT, "--", "twin")
-        subprocess.run(["git", "apply"], cwd=directory, input=patch, check=True)
         for module in (*modules, "previous_release"):
             shutil.copy(ROOT / "bench" / f"{module}.py", Path(directory, "bench"))
         yield Path(directory)

@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from bench import routing_rounds
 from bench.datasets import DATA, ROOT, describe_missing
 from bench.harness import Figure, Report, quantile
-from bench.previous_release import figures_of, release_tree, require_release
+from bench.previous_release import figures_of, release_tree, require_commit
 from federation.domain.regions.fleet import Fleet
 from federation.domain.routing.offers import MAX_UNITS
 from federation.domain.timing import Timing
@@ -45,6 +45,7 @@ from intertie.model.spec import (
 )
 from tests.support.routers import unrestricted_router
 
+_RELEASE_0_6 = "eca36288f203bd1a370880ef49c7a85b7251cc65"
 TRACE = "traces/alibaba_gpu2023_openb_pods_default.csv.gz"
 REGIONS, CLASSES = 1_000, 8
 TASKS, BATCH = 200_000, 5_000
@@ -226,7 +227,7 @@ def against_release(out: Report) -> None:
         ("routed_200", BATCH, MAX_UNITS, "target >= 0.7"),
         ("routed_200_singly", 250, 1, "one round for each task"),
     )
-    with release_tree("routing_rounds") as release:
+    with release_tree("routing_rounds", commit=_RELEASE_0_6) as release:
         for name, batch, max_units, note in cases:
             command = ["-c", _ROUTE_AMONG_200.format(batch=batch, max_units=max_units)]
             rates = [figures_of(tree, command)["routed_per_cpu_s"] for tree in (ROOT, release) * 3]
@@ -280,7 +281,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=parts, default=parts)
     options = parser.parse_args()
     if "release" in options.only:
-        require_release("--only routed cold memory")
+        require_commit(_RELEASE_0_6, "0.6", "--only routed cold memory")
     out = Report("routing", options.output == "json")
     tune_for_service()  # Tune the garbage collector as the services do.
     if "routed" in options.only:

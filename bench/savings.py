@@ -131,7 +131,7 @@ def simulate(snapshot: TwinSnapshot, seed: int, *, moves: bool) -> dict[str, dic
     """Return the figures of each job that succeeded, by name."""
     simulation = FederationSimulation(snapshot, seed=seed)
     if not moves:
-        simulation.savings.delay_ms = 0
+        simulation.running_moves.delay_ms = 0
     grids = {name: _grid(name, seed) for name in REGIONS}
     for hour in range(_HOURS):
         for name, region in simulation.regions.items():

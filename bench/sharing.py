@@ -11,7 +11,7 @@ duration. A lab alone has the same scheduler, and a wait includes the queues aft
 The part `backfill` is a model of a batch system that knows each job's exact duration.
 
 A job's delay is its time from submission to completion, minus its own work. The part `loads` has
-loads of 50% and 90%, and `release` runs the code of 0.6.1. In `mixed`, two labs own K80s and three
+loads of 50% and 90%, and `release` runs the code of 0.7.0. In `mixed`, two labs own K80s and three
 own V100s. There, each job has the speeds of a training from Gavel, and lasts as long as in the
 trace on its own lab's model.
 
@@ -32,7 +32,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from bench.gavel import K80, THROUGHPUTS, V100, node_with, read_gavel_jobs
-from bench.harness import Figure, Report, require
+from bench.harness import Figure, Report, quantile, require
 from bench.one_region import JobSpec
 from bench.previous_release import figures_of, release_tree, require_release
 from bench.queueing_baselines import BASELINES
@@ -69,13 +69,17 @@ WORSE_MS = 6 * MINUTE_MS
 FAILURES_PER_HOUR = 0.02
 """How often an unreliable lab loses a run."""
 GB = 10**9
+SAMPLE_MS = MINUTE_MS
+"""How often the part `mixed` looks for free devices."""
 MIXED_MODELS = dict(zip(LABS, (K80, K80, V100, V100, V100), strict=True))
 TARGETS = {
     "delay_vs_alone": "target <= 0.35",
     "wasted_share": "target <= 0.06",
     "ends_later_than_alone": "target <= 0.045",
-    "worse_labs_mixed": "target 0",
-    "delay_vs_alone_checkpoints": "target <= v0_6_delay_vs_alone_checkpoints",
+    "idle_wait_p99_s": "target <= 3600",
+    "worst_lab_vs_alone_mixed": "target <= 1.07",
+    "mixed_completion_vs_0_7": "target <= 1.03",
+    "delay_vs_alone_checkpoints": "target <= v0_7_delay_vs_alone_checkpoints",
 }
 SUFFIXES = {"default": "", "checkpoints": "_checkpoints"}
 """The two kinds of jobs, and how the names of their metrics end."""
@@ -215,8 +219,11 @@ def _with_gavel_speeds(jobs: Sequence[LabJob]) -> TrueConditions:
     return TrueConditions(speeds=speeds)
 
 
-def simulate(scenario: Scenario) -> Results:
-    """Simulate each fortnight until its last job has ended."""
+def simulate(scenario: Scenario, free: dict[int, list[int]] | None = None) -> Results:
+    """Simulate each fortnight until its last job has ended.
+
+    `free` receives the most free GPUs on any one node, by week and for each `SAMPLE_MS`.
+    """
     results: dict[LabJob, TaskResult] = {}
     for week in sorted({job.week for job in scenario.jobs}):
         jobs = [job for job in scenario.jobs if job.week == week]
@@ -225,9 +232,28 @@ def simulate(scenario: Scenario) -> Results:
         simulation = FederationSimulation(snapshot, seed=1, conditions=conditions)
         if scenario.rule:
             pin_runs(simulation, snapshot, scenario.rule)
+        while free is not None and not simulation.is_done:
+            simulation.run_until(len(free.setdefault(week, [])) * SAMPLE_MS)
+            free[week].append(_largest_free_block(simulation))
         simulation.run_until()
         results |= {jobs[int(result.name)]: result for result in simulation.results()}
     return results
+
+
+def _largest_free_block(simulation: FederationSimulation) -> int:
+    classes = (each for region in simulation.regions.values() for each in region.pool.classes())
+    return max((size for c in classes for size, nodes in c.free_blocks.items() if nodes), default=0)
+
+
+def _idle_wait_s(job: LabJob, result: TaskResult, free: Sequence[int]) -> float:
+    """Return for how much of its time in queues a node of some lab had enough GPUs free."""
+    since = (result.submit_ms, *(run.end_ms for run in result.runs))
+    samples = (
+        free[at]
+        for since_ms, run in zip(since, result.runs, strict=False)
+        for at in range(since_ms // SAMPLE_MS + 1, -(-run.start_ms // SAMPLE_MS))
+    )
+    return sum(gpus >= job.gpus for gpus in samples) * SAMPLE_MS / 1000
 
 
 def backfill_wait_h(scenario: Scenario) -> float:
@@ -319,7 +345,13 @@ def _mixed(scenario: Scenario) -> Iterator[Figure]:
     """Compare labs with different models. A job on a faster one has a negative delay."""
     scenario = replace(scenario, is_mixed=True)
     alone = simulate(replace(scenario, lenders=()))
-    shared = simulate(scenario)
+    free: dict[int, list[int]] = {}
+    shared = simulate(scenario, free)
+    idle_s = [_idle_wait_s(job, result, free[job.week]) for job, result in shared.items()]
+    ratios = (_completion_h(_of_lab(shared, x)) / _completion_h(_of_lab(alone, x)) for x in LABS)
+    yield Figure("idle_wait_p99_s", quantile(idle_s, 0.99), "s")
+    yield Figure("mixed_completion", _completion_h(shared), "h")
+    yield Figure("worst_lab_vs_alone_mixed", max(ratios), "ratio")
     yield Figure("worse_labs_mixed", _count_worse(shared, alone, lambda job: job.lab), "labs")
     yield Figure("ends_later_than_alone_mixed", _ends_later(shared, alone), "of jobs")
     for lab, model in MIXED_MODELS.items():
@@ -334,9 +366,10 @@ def _other_loads(scenario: Scenario) -> Iterator[Figure]:
         yield from compare(simulate(setup), simulate(replace(setup, lenders=())), f"load{percent}_")
 
 
-def _release(options: argparse.Namespace) -> Iterator[Figure]:
-    """Yield the main figures of 0.6 for the same jobs."""
-    command = ["-m", "bench.sharing", "-o", "json", "--only", "sharing", f"--load={options.load}"]
+def _release(options: argparse.Namespace, ours: Mapping[str, float]) -> Iterator[Figure]:
+    """Yield the main figures of 0.7 for the same jobs."""
+    parts = [part for part in ("sharing", "mixed") if part in options.only] or ["sharing"]
+    command = ["-m", "bench.sharing", "-o", "json", "--only", *parts, f"--load={options.load}"]
     command += ["--jobs", *options.jobs, "--weeks", *map(str, options.weeks)]
     with release_tree("sharing", "gavel") as tree:
         old = figures_of(tree, command)
@@ -344,10 +377,16 @@ def _release(options: argparse.Namespace) -> Iterator[Figure]:
         "delay_vs_alone": "ratio",
         "ends_later_than_alone": "of jobs",
         "wasted_share": "of GPU time",
+        "idle_wait_p99_s": "s",
+        "worst_lab_vs_alone_mixed": "ratio",
     }
-    for kind, (name, unit) in product(options.jobs, units.items()):
-        metric = name + SUFFIXES[kind]
-        yield Figure(f"v0_6_{metric}", old[metric], unit)
+    for suffix in (SUFFIXES[kind] for kind in options.jobs):
+        for name, unit in units.items():
+            if name + suffix in old:
+                yield Figure(f"v0_7_{name}{suffix}", old[name + suffix], unit)
+        if (mean := f"mixed_completion{suffix}") in old:
+            metric = f"mixed_completion_vs_0_7{suffix}"
+            yield Figure(metric, ours[mean] / old[mean], "ratio", TARGETS.get(metric, ""))
 
 
 def _free_rider(scenario: Scenario, shared: Results) -> Iterator[Figure]:
@@ -465,14 +504,16 @@ def main() -> int:
     jobs = read_jobs(options.weeks)
     out = Report("sharing", options.output == "json", digits=4)
     out.add(Figure("jobs", len(jobs), "jobs"))
+    ours = {}
     for suffix in (SUFFIXES[kind] for kind in options.jobs):
         scenario = Scenario(jobs=jobs, load=options.load, has_checkpoints=bool(suffix))
         for figure in figures(scenario, options.only):
             metric = figure.metric + suffix
+            ours[metric] = figure.value
             target = TARGETS.get(metric, figure.compared_with)
             out.add(replace(figure, metric=metric, compared_with=target))
     if "release" in options.only:
-        for figure in _release(options):
+        for figure in _release(options, ours):
             out.add(figure)
     return 0
 

@@ -101,7 +101,7 @@ class TimingSection(Section):
         ge=0,
         description=(
             "How long another region must be cheaper or greener before a running task moves. "
-            "It then stays for six times as long. 0 turns such moves off."
+            "After any move it stays six times as long. 0 also turns moves for speed off."
         ),
     )
     probe_interval: Millis = Field(

@@ -57,7 +57,6 @@ from federation.domain.routing.offers import OfferRounds
 from federation.domain.routing.plans import Planner
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
-from federation.domain.routing.savings_moves import SavingsMoves
 from federation.domain.routing.waiting.wakeups import Wakeups
 from federation.domain.rows import SPEC
 from federation.domain.services.catalog import Catalog
@@ -95,6 +94,8 @@ from federation.domain.tasks.purge import (
 )
 from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.requests import TaskRequests
+from federation.domain.tasks.running_moves import RunningMoves
+from federation.domain.tasks.siblings import WaitingSiblings
 from federation.domain.tasks.spread import RegionSpread
 from federation.domain.tasks.store import TaskStore
 from federation.domain.tasks.trust import TrustController
@@ -327,10 +328,12 @@ class FederationCore:
             offer_ids,
             assigner.assign,
         )
+        self.routes = Routes(effects, self.registry, router, tasks)
+        ranked = self.routes.ranked_regions
         self._planner = Planner(
-            effects, timing, fleet, router, self.registry, tasks, self.projects, offer_ids
+            effects, timing, fleet, router, self.registry, tasks, self.projects, offer_ids, ranked
         )
-        self._history_writer = HistoryWriter(effects, router)
+        self._history_writer = HistoryWriter(effects, fleet, router)
 
     def _init_regions(self, timing: Timing, replica: str, leader_epoch: int) -> None:
         """Create the components that track regions and their runs."""
@@ -408,7 +411,7 @@ class FederationCore:
         def cancel(task_id: str, reason: str) -> None:
             self._requests.cancel_as("service controller", task_id, reason)
 
-        self.routes = routes = Routes(effects, self.registry, router, tasks)
+        routes = self.routes
         self.catalog = Catalog(effects, routes, cancel)
         self.scalers = ScalerStore(effects)
 
@@ -434,7 +437,7 @@ class FederationCore:
     def _init_moves(self, delay_ms: int) -> None:
         self.preparations = TaskPreparations(self.effects, self.tasks, self.router, self._assigner)
         shortfall = self._assigner.move_shortfall
-        self.savings = SavingsMoves(
+        self.running_moves = RunningMoves(
             self.effects,
             delay_ms,
             self.fleet,
@@ -604,6 +607,7 @@ class FederationCore:
             tick=(TickPhase.PLACEMENT, self._history_writer.tick),
             on_task=self._history_writer.on_task_change,
         )
+        yield Component(on_task=WaitingSiblings(self.tasks, self.queue, self.router).on_task_change)
         yield Component(
             timer=self.preparations,
             tick=(TickPhase.PREPARATIONS, self.preparations.tick),
@@ -690,9 +694,9 @@ class FederationCore:
             tick=(TickPhase.REGIONS, self.region_states.tick),
         )
         yield Component(
-            timer=self.savings,
-            tick=(TickPhase.PLANS, self.savings.tick),
-            on_task=self.savings.on_task_change,
+            timer=self.running_moves,
+            tick=(TickPhase.PLANS, self.running_moves.tick),
+            on_task=self.running_moves.on_task_change,
         )
         yield Component(
             rows={Subscription: notifications.load, ReportedProblems: notifications.load},
@@ -979,7 +983,7 @@ class FederationCore:
                 self._runs.on_assign_ack(region, message)
             case protocol.Offer():
                 is_for_plan = self._planner.on_offer(region, message)
-                if not is_for_plan and not self.savings.on_offer(region, message):
+                if not is_for_plan and not self.running_moves.on_offer(region, message):
                     self.offers.on_offer(region, message)
             case Summary():
                 before = self.fleet.members[region]

@@ -20,7 +20,7 @@ class Timing(Value, frozen=True, kw_only=True):
         sweep_interval_ms: A waiting class without a round for this long is due for the sweep.
         inventory_interval_ms: How often a region is asked for its run inventory.
         grant_ahead_ms: How much run time is granted in advance.
-        savings_delay_ms: How long a saving must last before a task moves for it. 0 means never.
+        savings_delay_ms: How long a saving must last before a task moves. 0 turns all moves off.
     """
 
     lease_ms: int = 600_000

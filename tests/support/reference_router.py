@@ -219,7 +219,7 @@ def _affordable(world: World, spec: TaskSpec, variant: int) -> bool:
     budget, prices = spec.budget, world.prices
     assert budget is not None
     if prices is None or not prices.rates:
-        return False
+        return True
     resources = spec.resources
     if variant >= 0:
         resources = spec.run.variants[variant].resources or resources

@@ -77,7 +77,7 @@ class FederationSimulation:
         self._changed: dict[str, None] = {}
         self._core = core = _new_core(snapshot, change, self._now(), seed)
         self.router = core.router
-        self.savings = core.savings
+        self.running_moves = core.running_moves
         context = RegionContext(
             timeline=self._timeline,
             epoch_ms=self._epoch_ms,
@@ -330,7 +330,15 @@ class FederationSimulation:
 
     def _read_inbox(self) -> None:
         while self._inbox:
-            self._handle(self._inbox.popleft())
+            event = self._inbox.popleft()
+            message = event.message if isinstance(event, events.MessageReceived) else None
+            if (
+                isinstance(message, protocol.RunUpdate)
+                and message.checkpoint
+                and not message.outcome
+            ):
+                self._send_summaries()  # A snapshot makes the federation compare the regions.
+            self._handle(event)
 
     def _tick(self) -> None:
         """Run the core's timers, and complete the offer rounds that this starts."""

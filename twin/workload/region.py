@@ -12,7 +12,7 @@ from functools import partial
 from federation.domain.effects import SendAssignment
 from federation.domain.routing.prices import NO_PRICES
 from federation.domain.routing.quote import quote
-from federation.domain.routing.savings_moves import seeks_savings
+from federation.domain.routing.scheduling_class import may_move
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
@@ -33,7 +33,7 @@ from intertie.model.queueing import QueueInfo
 from intertie.model.states import Outcome, Party, RunState, WaitReason
 from intertie.model.task import CheckpointRef, Run, Wait
 from intertie.model.token import Token
-from intertie.model.units import GIB, HOUR_MS
+from intertie.model.units import GIB, HOUR_MS, MINUTE_MS
 from intertie.model.validate import resource_requests
 from intertie.model.variants import declared_speed, with_variant
 from intertie.rules.residency import OnDeny, Policy
@@ -59,6 +59,8 @@ from twin.workload.transfers import SimulatedDownload, SimulatedTransfers
 INCARNATION = "twin"
 _NO_PILOTS = Outlook()
 _RESTORED_BYTES_PER_MS = 1_000_000
+_PROGRESS_AFTER_MS = (15_000, *range(5 * MINUTE_MS, HOUR_MS, 5 * MINUTE_MS))
+"""When a run reports its copy. A real one does so more often, and also after the first hour."""
 _COMMIT_MS = 20_000
 """The time from a save to its commit. A task that moves without a last save repeats this work."""
 
@@ -251,7 +253,9 @@ class SimulatedRegion:
             self._report(run, RunState.STOPPING)
             checkpoint = run.task.spec.checkpoint
             self._stop(run, Outcome.EVICTED, None if checkpoint and checkpoint.write_time else 0)
-        elif run is not None and not (cancel.if_queued and run.placed_ms):
+        elif (run is not None and cancel.or_fetching and not run.started_ms) or (
+            run is not None and not (cancel.if_queued and run.placed_ms)
+        ):
             self._stop(run, Outcome.EVICTED)
 
     def report_waits(self, keys: Iterable[str]) -> None:
@@ -400,6 +404,7 @@ class SimulatedRegion:
         run = self.runs[key]
         if ranks := self.pool.nodes.find(run.job.resources, run.job.project):
             self._place(PlaceRun(key, ranks))
+            self._report(run, RunState.RUNNING)
             self._start(run, run.task.arrival.ran_ms)
         else:
             run.base_ms = run.task.arrival.ran_ms
@@ -421,9 +426,24 @@ class SimulatedRegion:
                     self._stop(run, Outcome.PREEMPTED, pool.policy.notice if has_notice else None)
                     continue
                 self._place(decision)
-                run.downloads = self._transfers.downloads(run.task)
-                started_ms = run.placed_ms + self._staging_ms(run)
-                self._timeline.at(started_ms, partial(self._start, run))
+                self._stage(run)
+
+    def _stage(self, run: SimulatedRun) -> None:
+        run.downloads = self._transfers.downloads(run.task)
+        started_ms = run.placed_ms + self._staging_ms(run)
+        self._timeline.at(started_ms, partial(self._start, run))
+        self._report(run, RunState.STAGING if run.downloads else RunState.RUNNING)
+        for after_ms in _PROGRESS_AFTER_MS if run.downloads else ():
+            if run.placed_ms + after_ms < started_ms:
+                report = partial(self._report_progress, run, started_ms)
+                self._timeline.at(run.placed_ms + after_ms, report)
+
+    def _report_progress(self, run: SimulatedRun, started_ms: int) -> None:
+        if self.runs.get(run.task.id) is run and not run.is_stopping:
+            now_ms = self._timeline.now_ms
+            progress = self._transfers.progress(run.downloads, started_ms - now_ms)
+            staged_ms = now_ms - run.placed_ms
+            self._report(run, RunState.STAGING, progress=progress, billed_staging_ms=staged_ms)
 
     def _request_pass(self, at_ms: int | None) -> None:
         now_ms = self._timeline.now_ms
@@ -448,7 +468,6 @@ class SimulatedRegion:
         run.model = self.pool.model_of(placement)
         run.speed *= self._context.conditions.speed(run.task.arrival.name, run.model, self.name)
         self.pool.charge(run.job, 1)
-        self._report(run, RunState.RUNNING)  # The router treats a staging run no differently.
 
     def _start(self, run: SimulatedRun, ran_ms: int = 0) -> None:
         """Start a run's processes, and set the timer of its end."""
@@ -459,6 +478,8 @@ class SimulatedRegion:
         for download in run.downloads:
             self._transfers.record_download(download)
             self._context.on_change(self)
+        if run.downloads:
+            self._report(run, RunState.RUNNING)
         self._request_pass(self.pool.start(task.id, now_ms, ran_ms))
         left_ms = round((task.work_ms - run.base_ms) / run.speed)
         end_ms, outcome = run.started_ms + left_ms, Outcome.SUCCEEDED
@@ -473,12 +494,12 @@ class SimulatedRegion:
             if fails_ms < end_ms:
                 end_ms, outcome = fails_ms, Outcome.LOST
         self._timeline.at(end_ms, partial(self._end, run, outcome))
-        if (interval_ms := run.job.checkpoint_ms) and seeks_savings(task.spec):
+        if (interval_ms := run.job.checkpoint_ms) and may_move(task.spec):
             saves_ms = now_ms + interval_ms - ran_ms % interval_ms
             self._timeline.at(saves_ms + _COMMIT_MS, partial(self._commit_snapshot, run))
 
     def _commit_snapshot(self, run: SimulatedRun) -> None:
-        """Report a periodic snapshot. The federation needs them only to move tasks for savings."""
+        """Report a periodic snapshot. The federation needs them only to move tasks."""
         if self.runs.get(run.task.id) is not run or run.is_stopping or run.token is None:
             return
         now_ms = self._timeline.now_ms

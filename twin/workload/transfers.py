@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, MIN_MEASURED_BYTES, CheckpointRates
 from intertie.model.dependencies import TASK
 from intertie.model.inputs import REMOTE, items_of
+from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import DataItem
 from intertie.rules.residency.cache_keys import cache_keys, largest
 from intertie.rules.residency.payload import ANY_BUCKET
@@ -62,6 +63,16 @@ class SimulatedTransfers:
             elif (host, self._region.name) in self._links:
                 downloads.append(SimulatedDownload(path, item, host, key))
         return downloads
+
+    def progress(self, downloads: Sequence[SimulatedDownload], left_ms: int) -> StagingProgress:
+        """Return what a node reports when consecutive downloads have `left_ms` to go."""
+        for each in reversed(downloads):
+            size, rate = each.item.size, round(self.rate(each.source))
+            if left_ms <= self.duration_ms(each.source, size):
+                done = max(0, size - left_ms * rate // 1000)
+                return StagingProgress(ProgressStep.DOWNLOADING, each.path, done, size, rate)
+            left_ms -= self.duration_ms(each.source, size)
+        return StagingProgress(ProgressStep.RESOLVING)
 
     def record_download(self, download: SimulatedDownload) -> None:
         """Cache an input that has arrived. The outputs of a task have crossed the link."""

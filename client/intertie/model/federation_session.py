@@ -473,6 +473,8 @@ class CancelRun(Value, frozen=True, kw_only=True):
     evict: bool = False
     discard: bool = False
     if_queued: bool = False
+    or_fetching: bool = False
+    """With `if_queued`, also stop a run that is still fetching its inputs, and credit its time."""
     for_task: bool = False
     max_unsaved_ms: int = 0
     prepare_ms: int = 0

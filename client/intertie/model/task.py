@@ -285,7 +285,7 @@ class Run(Value, frozen=True, kw_only=True):
     seen_ms: int = 0
     """The time of the last evidence of a run whose region cannot report it, otherwise 0."""
     move_to: str = ""
-    """The cheaper or greener region for which the federation has asked to stop the run."""
+    """The faster, cheaper or greener region for which the federation has asked to stop the run."""
     move_reason: str = ""
     prepared_in: tuple[str, ...] = ()
     """The regions that were asked to prepare this run or the next one, in order."""
@@ -774,6 +774,7 @@ class Plan(Value, frozen=True, kw_only=True):
     sizes: tuple[str, ...] = ()
     move_pause: str = ""
     conclusion: str = ""
+    length: str = ""
     copies: str = ""
     callers: str = ""
     moves: tuple[str, ...] = ()

@@ -1,7 +1,7 @@
 """The settings that `task update` can change, and the state of an update (ADR 64)."""
 
 from intertie.base.values import Value, changed
-from intertie.model.spec import Budget, Priority, Resources, TaskSpec
+from intertie.model.spec import Budget, Estimate, Placement, Priority, Resources, TaskSpec
 
 SETTING_PATHS = {
     "timeout_ms": "run.timeout",
@@ -10,6 +10,8 @@ SETTING_PATHS = {
     "priority": "priority",
     "max_parallel": "max_parallel",
     "resources": "resources",
+    "estimate": "estimate",
+    "placement": "placement",
 }
 """The place of each field of `UpdateSettings` in a task file."""
 
@@ -23,6 +25,8 @@ class UpdateSettings(Value, frozen=True, kw_only=True):
     priority: Priority | None = None
     max_parallel: int | None = None
     resources: Resources | None = None
+    estimate: Estimate | None = None
+    placement: Placement | None = None
 
     @classmethod
     def of(cls, spec: TaskSpec) -> "UpdateSettings":
@@ -34,6 +38,8 @@ class UpdateSettings(Value, frozen=True, kw_only=True):
             priority=spec.priority,
             max_parallel=spec.max_parallel,
             resources=spec.resources,
+            estimate=spec.estimate or Estimate(),
+            placement=spec.placement,
         )
 
     @property
@@ -58,6 +64,10 @@ class UpdateSettings(Value, frozen=True, kw_only=True):
             spec = changed(spec, priority=self.priority)
         if self.max_parallel is not None:
             spec = changed(spec, max_parallel=self.max_parallel)
+        if self.estimate is not None:
+            spec = changed(spec, estimate=None if self.estimate == Estimate() else self.estimate)
+        if self.placement is not None:
+            spec = changed(spec, placement=self.placement)
         if self.resources is not None:
             spec = changed(spec, resources=self.resources)
             if 0 < spec.tolerance.max_memory < self.resources.memory:

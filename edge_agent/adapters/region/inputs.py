@@ -6,9 +6,10 @@ import math
 import grpc.aio
 
 from edge_agent.adapters.region.connection import RegionConnection
-from edge_agent.run_files.progress import report_received
+from edge_agent.run_files.progress import TransferMeter, report_received
 from edge_agent.run_files.steps import StagingContext
 from intertie.api.agent.v1.input_service_pb2 import ListInputFilesRequest
+from intertie.base.values import changed
 from intertie.errors import CallerError, Reason, error
 from intertie.model.chunks import Extent
 from intertie.model.evidence import Evidence
@@ -35,6 +36,7 @@ async def list_input_files(
     request = ListInputFilesRequest(task=run.command.task, run=run.command.run, uri=uri)
     retries = ready_bytes = 0
     give_up_s = math.inf
+    meter = TransferMeter(field)
     run.progress(StagingProgress(ProgressStep.FETCHING, field))
     while True:
         files: list[FileRef] = []
@@ -48,7 +50,7 @@ async def list_input_files(
                     retries = 0
                     give_up_s = math.inf
                     report_received()
-                    run.progress(StagingProgress(ProgressStep.FETCHING, field, ready_bytes))
+                    run.progress(changed(meter(ready_bytes, 0), step=ProgressStep.FETCHING))
             # The rest of staging is billed, also if no data has arrived since an outage.
             run.progress(StagingProgress(ProgressStep.FETCHING, field, ready_bytes))
             return files, extents

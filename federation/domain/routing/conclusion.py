@@ -3,17 +3,16 @@
 from collections.abc import Mapping, Sequence
 
 from federation.domain.regions.fleet import FleetMember
-from federation.domain.routing.duration import scored_work_ms
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.off_peak import best_regions
 from federation.domain.routing.ranking import (
-    MAX_ASSUMED_RISK_WAIT_MS,
     MEASURES,
     REROUTE_MS,
     TIE,
     first_choice,
     is_equal,
     is_free_home,
+    max_wait_ms,
     without_guess,
 )
 from federation.domain.routing.scheduling_class import SchedulingClass
@@ -24,9 +23,9 @@ from intertie.model.decision import OfferPart
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.spec import Objective
 from intertie.model.task import Plan
-from intertie.model.units import MINUTE_MS, format_estimate, format_millis
+from intertie.model.units import format_estimate, format_millis
 
-_NOTABLE_WAIT_MS = 10 * MINUTE_MS
+_MUCH_SLOWER = 2
 _BEST_BY = {
     Objective.COST: "the cheapest",
     Objective.CARBON: "the greenest",
@@ -72,23 +71,25 @@ def with_scores(
         plan,
         chosen=first_choice(ranked).region,
         conclusion=conclusion(ranked, scheduling_class.objective),
-        warnings=(*plan.warnings, *_length_warnings(ranked, scheduling_class)),
+        warnings=(*plan.warnings, *_slow_device_advice(ranked, members)),
     )
 
 
-def _length_warnings(ranked: Sequence[OfferPart], scheduling_class: SchedulingClass) -> list[str]:
-    """Warn if a task waits beside a free region only because it is assumed to be long."""
-    own = first_choice(ranked).score
-    free = [part for part in ranked if not part.wait_ms and part.units]
-    sooner = min(free, key=lambda part: part.score.delay_ms, default=None)
-    if not own.is_run_assumed or sooner is None:
+def _slow_device_advice(
+    ranked: Sequence[OfferPart], members: Mapping[str, FleetMember]
+) -> list[str]:
+    """Say how to ask for a fast device, if a task takes a much slower one so as not to wait."""
+    chosen = first_choice(ranked)
+    fast = min(ranked, key=lambda part: part.score.run_ms)
+    slowdown = chosen.score.run_ms / max(1, fast.score.run_ms)
+    is_passed_over = chosen.score.is_run_assumed and fast.score.wait_ms > max_wait_ms(fast, chosen)
+    if slowdown < _MUCH_SLOWER or not is_passed_over or chosen.variant != fast.variant:
         return []
-    if own.wait_ms < _NOTABLE_WAIT_MS or own.delay_ms <= sooner.score.delay_ms:
-        return []
+    models = sorted({node.model for node in members[fast.region].classes if node.model})
     return [
-        f"it waits although {sooner.region} is free, because a task of unknown length counts as "
-        f"{format_estimate(scored_work_ms(scheduling_class))}. If it is much shorter, set "
-        "`run.timeout`, or submit it with `estimate.duration`."
+        f"it starts now in {chosen.region}, where it runs {slowdown:.2g} times as long as on the "
+        f"{' or '.join(models)} of {fast.region}. To wait for a fast device, set "
+        "`resources.accelerators.model`, or state a long `estimate.duration`."
     ]
 
 
@@ -136,18 +137,22 @@ def _reason(ranked: Sequence[OfferPart], objective: Objective) -> str:
         return f"the preferred region, {rival.region}, cannot start it now"
     if rival.wait_ms and measure is not None and measure(rival) < measure(best):
         return f"{_BEST_BY[objective]} region, {rival.region}, cannot start it now"
-    is_worse = best.score.total_ms > rival.score.total_ms and not is_equal(best, rival)
-    if is_worse and is_free_home(best) and without_guess(rival, best) != rival:
-        return f"only a data sheet says that {rival.region} is faster"
-    if is_worse and best.score.destroyed_ms and rival.wait_ms:
-        return f"{rival.region} cannot start it at once"
-    if is_worse and best.score.is_run_assumed and rival.score.wait_ms > MAX_ASSUMED_RISK_WAIT_MS:
-        limit = format_estimate(MAX_ASSUMED_RISK_WAIT_MS)
-        return f"work of unknown length waits at most {limit} for a safer region"
-    is_sooner = (
-        best.score.is_run_assumed and best.score.delay_ms < rival.score.delay_ms - REROUTE_MS
-    )
-    if is_equal(best, rival) and not is_sooner:
+    return _score_reason(best, rival)
+
+
+def _score_reason(best: OfferPart, rival: OfferPart) -> str:
+    if best.score.total_ms > rival.score.total_ms and not is_equal(best, rival):
+        if is_free_home(best) and without_guess(rival, best) != rival:
+            return f"only a data sheet says that {rival.region} is faster"
+        if best.score.destroyed_ms and rival.wait_ms:
+            return f"{rival.region} cannot start it at once"
+        if rival.score.wait_ms > max_wait_ms(rival, best):
+            delay = format_estimate(rival.score.wait_ms + rival.score.transfer_ms)
+            why = "its length is unknown" if best.score.is_run_assumed else "it can move later"
+            why = why if rival.patience_ms else "`placement.spill_after` has passed"
+            return f"{why}, and a start in {rival.region} would take {delay}"
+    is_sooner = best.score.delay_ms < rival.score.delay_ms - REROUTE_MS
+    if is_equal(best, rival) and not (is_sooner and best.score.is_run_assumed):
         return _tie_reason(best, rival)
     return _largest_difference(best, rival)
 

@@ -56,6 +56,7 @@ class TimeEstimate(Value, frozen=True, kw_only=True):
     min_failure_rate: float
     reclaim_rate: float
     is_speed_guessed: bool
+    is_length_guessed: bool
     assumed: tuple[str, ...]
 
     @property
@@ -92,7 +93,7 @@ class TimeEstimate(Value, frozen=True, kw_only=True):
         """Return the probability of missing a deadline (log-normal, wider with assumptions)."""
         if deadline_ms <= 0:
             return 0.0
-        spread = 0.5 if self.assumed else 0.25
+        spread = 0.5 if self.assumed or self.is_length_guessed else 0.25
         score = math.log(self.total_ms(wait_ms) / deadline_ms) / (spread * math.sqrt(2.0))
         return 0.5 * (1.0 + math.erf(score))
 
@@ -110,7 +111,7 @@ def lending_ends_ms(scheduling_class: SchedulingClass, member: FleetMember) -> i
 
 
 def scored_work_ms(scheduling_class: SchedulingClass) -> int:
-    """Return the length of the work in the score. Quotes assume less for work of unknown length."""
+    """Return the length of the work that is scored and shown."""
     work = scheduling_class.work
     # A service or a workspace does not end sooner on a faster device, and the peers of a task with
     # links are billed while it waits. So these do not wait long for a better region.
@@ -118,6 +119,25 @@ def scored_work_ms(scheduling_class: SchedulingClass) -> int:
     if is_urgent or not work.is_guess:
         return work.ms
     return max(work.ms, min(UNKNOWN_RUN_MS, scheduling_class.total_timeout_ms or UNKNOWN_RUN_MS))
+
+
+def at_scored_length(
+    estimate: TimeEstimate, scheduling_class: SchedulingClass, slowdown: float = 1.0
+) -> TimeEstimate:
+    """Return an estimate for `scored_work_ms`. Limits and deadlines assume less for a guess."""
+    factor = slowdown * scored_work_ms(scheduling_class) / scheduling_class.work.ms
+    return changed(estimate, run_ms=min(estimate.run_ms * factor, MAX_ESTIMATE_MS))
+
+
+def describe_length(scheduling_class: SchedulingClass) -> str:
+    """Return the length of the work with its source."""
+    work = scheduling_class.work
+    length = format_estimate(scored_work_ms(scheduling_class))
+    if work.is_guess:
+        return f"unknown, so {length} is a guess; state it with `estimate.duration`"
+    model = work.on or (work.model.name if work.model else "")
+    source = "`estimate.duration`" if work.source == "estimate" else "earlier runs of its name"
+    return f"{length} on {model}, from {source}" if model else f"{length}, from {source}"
 
 
 def estimate_time(
@@ -137,8 +157,6 @@ def estimate_time(
     if is_speed_guessed:
         reference = scheduling_class.work.on or "its usual model"
         assumed.append(f"{speed:.2g} times the speed of {reference}, by compute units")
-    if scheduling_class.work.is_guess:
-        assumed.append(f"duration {format_estimate(scored_work_ms(scheduling_class))}")
     run_ms = min(scheduling_class.work.ms / speed, MAX_ESTIMATE_MS)
     assert run_ms > 0, "the run time must be positive"
     restart_ms = float(RESTART_MS)
@@ -164,5 +182,6 @@ def estimate_time(
         min_failure_rate=-math.log(max(health, 0.01)) / _HEALTH_HOURS,
         reclaim_rate=reclaim_rate,
         is_speed_guessed=is_speed_guessed,
+        is_length_guessed=scheduling_class.work.is_guess,
         assumed=tuple(assumed),
     )

@@ -21,7 +21,8 @@ from federation.domain.routing.latency import Estimated, round_trip
 from federation.domain.routing.lending import guest_terms, is_home, lending_rejection
 from federation.domain.routing.links import failed_latency, failed_residency
 from federation.domain.routing.partner_regions import only_lends_check
-from federation.domain.routing.quote import Quote, quote, typical_nanos
+from federation.domain.routing.price_limit import typical_nanos
+from federation.domain.routing.quote import Quote, quote
 from federation.domain.routing.scheduling_class import SchedulingClass, unavailable_inputs
 from federation.domain.routing.speeds import stated_run_ms
 from intertie.base.interfaces import NS_PER_MS
@@ -253,7 +254,7 @@ def _budget(s: FilterInput) -> tuple[str, str, bool] | Check:
     prices = s.facts.prices.of(s.region, s.scheduling_class.price_epoch)
     price = quote(request, prices, run_ms, s.member.classes, s.scheduling_class.priority)
     if price.total is None or price.per_hour is None:
-        return need, "no price list", False
+        return need, "no prices, so it costs nothing", True
     have = f"{price.total} in total, {price.per_hour} per hour"
     return need, have, within_budget(s.scheduling_class, price)
 
@@ -265,7 +266,7 @@ def within_budget(scheduling_class: SchedulingClass, price: Quote) -> bool:
     user's own estimate does not fit, never because of an assumed duration.
     """
     if price.total is None or price.per_hour is None:
-        return False
+        return True
     cost = (
         price.total
         if scheduling_class.work.source == "estimate"

@@ -22,7 +22,7 @@ PRIOR_RATE = 2.7e-4
 """The failures per hour of a region without a history (docs/reference/routing.md)."""
 _PRIOR_HOURS, _PRIOR_RUNS = 72.0, 9
 """The prior weighs as much as this many hours, or runs of the task's length if that is less."""
-_RECLAIM_PRIOR_HOURS = 4.0
+_RECLAIM_PRIOR_HOURS = 12.0
 """A region starts as if guests had run there for this long without a reclaim."""
 CACHE_MS = 60_000
 """How long candidate sets keep a reliability. This is tiny compared with the half-life."""
@@ -43,6 +43,7 @@ _USER_FAILURES = frozenset(
         FailureClass.CHECKPOINT,
         FailureClass.DRIVER,
         FailureClass.UPSTREAM,
+        FailureClass.BUDGET,
     }
 )
 _FAILED = frozenset({Outcome.FAILED, Outcome.LOST, Outcome.EVICTED, Outcome.RECLAIMED})
@@ -155,11 +156,13 @@ class RunHistory:
         earlier = self._records[key].runs if key in self._records else ()
         self._put(HistoryRecord(key=key, at_ms=now_ms, runs=(*earlier, run)[-MAX_RUNS:]))
 
-    def record_fetch(self, project: str, source: str, region: str, rate: int, now_ms: int) -> None:
-        """Record the bytes per second at which a project's run has downloaded an input."""
+    def record_fetch(
+        self, project: str, source: str, region: str, rate: int, now_ms: int, *, alone: bool = False
+    ) -> None:
+        """Record the bytes per second of a project's download. `alone` drops the earlier ones."""
         key = f"fetches/{project}/{region}/{source}"
         is_recent = self.fetch_rate(project, source, region, now_ms) > 0
-        earlier = self._records[key].rates if is_recent else ()
+        earlier = self._records[key].rates if is_recent and not alone else ()
         self._put(HistoryRecord(key=key, at_ms=now_ms, rates=(*earlier, rate)[-MAX_DOWNLOADS:]))
 
     def _add(self, key: str, now_ms: int, good: bool, hours: float) -> None:
@@ -206,7 +209,8 @@ class RunHistory:
         if record is None or not record.bad:
             return 0.0
         record = record.decayed(now_ms)
-        return record.bad / (_RECLAIM_PRIOR_HOURS + record.hours)
+        # One reclaim can be chance, so the first does not count.
+        return max(0.0, record.bad - 1) / (_RECLAIM_PRIOR_HOURS + record.hours)
 
     def has_run_times(self, kind: Kind, name: str) -> bool:
         """Return whether work with this `work_name` has finished before."""
@@ -245,5 +249,6 @@ def counts_against(run: Run) -> bool:
         return False  # A task must not be able to lower a region's rating by what it prints.
     if run.outcome is Outcome.EVICTED and run.cause is Party.SUBMITTER:
         return False
-    was_withdrawn = run.cause is Party.FEDERATION and not run.started_ms
-    return run.outcome in _FAILED and run.failure_class not in _USER_FAILURES and not was_withdrawn
+    if not run.started_ms and run.cause in (Party.FEDERATION, Party.TASK):
+        return False  # It was withdrawn, or its own image, packages or inputs have failed.
+    return run.outcome in _FAILED and run.failure_class not in _USER_FAILURES

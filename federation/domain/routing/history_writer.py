@@ -4,8 +4,11 @@ A crash loses the most recent changes. That is acceptable, because the history i
 """
 
 from federation.domain.effects import EffectBuffer
+from federation.domain.regions.fleet import Fleet
+from federation.domain.routing.leaving import MIN_GAIN
 from federation.domain.routing.router import Router
-from federation.domain.routing.scheduling_class import source_of
+from federation.domain.routing.scheduling_class import Input, source_of
+from federation.domain.routing.transfers import input_rate, measured_copy
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.checkpoint_rates import bounded_rate
 from intertie.model.inputs import items_of
@@ -19,7 +22,8 @@ FLUSH_INTERVAL_MS = 10_000
 class HistoryWriter:
     """Updates and stores the router's history."""
 
-    def __init__(self, effects: EffectBuffer, router: Router) -> None:
+    def __init__(self, effects: EffectBuffer, fleet: Fleet, router: Router) -> None:
+        self._fleet = fleet
         self._effects = effects
         self._router = router
         self.deadline: int | None = None
@@ -35,6 +39,7 @@ class HistoryWriter:
         now = self._effects.now
         if run.fetch_rates and not (previous and previous.fetch_rates):
             self._record_downloads(after, run)
+        self._record_slow_copy(after)
         if run.outcome is not None:
             with self._router.errors.contain():
                 self._router.record_run(after, now)
@@ -47,6 +52,18 @@ class HistoryWriter:
             source = source_of(item)
             if source and (rate := bounded_rate(run.fetch_rates.get(path, 0))):
                 self._router.history.record_fetch(task.project, source, run.region, rate, now_ms)
+
+    def _record_slow_copy(self, task: Task) -> None:
+        """Record a copy that is slower than expected at once, or its task would come back."""
+        copy, member = measured_copy(task), self._fleet.members.get(task.region)
+        if copy is None or member is None or not (source := source_of(copy.item)):
+            return
+        facts, history = self._router.facts(self._effects.now), self._router.history
+        item = Input(copy.item.name, copy.item.size, copy.item.at, source=source)
+        expected, _ = input_rate(task.project, item, member, facts)
+        if copy.rate < (1 - MIN_GAIN) * expected:
+            now_ms = facts.now.utc_ms
+            history.record_fetch(task.project, source, task.region, copy.rate, now_ms, alone=True)
 
     def tick(self) -> None:
         """Store the changed rows if that is due."""

@@ -1,11 +1,8 @@
-"""Move a run from the queue of one region to a region, or a variant, that can start it sooner.
+"""Withdraw a run that has not started, for a region or a variant that is clearly better.
 
-A run that has waited in a region's queue for a while joins its class queue again as a movable run,
-so offer rounds continue for it. When a round finds a better offer, the first region is
-asked to give the run back. It does so only if the run has not started, so no work is lost.
-
-The run leaves only if the score that placed it now prefers another offer. Each time that a task
-leaves a queue, it must stay twice as long in the next one, so it cannot bounce between them.
+A run that waits in a region's queue, or has measured a long copy, joins its class queue again as a
+movable run, so offer rounds continue for it. If `should_leave` prefers an offer, the first region
+is asked to give the run back. It does so only if the run has not started, so no work is lost.
 """
 
 from collections import OrderedDict
@@ -14,16 +11,19 @@ from itertools import islice
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
+from federation.domain.routing.leaving import MIN_GAIN, RETURN_HOME_MS, min_stay_ms, should_leave
 from federation.domain.routing.ranking import (
     REROUTE_MS,
     TIE,
     count_waiting,
     first_choice,
+    max_wait_ms,
     starts_soon,
 )
 from federation.domain.routing.router import Router
-from federation.domain.routing.scheduling_class import withdrawn_runs
-from federation.domain.routing.score import RegionOffer, Scorer, assumed_offer
+from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.routing.score import RegionOffer, Scorer
+from federation.domain.routing.transfers import measured_copy
 from federation.domain.tasks.lifecycle import follows_move, is_fetching_checkpoint, spec_of
 from federation.domain.tasks.queue import ClassQueue, TaskQueue
 from federation.domain.tasks.store import TaskStore
@@ -34,13 +34,16 @@ from intertie.model.federation_session import CancelRun
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import Run, Task
+from intertie.model.units import format_estimate
 
 MOVE_PAUSE_MS = 1_000
 """How long resources are left free for runs that were withdrawn from another region."""
 _MAX_STAYING = 16
 """Once this many runs of a class have declined an offer, the younger ones are not compared."""
-_RETURN_HOME_MS = 60_000
-"""A run that has waited this long as a guest goes back to the queue of its home."""
+_MAX_ABANDONED_MS = 50 * 60_000
+"""A region credits at most an hour of an abandoned copy."""
+_MIN_COPY_MS = 30_000
+"""A copy that has less left is not worth an offer round."""
 
 
 class Moves:
@@ -75,7 +78,8 @@ class Moves:
         """Start the timer of a run that waits in a region, and stop it when the wait ends."""
         if before is not None and before.update != task.update:
             self._queue.remove_movable(task.id)  # Its scheduling class may have changed.
-        if not waits_in_region(task):
+        left_ms = _copy_left_ms(task)
+        if not (waits_in_region(task) or left_ms):
             self._due_ns.pop(task.id, None)
             self._since_ns.pop(task.id, None)
             self._queue.remove_movable(task.id)
@@ -86,8 +90,11 @@ class Moves:
             now_ms = self._effects.now.utc_ms
             delay_ms = expected_wait_ms(task.runs[-1], now_ms)
             delay_ms -= expected_wait_ms(before.runs[-1], now_ms)
-            if queue.passes_over and delay_ms > REROUTE_MS:
+            has_slowed = left_ms > _copy_left_ms(before) * (1 + MIN_GAIN)
+            if has_slowed or (queue.passes_over and delay_ms > REROUTE_MS):
                 self._queue.wake(queue)  # The offer that it has declined may now be the better one.
+        if left_ms and not (before and _copy_left_ms(before)) and len(self._fleet.members) > 1:
+            self.make_movable(task.id)
 
     def tick(self) -> None:
         """Make the runs movable that have waited long enough."""
@@ -102,11 +109,8 @@ class Moves:
     def make_movable(self, task_id: str) -> None:
         """Look for another region for a task that waits in a region's queue."""
         if self._due_ns.pop(task_id, None) is not None:
-            task = self._tasks.live[task_id]
-            # A withdrawn run uses no attempt, so this is the class that the task would return to.
-            returned = changed(task, attempts=task.attempts - 1)
             with self._router.errors.contain():
-                scheduling_class = self._router.classes.of_task(returned)
+                scheduling_class = class_after_leaving(self._tasks.live[task_id], self._router)
                 self._queue.add_movable(task_id, scheduling_class)
 
     def waited_ms(self, queue: ClassQueue) -> int:
@@ -157,14 +161,13 @@ class Moves:
 
     def _stay_ms(self, task: Task, scorer: Scorer, part: OfferPart) -> int:
         """Return how much longer a queued run must wait before it could leave for an offer part."""
-        run = task.runs[-1]
-        (stay,) = scorer.rank([(run.region, assumed_offer(run.variant, 1))])
-        limit_ms = _RETURN_HOME_MS
+        stay = scorer.staying(task.runs[-1], 1, transfer_ms=None)
+        limit_ms = RETURN_HOME_MS
         if starts_soon(part):
             limit_ms = max(0, _tie_ms(stay, part)) + REROUTE_MS
         waited_ms = self.run_waited_ms(task.id)
-        if waited_ms < _min_stay_ms(task):
-            return _min_stay_ms(task) - waited_ms
+        if waited_ms < min_stay_ms(task):
+            return min_stay_ms(task) - waited_ms
         return limit_ms - waited_ms
 
     def withdraw(
@@ -200,13 +203,14 @@ class Moves:
             if first is not None and (first.created_ms, first.id) < (task.created_ms, task.id):
                 continue  # The offer is for the older task, which may have just been withdrawn.
             is_same_request = requests[max(run.variant, 0)] == requests[part.variant]
-            if (run.region == part.region and is_same_request) or _keeps_fetching(task, part):
+            if (
+                run.region == part.region and (is_same_request or _copy_left_ms(task))
+            ) or _keeps_fetching(task, part):
                 continue
             # The first runs stay if a third region will soon be free, and is better than this one.
             elsewhere = [each for each in ranked if each.region != run.region or each is part]
-            if count_waiting(elsewhere, part, {}) > staying or not self._gains(
-                task, scorer, part, offer
-            ):
+            is_early = count_waiting(elsewhere, part, {}) > staying
+            if is_early or not self._gains(task, queue, scorer, part, offer):
                 staying += 1
             else:
                 self._effects.send(run.region, _withdrawal(task, part.region))
@@ -222,37 +226,47 @@ class Moves:
             self._promised_ns[part.region] = now_ns + MOVE_PAUSE_MS * NS_PER_MS
         return len(withdrawn)
 
-    def _gains(self, task: Task, scorer: Scorer, part: OfferPart, offer: RegionOffer) -> bool:
-        """Return whether a queued run should leave for an offer part."""
+    def _gains(
+        self, task: Task, queue: ClassQueue, scorer: Scorer, part: OfferPart, offer: RegionOffer
+    ) -> bool:
+        """Return whether a movable run should leave for an offer part."""
         run = task.runs[-1]
         waited_ms = self.run_waited_ms(task.id)
-        if waited_ms < _min_stay_ms(task):
+        if waited_ms < min_stay_ms(task):
             return False
-        wait_ms = max(waited_ms, expected_wait_ms(run, self._effects.now.utc_ms))
-        # A move takes time, and a wait elsewhere is only an estimate, so it counts twice.
-        margin_ms = REROUTE_MS + (0 if part.preempts else part.wait_ms)
-        is_return = part.is_home and not starts_soon(part)
-        if is_return and min(wait_ms, waited_ms) > _RETURN_HOME_MS:
-            margin_ms = 0
-        elif is_return or wait_ms <= margin_ms:
+        if left_ms := _copy_left_ms(task):
+            stay = scorer.staying(run, transfer_ms=left_ms)
+        elif part.is_home and not starts_soon(part) and waited_ms <= RETURN_HOME_MS:
             return False
-        stay = run.region, assumed_offer(run.variant, wait_ms - margin_ms)
-        ranked = scorer.rank([stay, offer])
-        best = first_choice(ranked)
-        return (best.region, best.variant) == (part.region, part.variant)
+        else:
+            wait_ms = max(1, waited_ms, expected_wait_ms(run, self._effects.now.utc_ms))
+            stay = scorer.staying(run, wait_ms, waited_ms, transfer_ms=None)
+        # The time that the run has waited says nothing about the wait elsewhere.
+        other = next(each for each in scorer.rank([offer]) if each.wait_ms == part.wait_ms)
+        return should_leave(task, stay, other, queue.scheduling_class.objective)
 
     def _start_timer(self, task_id: str) -> None:
         self._due_ns[task_id] = self._effects.now.boot_ns + REROUTE_MS * NS_PER_MS
 
 
-def _min_stay_ms(task: Task) -> int:
-    return REROUTE_MS * ((1 << len(withdrawn_runs(task))) - 1)
+def class_after_leaving(task: Task, router: Router) -> SchedulingClass:
+    """Return the class to which a task would return. A withdrawn run uses no attempt."""
+    return router.classes.of_task(changed(task, attempts=task.attempts - 1))
+
+
+def _copy_left_ms(task: Task) -> int:
+    """Return the rest of a long copy that a run could abandon without paying for it, or 0."""
+    copy = measured_copy(task) if task.state is TaskState.ASSIGNED else None
+    run = task.run
+    if copy is None or run is None or run.billed_staging_ms > _MAX_ABANDONED_MS:
+        return 0
+    return copy.left_ms if copy.left_ms >= _MIN_COPY_MS else 0
 
 
 def _tie_ms(waiting: OfferPart, other: OfferPart) -> int:
     """Return the wait at which a queue stops having a clearly better score than another offer."""
     gap_ms = other.score.total_ms - waiting.score.total_ms - TIE * other.score.finish_ms
-    return round(waiting.score.wait_ms + gap_ms)
+    return round(min(waiting.score.wait_ms + gap_ms, max_wait_ms(waiting, other)))
 
 
 def _keeps_fetching(task: Task, part: OfferPart) -> bool:
@@ -276,8 +290,10 @@ def _withdrawal(task: Task, to: str) -> CancelRun:
         reason = f"it {what} on {last.node}, and {by} can restart it sooner"
     elif run.started_ms:
         reason = f"it had to leave its node, and {by} can restart it sooner"
-    epoch = run.token.epoch
-    return CancelRun(task=str(task.name), epoch=epoch, reason=reason, evict=True, if_queued=True)
+    if left_ms := _copy_left_ms(task):
+        reason = f"its copy would take {format_estimate(left_ms)} more, so {to} is better"
+    cancel = CancelRun(task=str(task.name), epoch=run.token.epoch, reason=reason, evict=True)
+    return changed(cancel, if_queued=True, or_fetching=bool(left_ms))
 
 
 def expected_wait_ms(run: Run, now_ms: int) -> int:

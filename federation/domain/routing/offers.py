@@ -45,7 +45,7 @@ from intertie.base.values import changed
 from intertie.model.decision import Decision, OfferPart
 from intertie.model.federation_session import Offer, OfferRelease, OfferRequest
 from intertie.model.names import order_of_id
-from intertie.model.queueing import UNKNOWN_WAIT_MS
+from intertie.model.queueing import UNKNOWN_WAIT_MS, QueueInfo
 from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.spec import Priority
 from intertie.model.states import RegionState, TaskState, WaitReason
@@ -310,19 +310,7 @@ class OfferRounds:
             until_ns=now.boot_ns + self._timing.offer_wait_ms * NS_PER_MS,
             sample=sample,
         )
-        request = OfferRequest(
-            id=round_.id,
-            resource_requests=scheduling_class.requests,
-            count=min(len(queue.tasks) + len(queue.movable), MAX_UNITS),
-            hold_ms=self._timing.hold_ms,
-            within=scheduling_class.within,
-            not_within=scheduling_class.not_within,
-            excluded=scheduling_class.excluded,
-            queue=queue.order[0],
-            interruptible=scheduling_class.interruptible,
-            timeout_ms=scheduling_class.timeout_ms,
-            write_ms=scheduling_class.write_ms,
-        )
+        count = min(len(queue.tasks) + len(queue.movable), MAX_UNITS)
         facts = changed(self._router.facts(now), max_variants=len(scheduling_class.requests))
         for region in sample.asked:
             round_.variants[region] = self._router.variants_to_ask(
@@ -340,7 +328,8 @@ class OfferRounds:
             for earlier in self._outstanding[region].values():
                 earlier.followers.append((region, queue, round_))
             self._outstanding[region][round_.id] = round_
-            self._effects.send(region, for_region(request, scheduling_class, region, variants))
+            request = offer_request(round_.id, scheduling_class, queue.order[0], region, variants)
+            self._effects.send(region, changed(request, count=count, hold_ms=self._timing.hold_ms))
 
     def _on_timeout(self, queue: ClassQueue, round_: OfferRound) -> None:
         """Close a round. Wait a little longer for the first answer, or for those of the favorites.
@@ -473,7 +462,7 @@ class OfferRounds:
         classes = self._fleet.members[region].classes
         prices = self._router.prices.of(region, scheduling_class.price_epoch)
         price = quote(request, prices, 0, classes, scheduling_class.priority).per_hour
-        return price is not None and price.total_nanos <= scheduling_class.per_hour.total_nanos
+        return price is None or price.total_nanos <= scheduling_class.per_hour.total_nanos
 
     def _assign_tasks(
         self,
@@ -574,7 +563,8 @@ class OfferRounds:
         queue.passes_over = queue.blocked is None and best >= OfferLevel.START_SOON
         # If a quota or a balance blocks it, another region may have a variant that they allow.
         if round_.preferred and (queue.blocked is None or len(own.variants) > 1):
-            queue.preferred_empty_since_ns = queue.preferred_empty_since_ns or now_ns
+            queued_ns = 0 if queue.tasks else self._moves.waited_ms(queue) * NS_PER_MS
+            queue.preferred_empty_since_ns = queue.preferred_empty_since_ns or now_ns - queued_ns
         self._set_wait(queue, *(queue.blocked or self._why_empty(queue, round_, ranked)))
         self._update_order(queue)
         self._wakeups.wait_for_capacity(queue, round_)
@@ -604,6 +594,9 @@ class OfferRounds:
         }
         refusals = "; ".join(f"{region}: {why}" for region, why in reasons.items() if why)
         detail = refusals or _NOTHING_FREE
+        if round_.preferred and (limit_ms := queue.scheduling_class.spill_after_ms):
+            detail = refusals or f"{', '.join(round_.regions)} cannot start it now"
+            detail += f"; it tries other regions after {format_millis(limit_ms)} (`spill_after`)"
         if waits := [(o.expected_wait_ms, r) for r, o in round_.offers.items() if o.position]:
             wait_ms, region = min(waits)
             when = f"in {format_millis(round(wait_ms + 499, -3))}"
@@ -660,13 +653,26 @@ def _places(queue: ClassQueue, round_: OfferRound, part: OfferPart, assigned: Co
     return part.units if part.is_home else min(part.units, int(not queue.movable))
 
 
-def for_region(
-    request: OfferRequest, scheduling_class: SchedulingClass, region: str, variants: Sequence[int]
+def offer_request(
+    id_: str,
+    scheduling_class: SchedulingClass,
+    info: QueueInfo,
+    region: str,
+    variants: Sequence[int],
 ) -> OfferRequest:
-    """Return the request for one region, with some of its variants in this order."""
-    return changed(
-        request,
-        resource_requests=tuple(request.resource_requests[i] for i in variants),
+    """Ask a region about one task, with some of its variants in this order, without a hold."""
+    return OfferRequest(
+        id=id_,
+        resource_requests=tuple(scheduling_class.requests[i] for i in variants),
+        count=1,
+        hold_ms=0,
+        within=scheduling_class.within,
+        not_within=scheduling_class.not_within,
+        excluded=scheduling_class.excluded,
+        queue=info,
+        interruptible=scheduling_class.interruptible,
+        timeout_ms=scheduling_class.timeout_ms,
+        write_ms=scheduling_class.write_ms,
         at_home=region == scheduling_class.home,
         wants_known_wait=region == scheduling_class.checkpoint_region,
         estimate_ms=scheduling_class.work.ms if scheduling_class.work.source == "estimate" else 0,

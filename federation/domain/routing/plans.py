@@ -4,7 +4,7 @@ Feasible regions are asked for offers that reserve nothing. A region that a what
 is evaluated from its summary only, because its offer would describe its real state.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from federation.domain.effects import EffectBuffer
@@ -14,11 +14,12 @@ from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.checkpoint_limits import region_warnings
 from federation.domain.routing.conclusion import with_scores
 from federation.domain.routing.device_notes import describe_drivers, describe_sizes, tcp_warnings
+from federation.domain.routing.duration import describe_length
 from federation.domain.routing.fitting import format_request
 from federation.domain.routing.lending import guest_terms, run_time_warnings
 from federation.domain.routing.move_time import with_move_pause
 from federation.domain.routing.off_peak import StartTimes, may_wait
-from federation.domain.routing.offers import clamp_offer, for_region
+from federation.domain.routing.offers import clamp_offer, offer_request
 from federation.domain.routing.remedies import price_warnings, remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
@@ -33,10 +34,10 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.dependencies import with_input_locations
-from intertie.model.federation_session import Offer, OfferRequest
+from intertie.model.federation_session import Offer
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.report_limits import MAX_DETAIL_BYTES
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import Replicas, TaskSpec
 from intertie.model.states import WaitReason
 from intertie.model.task import Check, Plan, Verdict
 from intertie.model.texts import shortened
@@ -71,6 +72,7 @@ class Planner:
         tasks: TaskStore,
         projects: Projects,
         request_ids: Iterator[int],
+        service_regions: Callable[[TaskSpec, SchedulingClass, Replicas], list[str]],
     ) -> None:
         self._effects = effects
         self._timing = timing
@@ -80,6 +82,7 @@ class Planner:
         self._tasks = tasks
         self._projects = projects
         self._request_ids = request_ids
+        self._service_regions = service_regions
         self._pending: dict[str, _PendingPlan] = {}
 
     @property
@@ -121,26 +124,17 @@ class Planner:
         if not pending.regions:
             self._reply(pending)
             return
-        request = OfferRequest(
-            id=f"p{next(self._request_ids)}",
-            resource_requests=scheduling_class.requests,
-            count=1,
-            hold_ms=0,
-            within=scheduling_class.within,
-            not_within=scheduling_class.not_within,
-            interruptible=scheduling_class.interruptible,
-            timeout_ms=scheduling_class.timeout_ms,
-            write_ms=scheduling_class.write_ms,
-            queue=self._projects.queue_info_of_spec(
-                event.project, event.principal, event.spec, scheduling_class.work.ms
-            ),
+        request_id = f"p{next(self._request_ids)}"
+        self._pending[request_id] = pending
+        work_ms = scheduling_class.work.ms
+        info = self._projects.queue_info_of_spec(
+            event.project, event.principal, event.spec, work_ms
         )
-        self._pending[request.id] = pending
         for region in sorted(pending.regions):
-            pending.variants[region] = self._router.variants_to_ask(scheduling_class, region, facts)
-            self._effects.send(
-                region, for_region(request, scheduling_class, region, pending.variants[region])
-            )
+            variants = self._router.variants_to_ask(scheduling_class, region, facts)
+            pending.variants[region] = variants
+            request = offer_request(request_id, scheduling_class, info, region, variants)
+            self._effects.send(region, request)
 
     def on_offer(self, region: str, offer: Offer) -> bool:
         """Add an offer to its plan. Return False if it belongs to no pending plan."""
@@ -181,6 +175,7 @@ class Planner:
 
     def _with_pause(self, pending: _PendingPlan, plan: Plan) -> Plan:
         facts = self._router.facts(self._effects.now)
+        plan = changed(plan, length=describe_length(pending.scheduling_class))
         return with_move_pause(plan, pending.scheduling_class, self._fleet.members, facts)
 
     def _plan_of(self, pending: _PendingPlan) -> Plan:
@@ -212,6 +207,8 @@ class Planner:
         scorer = Scorer(scheduling_class, members, facts, self._router.weights, free.__getitem__)
         plan = Plan(verdicts=verdicts, warnings=warnings, sizes=sizes)
         plan = with_scores(plan, scheduling_class, scorer, usable, members, facts)
+        if pending.spec.service is not None:
+            plan = self._with_first_replica(plan, pending, pending.spec.service.replicas)
         warnings = (*plan.warnings, *run_time_warnings(scheduling_class, verdicts, members))
         if plan.chosen:
             warnings += _reclaim_warnings(scheduling_class, members[plan.chosen])
@@ -228,6 +225,17 @@ class Planner:
                 scheduling_class, verdicts, members, self._tasks.at_region, timed_out
             )
         return changed(plan, remedy=remedy, warnings=warnings)
+
+    def _with_first_replica(self, plan: Plan, pending: _PendingPlan, replicas: Replicas) -> Plan:
+        """Choose as the service controller does, which asks for no offers."""
+        ranked = self._service_regions(pending.spec, pending.scheduling_class, replicas)
+        feasible = {v.region for v in plan.verdicts if v.feasible}
+        required = [each.name for each in replicas.regions if each.bounds[0]]
+        first = next((region for region in (*required, *ranked) if region in feasible), "")
+        if first in ("", plan.chosen):
+            return plan
+        why = "a service takes a listed or preferred region, its home, or the best free one"
+        return changed(plan, chosen=first, conclusion=f"It goes to {first}, because {why}.")
 
     def _for_offered(self, pending: _PendingPlan, v: Verdict) -> Verdict:
         """Make a verdict describe the variant that the region has offered."""

@@ -12,12 +12,13 @@ from federation.domain.regions.registry import RegionRecord
 from federation.domain.routing.fitting import first_fit
 from federation.domain.routing.history import CACHE_MS
 from federation.domain.routing.prices import Prices
-from federation.domain.routing.quote import typical_nanos
+from federation.domain.routing.quote import granted
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.base.interfaces import Now
 from intertie.billing.metering.grant import resources_of
+from intertie.billing.pricing.comparison import typical_hourly_nanos
 from intertie.billing.pricing.prices import MAX_QUOTE_NANOS, PriceList
-from intertie.model.meters import CPU_METER, CU_METER, DEVICE_METER
+from intertie.model.meters import CPU_METER, CU_METER, DEVICE_METER, EGRESS_METER
 from intertie.model.money import NANOS, Money, minor_digits
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.states import RegionState
@@ -27,6 +28,8 @@ LONE_REGION_FACTOR = 100
 """Limits a region that has no competitor. It is wide, because the reference price is rough."""
 _MARKET_CENTS = {CPU_METER: 10, "mem.held_mib_ms": 1, DEVICE_METER: 500}
 """About what public clouds ask per hour, in US cents."""
+_USUAL_EGRESS_CENTS = 1_000
+"""An hour of egress at the usual cap, 100 GiB, and at the price of public clouds."""
 _UNITS_PER_DOLLAR = {
     10: "AED BOB BRL BWP CNY CZK DKK ERN GHS GTQ HKD HNL ILS LSL LYD MAD MDL MOP MVR MXN MYR NAD "
     "NOK PEN PGK PLN QAR RON SAR SBD SCR SEK SLE SZL TJS TMT TTD TWD ZAR ZMW ZWG",
@@ -95,6 +98,24 @@ class PriceLimits:
                 yield tariff, nodes
 
 
+def typical_nanos(single: SchedulingClass, prices: PriceList, classes: Sequence[NodeClass]) -> int:
+    """Return the hourly price of a class with one variant, for a comparison between regions.
+
+    A region can bill all the egress that its tariff allows. What that costs beyond the usual counts
+    in full. The rest does not, because it would dwarf the price of a small task.
+    """
+    (request,) = single.requests
+    resources, terms = granted(request, single.priority, prices, classes)
+    at_cap = prices.hourly_nanos({EGRESS_METER: resources.get(EGRESS_METER, 0)}, terms)
+    usual = USUAL_FACTOR * request.nodes * _nanos_of(_USUAL_EGRESS_CENTS, prices.currency)
+    return typical_hourly_nanos(prices, resources, terms) + max(0, at_cap - usual)
+
+
+def _nanos_of(us_cents: int, currency: str) -> int:
+    scale = next((n for n, codes in _UNITS_PER_DOLLAR.items() if currency in codes), 1)
+    return us_cents * scale * NANOS // 100
+
+
 def _has_price(request: ResourceRequest, tariff: PriceList) -> bool:
     return bool(tariff.meters & ({DEVICE_METER, CU_METER} if request.devices else {CPU_METER}))
 
@@ -102,9 +123,8 @@ def _has_price(request: ResourceRequest, tariff: PriceList) -> bool:
 def _market_nanos(request: ResourceRequest, tariff: PriceList) -> int:
     """Return a rough hourly price in the currency of `tariff`, for want of a default tariff."""
     digits = minor_digits(tariff.currency)
-    scale = next((n for n, codes in _UNITS_PER_DOLLAR.items() if tariff.currency in codes), 1)
     rates = {
-        meter: Money.of_nanos(tariff.currency, cents * scale * NANOS // 100)
+        meter: Money.of_nanos(tariff.currency, _nanos_of(cents, tariff.currency))
         for meter, cents in _MARKET_CENTS.items()
     }
     return PriceList("market", tariff.currency, digits, rates).hourly_nanos(resources_of(request))

@@ -11,7 +11,6 @@ from federation.domain.routing.fitting import fits
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.base.values import Value, changed
 from intertie.billing.metering.grant import DEFAULT_TERMS, RateTerms, resources_of
-from intertie.billing.pricing.comparison import typical_hourly_nanos
 from intertie.billing.pricing.prices import MAX_QUOTE_NANOS, PriceList
 from intertie.model.meters import CU_METER, EGRESS_METER
 from intertie.model.money import Money
@@ -91,12 +90,6 @@ def quote(
             grid = weighted / max(1, int(run_ms)) / 1000
     currency, total = prices.currency, min(total // HOUR_MS, MAX_QUOTE_NANOS)
     return Quote(Money.of_nanos(currency, hourly), Money.of_nanos(currency, total), grid)
-
-
-def typical_nanos(single: SchedulingClass, prices: PriceList, classes: Sequence[NodeClass]) -> int:
-    """Return the hourly price of a class with one variant, for a comparison between regions."""
-    (request,) = single.requests
-    return typical_hourly_nanos(prices, *granted(request, single.priority, prices, classes))
 
 
 def quote_class(

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from intertie.base.values import changed
 from intertie.model.decision import OfferPart
 from intertie.model.spec import Objective
-from intertie.model.units import HOUR_MS
+from intertie.model.units import HOUR_MS, MINUTE_MS
 
 TIE = 0.02
 SATURATED_SLOWDOWN = 1.25
@@ -18,8 +18,8 @@ REROUTE_MS = 10_000
 """About how long it takes to route a task again. A shorter wait is not worth a change of region."""
 MAX_SPARING_DELAY_MS = HOUR_MS
 """How much later a task may end because it spares the guests at its home."""
-MAX_ASSUMED_RISK_WAIT_MS = HOUR_MS
-"""Otherwise one reclaim could keep a short task of unknown length waiting for days."""
+PATIENCE_MS = 10 * MINUTE_MS
+"""How long work of unknown length waits beside a free device that is equally fast."""
 
 MEASURES: Mapping[Objective, Callable[[OfferPart], float]] = {
     Objective.COST: lambda part: part.cost_nanos,
@@ -44,6 +44,7 @@ def _best(parts: list[OfferPart], objective: Objective) -> OfferPart:
         return parts[0]
     if any(part.is_preferred and (not part.wait_ms or _takes_back(part)) for part in parts):
         parts = [part for part in parts if part.is_preferred]
+    parts = [part for part in parts if starts_soon(part) or not _outwaits_any(part, parts)]
     if objective in MEASURES:
         parts = _best_by_measure(parts, MEASURES[objective])
     # Data sheets overrate new devices, so only a known speed draws a task from a free home.
@@ -73,7 +74,7 @@ def without_guess(part: OfferPart, home: OfferPart) -> OfferPart:
 def _lowest(parts: list[OfferPart]) -> OfferPart:
     for home in [part for part in parts if part.is_home and part.score.destroyed_ms]:
         parts = [part for part in parts if part is home or _may_replace(part, home)]
-    parts = [part for part in parts if not _waits_long_for_safety(part, parts)]
+    parts = [part for part in parts if not _outwaits_any(part, parts)]
     lowest = min(parts, key=lambda part: part.score.total_ms)
     equal = [part for part in parts if is_equal(part, lowest)]
     if lowest.score.is_run_assumed:
@@ -100,13 +101,28 @@ def _best_by_measure(
     return [part for part in parts if measure(part) <= limit]
 
 
-def _waits_long_for_safety(part: OfferPart, parts: Sequence[OfferPart]) -> bool:
-    """Return whether only the losses of an assumed run make a long wait better than a start."""
-    own = part.score
-    if not (own.is_run_assumed and part.wait_ms and own.wait_ms > MAX_ASSUMED_RISK_WAIT_MS):
-        return False
-    free = (other.score for other in parts if not other.wait_ms)
-    return any(other.total_ms - other.lost_ms < own.total_ms - own.lost_ms for other in free)
+def _outwaits_any(part: OfferPart, parts: Sequence[OfferPart]) -> bool:
+    return any(part.score.wait_ms > max_wait_ms(part, other) for other in parts)
+
+
+def max_wait_ms(part: OfferPart, free: OfferPart) -> float:
+    """Return how long a task may wait for `part`, if `free` can start it. A copy counts as waiting.
+
+    That is its `patience_ms`, times how much slower `free` is.
+    """
+    if part.patience_ms is None or part is free or not (starts_soon(free) and is_believed(free)):
+        return math.inf
+    own, other = part.score, free.score
+    if part.patience_ms and not own.is_run_assumed and part.cost_nanos > free.cost_nanos:
+        return math.inf  # It counts on moving later, but no move may raise its cost.
+    patience_ms = part.patience_ms * max(1.0, other.run_ms / max(1, own.run_ms))
+    return patience_ms + other.wait_ms + other.transfer_ms + other.destroyed_ms - own.transfer_ms
+
+
+def lead_ms(waiting: OfferPart, other: OfferPart) -> int:
+    """Return how much longer the wait in a queue can become before another offer is as good."""
+    gap_ms = other.score.total_ms - waiting.score.total_ms
+    return round(min(gap_ms, max_wait_ms(waiting, other) - waiting.score.wait_ms))
 
 
 def _may_replace(other: OfferPart, home: OfferPart) -> bool:
@@ -160,7 +176,7 @@ def count_waiting(ranked: Sequence[OfferPart], part: OfferPart, taken: Mapping[s
     count = 0
     for better in ranked[: ranked.index(part)]:
         if better.wait_ms and not better.preempts:
-            gain_ms = max(part.score.total_ms - better.score.total_ms, REROUTE_MS)
+            gain_ms = max(lead_ms(better, part), REROUTE_MS)
             count += max(0, math.ceil(gain_ms / better.interval_ms) - taken.get(better.region, 0))
     return count
 

@@ -105,7 +105,8 @@ def _difficulty(v: Verdict, member: FleetMember) -> tuple[float, ...]:
     failed = [check.name for check in v.checks if not check.passed]
     cost = 0.0
     if "budget" in failed:
-        cost = math.inf if v.cost is None else v.cost.total_nanos
+        price = v.cost or v.per_hour
+        cost = math.inf if price is None else price.total_nanos
     is_barred = ("residency" in failed, member.state in _GONE, "placement" in failed)
     is_lasting = all(check.reason is not CheckReason.UNAVAILABLE_NODES for check in v.checks)
     return *is_barred, _only_lends(v), len(failed), is_lasting, cost
@@ -210,8 +211,6 @@ def _unusual_price_advice(v: Verdict) -> str:
 
 
 def _budget_advice(check: Check, v: Verdict, scheduling_class: SchedulingClass) -> str:
-    if v.cost is None or v.per_hour is None:
-        return f"{v.region} has no price list to check a budget against: remove `budget`."
     if check.reason is CheckReason.UNUSUAL_PRICE:
         return _unusual_price_advice(v)
     changes = []
@@ -220,10 +219,12 @@ def _budget_advice(check: Check, v: Verdict, scheduling_class: SchedulingClass) 
         ("total", scheduling_class.total, v.cost),
     )
     for field, limit, price in limits:
-        if limit is not None and limit.currency != price.currency:
+        if limit is None or v.per_hour is None:
+            continue
+        if limit.currency != v.per_hour.currency:
             return f"{v.region} quotes {check.have}: give the budget in that currency."
         applies = field == "per_hour" or scheduling_class.work.source == "estimate"
-        if applies and limit is not None and limit.total_nanos < price.total_nanos:
+        if applies and price is not None and limit.total_nanos < price.total_nanos:
             changes.append(f"Raise `budget.{field}` above {price}.")
     return " ".join(changes) or f"Raise `budget`: at the highest price, it needs {check.have}."
 

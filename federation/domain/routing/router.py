@@ -527,10 +527,9 @@ class Router:
         if run is None or run.outcome is None or spec is None:
             return
         self.history.record_run(run, kind=spec.kind, now_ms=now.utc_ms)
-        is_measured = run.outcome is Outcome.SUCCEEDED and spec.name
+        is_measured = run.outcome is Outcome.SUCCEEDED and work_name(task)
         if is_measured and (finished := finished_run(task, self._fleet)):
-            name = work_name(task.project, spec.name)
-            self.history.record_time(spec.kind, name, finished, now.utc_ms)
+            self.history.record_time(spec.kind, work_name(task), finished, now.utc_ms)
         if counts_against(run):  # Among many regions, sample others for its next run.
             self.penalties.record(self.classes.of_task(task), run.region, now.boot_ns)
         self._fleet.mark_changed(run.region)

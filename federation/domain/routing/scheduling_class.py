@@ -19,7 +19,7 @@ from federation.domain.routing.reclaims import has_lost_too_much, is_reclaimable
 from intertie.base.values import Value, changed
 from intertie.model.caches import BoundedCache, bounded_cache
 from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
-from intertie.model.dependencies import TASK, with_input_locations
+from intertie.model.dependencies import with_input_locations
 from intertie.model.features import used_features
 from intertie.model.inputs import FEDERATION, HUB_SCHEMES, REMOTE, items_of, volume_requirements
 from intertie.model.money import Money
@@ -158,6 +158,8 @@ class SchedulingClass:
     """Where the checkpoint is stored that the next run restores."""
     saves_to_s3: bool = False
     interruptible: bool = False
+    moves_for_speed: bool = False
+    """Whether its runs save, and move when a faster device becomes free."""
     deadline_ms: int = 0
     timeout_ms: int = 0
     requeues: int = 0
@@ -259,10 +261,15 @@ class SchedulingClass:
         """Return whether the tasks have repeatedly waited in vain in a region's queue."""
         return any(each.region == region and each.is_repeated for each in self.left_queues)
 
+    def has_outwaited_preference(self, waited_ms: int = 0) -> bool:
+        """Return whether `spill_after` is set and has passed, counting the queues that it left."""
+        waited_ms += sum(each.waited_ms for each in self.left_queues)
+        return 0 < self.spill_after_ms <= waited_ms
+
     @property
     def has_preference(self) -> bool:
         """Whether its placement tries some regions, or its best variant, before the others."""
-        return bool(self.prefer or self.spill_after_ms)
+        return bool(self.prefer or self.spill_after_ms) and not self.has_outwaited_preference()
 
     @property
     def within(self) -> tuple[str, ...]:
@@ -336,6 +343,7 @@ class SchedulingClasses:
             task.price_epoch,
             pinned=required_variant(task),
             task_id=task.id,
+            group=task.group,
         )
         shared = self._with_history(self._with_checkpoint(shared, task), task)
         return self.of_user(shared, task.principal, task.user, self._lookups.limited_user(task))
@@ -390,7 +398,7 @@ class SchedulingClasses:
     def work_ms(self, task: Task) -> int:
         """Return how long the whole work of a task is expected to take."""
         assert task.spec is not None, "a live task has its spec"
-        work_ms = _work(task.spec, self._history, task.project).ms
+        work_ms = _work(task.spec, self._history, work_name(task)).ms
         if task.run is not None and (speed := declared_speed(task.spec, task.run.variant)):
             work_ms = math.ceil(work_ms / speed)
         return min(work_ms, task.spec.total_timeout or work_ms)
@@ -407,6 +415,7 @@ class SchedulingClasses:
         pinned: int | None = None,
         task_id: str = "",
         source_digests: Mapping[str, str] | None = None,
+        group: str = "",
     ) -> SchedulingClass:
         """Return the class of a spec.
 
@@ -421,9 +430,10 @@ class SchedulingClasses:
             pinned: The only variant that may run.
             task_id: Finds the tasks that connect to it.
             source_digests: See `cache_keys`.
+            group: The array of which the task is a member.
         """
         self.lookups += 1
-        work = self._expected_work(spec, project, ran_ms)
+        work = self._expected_work(spec, _work_name(project, spec.name or group), ran_ms)
         attempts = max(1, spec.tolerance.max_attempts - used_attempts)
         inputs = self._inputs_of(spec, project, source_digests)
         residency = constraints_of(spec, self._places)
@@ -448,35 +458,23 @@ class SchedulingClasses:
         )
         if self._last is not None and key == self._last[0]:
             return self._last[1]  # Consecutive tasks are usually equal; this avoids a hash.
-        scheduling_class = self._interned.get(key)
-        if scheduling_class is None:
-            new = _new_class(
-                spec,
-                excluded,
-                project,
-                work,
-                inputs,
-                residency,
-                attempts,
-                level,
-                price_epoch,
-                pinned,
+        if (scheduling_class := self._interned.get(key)) is None:
+            scheduling_class = replace(
+                _new_class(spec, excluded, project, work, inputs, residency, attempts, pinned),
+                level=level,
+                price_epoch=price_epoch,
+                links=links,
+                own_region_need=need,
+                trust=self.trust_of(project),
+                home=self.home_of(project),
             )
-            scheduling_class = self._intern(key, replace(new, links=links, own_region_need=need))
+            self._interned.put(key, scheduling_class)
+            self.created += 1
         self._last = key, scheduling_class
         return scheduling_class
 
-    def _intern(self, key: tuple[object, ...], new: SchedulingClass) -> SchedulingClass:
-        complete = self._with_project(new)
-        self._interned.put(key, complete)
-        self.created += 1
-        return complete
-
-    def _with_project(self, new: SchedulingClass) -> SchedulingClass:
-        return replace(new, trust=self.trust_of(new.project), home=self.home_of(new.project))
-
-    def _expected_work(self, spec: TaskSpec, project: str, ran_ms: int) -> Work:
-        work = _work(spec, self._history, project)
+    def _expected_work(self, spec: TaskSpec, name: str, ran_ms: int) -> Work:
+        work = _work(spec, self._history, name)
         if ran_ms > work.ms:
             work = changed(work, ms=_round_duration(ran_ms), source="ran")
         if 0 < spec.total_timeout < work.ms:
@@ -537,8 +535,6 @@ def _new_class(
     inputs: tuple[Input, ...],
     residency: Constraints,
     attempts: int,
-    level: int,
-    price_epoch: int | None,
     pinned: int | None,
 ) -> SchedulingClass:
     placement: Placement = spec.placement
@@ -582,6 +578,9 @@ def _new_class(
         checkpoint_bytes=checkpoint.size,
         saves_to_s3=bool(checkpoint.uri),
         interruptible=spec.tolerance.interruptible,
+        moves_for_speed=may_move(spec)
+        and bool(checkpoint.interval)
+        and spec.objective in (Objective.SUCCESS, Objective.TIME),
         reclaimable=is_reclaimable(spec),
         deadline_ms=spec.tolerance.deadline,
         timeout_ms=spec.run.timeout,
@@ -590,9 +589,14 @@ def _new_class(
         stored_bytes=0 if checkpoint.uri else 3 * checkpoint.size,
         needs_gateway=spec.payload is not None,
         priority=spec.priority,
-        level=level,
-        price_epoch=price_epoch,
     )
+
+
+def may_move(spec: TaskSpec) -> bool:
+    """Return whether a task that has saved may be interrupted for a better region."""
+    if spec.objective is Objective.LATENCY or not spec.tolerance.interruptible:
+        return False
+    return spec.service is None and spec.kind is not Kind.WORKSPACE and not spec.placement.spread
 
 
 def _objective(spec: TaskSpec) -> Objective:
@@ -649,13 +653,12 @@ def _requests(
     return resource_requests(TaskSpec(resources=resources, run=run, requires=requires, gang=gang))
 
 
-def _work(spec: TaskSpec, history: RunHistory, project: str) -> Work:
+def _work(spec: TaskSpec, history: RunHistory, name: str) -> Work:
     work = _ASSUMED
     stated_ms = 0
     if spec.estimate is not None and spec.estimate.duration:
         stated_ms = _estimate_ms(spec.estimate.duration)
         work = Work(stated_ms, "estimate", spec.estimate.on)
-    name = work_name(project, spec.name)
     if not (name and history.has_run_times(spec.kind, name)):
         return work
     if spec.run.variants:
@@ -683,8 +686,12 @@ def _estimate_ms(ms: int) -> int:
     return ms if is_round else _round_duration(ms)
 
 
-def work_name(project: str, name: str) -> str:
-    """Return the history key of named work. It includes the project, to keep projects isolated."""
+def work_name(task: Task) -> str:
+    """Return the key under which a project's runs of a name, or else of an array, are timed."""
+    return _work_name(task.project, (task.spec.name if task.spec else "") or task.group)
+
+
+def _work_name(project: str, name: str) -> str:
     return f"{project}/{name}" if name else ""
 
 
@@ -731,7 +738,7 @@ def source_of(item: DataItem) -> str:
 
     That is the regions that have it, or else its bucket, server or hub.
     """
-    if item.at and not item.uri.startswith(TASK):
+    if item.at:
         return ",".join(sorted(item.at))[:_MAX_SOURCE_CHARS]
     if not item.uri.startswith(REMOTE):
         return ""

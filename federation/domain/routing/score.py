@@ -10,20 +10,21 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing import fitting
-from federation.domain.routing.duration import TimeEstimate, scored_work_ms
+from federation.domain.routing.duration import TimeEstimate, at_scored_length
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.latency import round_trip
 from federation.domain.routing.lending import is_home
 from federation.domain.routing.quote import Quote, quote_class
-from federation.domain.routing.ranking import SATURATED_SLOWDOWN, rank
+from federation.domain.routing.ranking import PATIENCE_MS, REROUTE_MS, SATURATED_SLOWDOWN, rank
 from federation.domain.routing.scheduling_class import SchedulingClass
-from federation.domain.routing.speeds import MAX_ESTIMATE_MS
+from federation.domain.routing.speeds import MAX_ESTIMATE_MS, on_model
 from federation.domain.routing.variants import estimate_variant
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import MAX_QUOTE_NANOS
 from intertie.model.decision import OfferPart, Score
 from intertie.model.federation_session import Offer
 from intertie.model.spec import Objective
+from intertie.model.task import Run
 from intertie.model.units import HOUR_MS, MINUTE_MS
 from intertie.rules.scheduling.settings import RouterWeights
 
@@ -34,6 +35,7 @@ _REPEATED_FAILURE = 0.5
 """The assumed chance that a region fails the last attempt, after it has failed the one before."""
 
 RegionOffer = tuple[str, Offer]
+_Known = tuple[TimeEstimate, Quote]
 
 
 class Scorer:
@@ -48,14 +50,15 @@ class Scorer:
         members: Mapping[str, FleetMember],
         facts: RoutingInputs,
         weights: RouterWeights,
-        free_units: Callable[[str], float],
+        free_units: Callable[[str], float] = lambda _: 0,
     ) -> None:
         self._class = scheduling_class
         self._members = members
         self._facts = facts
         self._weights = weights
         self._free_units = free_units
-        self._known: dict[tuple[str, int], tuple[TimeEstimate, Quote]] = {}
+        self._can_move = scheduling_class.moves_for_speed and facts.timing.savings_delay_ms > 0
+        self._known: dict[tuple[str, int], _Known] = {}
 
     def rank(self, offers: Iterable[RegionOffer], waited_ms: int = 0) -> list[OfferPart]:
         """Split offers into the units that start now and those that wait, and sort them.
@@ -70,11 +73,24 @@ class Scorer:
         parts = (part for each in useful for part in self._parts(*each, waited_ms))
         return rank(parts, self._class.objective)
 
+    def staying(
+        self, run: Run, wait_ms: int = 0, waited_ms: int = 0, transfer_ms: int | None = 0
+    ) -> OfferPart:
+        """Score a run where it is. `transfer_ms` is what it has left to copy, or None for all."""
+        member = on_model(self._members[run.region], run.device_model)
+        variant = max(run.variant, 0)
+        _, estimate = estimate_variant(self._class, variant, member, self._facts)
+        if transfer_ms is not None:
+            estimate = changed(estimate, transfer_ms=transfer_ms, resume_ms=0)
+        price = quote_class(self._class, variant, member, self._facts, estimate.run_ms)
+        (part,) = self._parts(run.region, assumed_offer(variant, wait_ms), 0, (estimate, price))
+        return changed(part, patience_ms=self._patience_in_queue(waited_ms)) if wait_ms else part
+
     def _by_free_units(self, region_offer: RegionOffer) -> tuple[float, str]:
         region, _ = region_offer
         return self._members[region].inflight - self._free_units(region), region
 
-    def _look_up(self, region: str, variant: int) -> tuple[TimeEstimate, Quote]:
+    def _look_up(self, region: str, variant: int) -> _Known:
         if (region, variant) not in self._known:
             member = self._members[region]
             _, estimate = estimate_variant(self._class, variant, member, self._facts)
@@ -82,14 +98,14 @@ class Scorer:
             self._known[region, variant] = estimate, price
         return self._known[region, variant]
 
-    def _parts(self, region: str, offer: Offer, waited_ms: int) -> Iterator[OfferPart]:
+    def _parts(
+        self, region: str, offer: Offer, waited_ms: int, known: _Known | None = None
+    ) -> Iterator[OfferPart]:
         variant = max(offer.variant, 0)
-        estimate, price = self._look_up(region, variant)
-        run_ms = estimate.run_ms * scored_work_ms(self._class) / self._class.work.ms
+        estimate, price = known or self._look_up(region, variant)
         base = self._base_part(region, offer, estimate, price)
-        if offer.saturated:
-            run_ms *= SATURATED_SLOWDOWN
-        estimate = changed(estimate, run_ms=min(run_ms, MAX_ESTIMATE_MS))
+        slowdown = SATURATED_SLOWDOWN if offer.saturated else 1.0
+        estimate = at_scored_length(estimate, self._class, slowdown)
         left = next((each for each in self._class.left_queues if each.region == region), None)
         before_ms = left.waited_ms if left is not None else 0
         # A queue can have emptied since the task left it, so a promise to start is believed once
@@ -107,6 +123,7 @@ class Scorer:
             units=offer.units - units_now,
             wait_ms=offer.known_wait_ms or offer.expected_wait_ms or max(1, round(estimate.run_ms)),
             preempts=offer.preempts > 0,
+            patience_ms=self._patience_in_queue(waited_ms),
             interval_ms=max(1, round(estimate.run_ms / max(1.0, slots))),
         )
         if queued.preempts:
@@ -114,6 +131,11 @@ class Scorer:
             yield self._scored(queued, estimate, wait_ms, offer.destroyed_ms)
         else:
             yield self._scored(queued, estimate, max(queued.wait_ms, before_ms + waited_ms), 0)
+
+    def _patience_in_queue(self, waited_ms: int) -> int | None:
+        if self._class.has_outwaited_preference(waited_ms + REROUTE_MS):
+            return 0
+        return PATIENCE_MS if self._class.work.is_guess or self._can_move else None
 
     def _base_part(
         self, region: str, offer: Offer, estimate: TimeEstimate, price: Quote
@@ -142,7 +164,8 @@ class Scorer:
             rtt_ms=rtt.p95_ms if rtt else None,
             is_home=is_home(scheduling_class, region, self._members[region].terms),
             is_preferred=is_preferred and not scheduling_class.has_left_twice(region),
-            is_speed_guessed=estimate.is_speed_guessed,
+            is_speed_guessed=estimate.is_speed_guessed and not self._can_move,
+            patience_ms=PATIENCE_MS if scheduling_class.work.is_guess else None,
             has_checkpoint=region == scheduling_class.checkpoint_region,
         )
 

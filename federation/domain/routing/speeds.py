@@ -100,6 +100,14 @@ def expected_node(single: SchedulingClass, member: FleetMember, facts: RoutingIn
     return next(each for each in nodes if fitting.fits(request, each))
 
 
+def on_model(member: FleetMember, model: str) -> FleetMember:
+    """Return a region with only the nodes of the device model that a run has, if it has any."""
+    classes = tuple(each for each in member.classes if each.model == model)
+    if not (model and classes and member.summary) or len(classes) == len(member.classes):
+        return member
+    return changed(member, summary=changed(member.summary, classes=classes))
+
+
 class UsualModels:
     """Finds the model to which a duration refers if neither the user nor the history names one."""
 
@@ -150,13 +158,14 @@ def _most_common(member: FleetMember, requests: Sequence[ResourceRequest]) -> De
 def finished_run(task: Task, fleet: Fleet) -> FinishedRun | None:
     """Measure the whole work of a task that has succeeded, or return None if that is unknown.
 
-    A resumed run did only a part, so the runs that kept work are added up. That needs them all to
-    have used the same model, and the first to have started from the beginning.
+    A resumed run did only a part, so the runs that kept work are added up. The first must have
+    started from the beginning. A small part on other models is converted by their data sheets.
     """
     spec, last = task.spec, task.runs[-1]
     assert spec is not None, "the task has its spec"
     parts = [run for run in task.runs if run.useful_ms or run is last]
-    work_ms = sum(run.useful_ms or run.ran_ms - run.billed_staging_ms for run in parts)
+    parts_ms = [run.useful_ms or run.ran_ms - run.billed_staging_ms for run in parts]
+    work_ms = sum(parts_ms)
     first = parts[0]
     is_continued = first.inherited_writers or (first.resumed_step and first.placements <= 1)
     if work_ms <= 0 or is_continued or any(run.variant != last.variant for run in parts):
@@ -168,10 +177,16 @@ def finished_run(task: Task, fleet: Fleet) -> FinishedRun | None:
     request = resource_requests(spec)[max(last.variant, 0)]
     if not request.devices:
         return result
-    model, *others = {_model_used(run, request, fleet) for run in parts}
-    if others or model is None:
+    models = [_model_used(run, request, fleet) for run in parts]
+    if (model := models[-1]) is None or None in models:
         return None
-    return changed(result, model=model, device_millis=request.device_millis * request.nodes)
+    timed = list(zip(parts_ms, filter(None, models), strict=True))
+    own_ms = sum(ms for ms, each in timed if each == model)
+    other_ms = round(sum(ms * each.power / model.power for ms, each in timed if each != model))
+    if other_ms > own_ms:
+        return None
+    device_millis = request.device_millis * request.nodes
+    return changed(result, ms=own_ms + other_ms, model=model, device_millis=device_millis)
 
 
 def _model_used(run: Run, request: ResourceRequest, fleet: Fleet) -> DeviceModel | None:

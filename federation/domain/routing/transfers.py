@@ -7,11 +7,18 @@ region. No filter may use a rate.
 
 import math
 from statistics import median_high, median_low
+from typing import NamedTuple
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.scheduling_class import Input, SchedulingClass, staging_ms
 from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, MAX_BYTES_PER_S, bounded_rate
+from intertie.model.dependencies import TASK, with_input_locations
+from intertie.model.inputs import items_of
+from intertie.model.run_conditions import ProgressStep
+from intertie.model.spec import DataItem
+from intertie.model.states import RunState
+from intertie.model.task import Task
 
 
 def bandwidth_of(region: str, facts: RoutingInputs) -> tuple[float, bool]:
@@ -39,6 +46,30 @@ def link_rate(
     return agreed, is_assumed and agreed == bandwidth
 
 
+class MeasuredCopy(NamedTuple):
+    """An input that a run is fetching, at `rate` bytes per second."""
+
+    item: DataItem
+    rate: int
+    left_ms: int
+
+
+def measured_copy(task: Task) -> MeasuredCopy | None:
+    """Return the copy that a run has measured. What is left counts by the input's stated `size`."""
+    run = task.run
+    progress = run.progress if run is not None and run.state is RunState.STAGING else None
+    if progress is None or not progress.bytes_per_s or task.spec is None:
+        return None
+    item = dict(items_of(with_input_locations(task.spec, task.producers))).get(progress.field)
+    if item is None or not (total := progress.total_bytes or item.size):
+        return None
+    if item.uri.startswith(TASK) and progress.step is not ProgressStep.FETCHING:
+        return None  # It has reached the region, and is on its way to the node.
+    rate = bounded_rate(progress.bytes_per_s)
+    left_bytes = item.size * max(0.0, 1 - progress.done_bytes / total)
+    return MeasuredCopy(item, rate, round(1000 * left_bytes / rate))
+
+
 def transfer_time(
     scheduling_class: SchedulingClass, member: FleetMember, facts: RoutingInputs
 ) -> tuple[float, bool]:
@@ -48,15 +79,16 @@ def transfer_time(
     is_any_assumed = False
     for item in scheduling_class.inputs:
         if item.size and item.missing_share(region):
-            rate, is_assumed = _input_rate(scheduling_class.project, item, member, facts)
+            rate, is_assumed = input_rate(scheduling_class.project, item, member, facts)
             total_ms += staging_ms((item,), region, rate)
             is_any_assumed |= is_assumed
     return total_ms, is_any_assumed
 
 
-def _input_rate(
+def input_rate(
     project: str, item: Input, member: FleetMember, facts: RoutingInputs
 ) -> tuple[float, bool]:
+    """Return the bytes per second at which a region gets an input, and whether they are assumed."""
     region = member.hello.region
     if item.source and (
         rate := facts.history.fetch_rate(project, item.source, region, facts.now.utc_ms)

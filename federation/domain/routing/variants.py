@@ -13,6 +13,7 @@ from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing import fitting
 from federation.domain.routing.duration import (
     TimeEstimate,
+    at_scored_length,
     estimate_time,
     lending_ends_ms,
     without_preferred_topology,
@@ -142,8 +143,8 @@ def variant_verdict(scheduling_class: SchedulingClass, option: VariantOption) ->
         feasible=option.feasible,
         reason="; ".join(reasons),
         units_now=0 if reasons else int(option.free),
-        success_ms=round(option.estimate.total_ms(0)),
-        cost=option.price.total if node else None,
+        success_ms=round(at_scored_length(option.estimate, scheduling_class).total_ms(0)),
+        cost=option.price.total if node and not scheduling_class.work.is_guess else None,
     )
 
 

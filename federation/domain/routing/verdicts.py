@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from federation.domain.regions.fleet import FleetMember
 from federation.domain.routing import fitting, weights
+from federation.domain.routing.duration import at_scored_length
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import FILTERS, FilterInput, reason_of
 from federation.domain.routing.latency import round_trip
@@ -63,10 +64,10 @@ def verdict(
         assumed=assumed,
         is_duration_assumed=scheduling_class.work.is_guess,
         per_hour=price.per_hour,
-        cost=price.total,
+        cost=None if scheduling_class.work.is_guess else price.total,
         grid_g_per_kwh=price.grid_g_per_kwh,
         grid_problem=_grid_problem(subject),
-        success_ms=round(estimate.total_ms(0.0)),
+        success_ms=round(at_scored_length(estimate, scheduling_class).total_ms(0.0)),
         staging_ms=round(estimate.transfer_ms),
         saturated=fitting.format_count(saturated, "saturated node") if saturated else "",
         forecast="; ".join(

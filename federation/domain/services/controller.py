@@ -73,6 +73,7 @@ class _Observed:
         desired: The last allocation, by revision number and region.
         update: The state of the revision that is being deployed beside a serving one.
         to_keep: How many replicas had a node when the first had to leave, or 0 while none has to.
+        ranks: The place of each region, for the revision and the feasible regions in `ranked_for`.
     """
 
     due_ms: int = 0
@@ -85,6 +86,8 @@ class _Observed:
     desired: dict[int, dict[str, int]] = field(default_factory=dict)
     update: in_place.InPlaceUpdate | None = None
     to_keep: int = 0
+    ranks: dict[str, int] = field(default_factory=dict)
+    ranked_for: tuple[int, frozenset[str]] | None = None
 
 
 @dataclass(slots=True)
@@ -447,11 +450,12 @@ class ServiceController:
         regions = self._routes.allowed_regions(task.project, spec, revision.replicas)
         feasible = set(self._feasible(task, filter(self._fleet.session_of, regions)))
         if not listed:
-            prefer = spec.placement.prefer
-            home = self._router.home_of(task.project)
-            regions.sort(
-                key=lambda r: (not placed[r], r not in feasible, r not in prefer, r != home)
-            )
+            key = revision.number, frozenset(feasible)
+            if observed.ranked_for != key:  # A fixed order keeps replicas from following the load.
+                observed.ranked_for = key
+                observed.ranks = self._ranks(task, revision)
+            ranks = observed.ranks
+            regions.sort(key=lambda r: (not placed[r], r not in feasible, ranks.get(r, len(ranks))))
         sites = []
         for region in regions[:MAX_SERVICE_REGIONS]:
             low, high = listed.get(region, (0, max(1, revision.replicas.bounds[1])))
@@ -460,6 +464,13 @@ class ServiceController:
             capacity = high if region in feasible and not is_full else min(high, placed[region])
             sites.append(RegionLimits(region, low, high, capacity, previous.get(region, 0)))
         return sites
+
+    def _ranks(self, task: Task, revision: Revision) -> dict[str, int]:
+        with self._router.errors.contain():
+            scheduling_class = self._router.classes.of_task(task)
+            ranked = self._routes.ranked_regions(spec_of(task), scheduling_class, revision.replicas)
+            return {region: rank for rank, region in enumerate(ranked)}
+        return {}
 
     def _feasible(self, revision: Task, regions: Iterable[str]) -> list[str]:
         """Return the regions that pass all filters, or none if routing raises an error."""

@@ -7,9 +7,12 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.regions.registry import RegionRecord, RegionRegistry, membership_error
 from federation.domain.routing.latency import Measured
 from federation.domain.routing.router import Router
+from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.routing.score import assumed_offer
 from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
+from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.service_routes import ServicePeer, ServiceRoute, ServiceRoutes
 from intertie.model.services import Service, ServiceRegion
 from intertie.model.spec import Replicas, ServiceSpec, TaskSpec
@@ -50,6 +53,35 @@ class Routes:
             and not router.refusal(project, region, placement)
             and decide(router.policy, constraints, router.places[region], day).allowed
         ]
+
+    def ranked_regions(
+        self, spec: TaskSpec, scheduling_class: SchedulingClass, replicas: Replicas
+    ) -> list[str]:
+        """Return the `allowed_regions` that can run a replica, in the order in which they get one.
+
+        That is the order of `service.replicas.regions`, or else that of the score. Replicas need no
+        offers, so the summaries say which regions are free.
+        """
+        router, now = self._router, self._effects.now
+        allowed = self.allowed_regions(scheduling_class.project, spec, replicas)
+        regions = [
+            region
+            for region in allowed
+            if region in router.regions and router.is_feasible(scheduling_class, region, now)
+        ]
+        if replicas.regions or len(regions) < 2:
+            return regions
+        facts, free = router.facts(now), router.free_regions(scheduling_class, now)
+        offers = []
+        for region in regions:
+            variant = router.variants_to_ask(scheduling_class, region, facts)[0]
+            offers.append(
+                (region, assumed_offer(variant, 0 if region in free else UNKNOWN_WAIT_MS))
+            )
+        ranked = [part.region for part in router.scorer(scheduling_class, facts).rank(offers)]
+        # A service stays where its owner wants it, even if its replicas must wait there.
+        prefer, home = spec.placement.prefer, router.home_of(scheduling_class.project)
+        return sorted(ranked, key=lambda region: (region not in prefer, region != home))
 
     def entry_regions(self, project: str, spec: TaskSpec, services: Iterable[Service]) -> set[str]:
         """Return the regions whose `/v1` offers the models of `spec`, even without replicas.

@@ -128,6 +128,11 @@ class Admission:
             rejection := self._quotas.devices_error(task.project, task.user, spec)
         ):
             raise rejection
+        if settings.placement and (
+            rejection := self._untrusted_error(task.project, spec)
+            or self._no_home_error(task.project, spec)
+        ):
+            raise rejection
 
     def check_still_matches(self, task: Task, settings: UpdateSettings) -> None:
         """Raise NO_MATCHING_REGION if an update excludes all regions that could run a task."""

@@ -9,6 +9,7 @@ from federation.domain.regions.unreachable import reschedule_at_ns
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from federation.domain.routing.conclusion import past_conclusion, with_parts, with_scores
 from federation.domain.routing.decisions import changed_inputs, replay_differences
+from federation.domain.routing.duration import describe_length
 from federation.domain.routing.lending import run_time_warnings
 from federation.domain.routing.move_time import with_move_pause
 from federation.domain.routing.moves import Moves, expected_wait_ms, waits_in_region
@@ -35,7 +36,7 @@ from intertie.model.spec import Objective
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import CheckReason, Plan, Run, Task, Verdict, Wait
 from intertie.model.texts import abbreviated
-from intertie.model.units import format_millis
+from intertie.model.units import format_estimate, format_millis
 from intertie.model.variants import declared_speed, required_variant, with_variant
 
 _ACTIVE = frozenset({TaskState.ASSIGNED, TaskState.RUNNING})
@@ -213,6 +214,7 @@ class Explainer:
             if is_unexplained and wait and wait.reason is WaitReason.NO_MATCHING_REGION:
                 remedy = f"{_RAN_BEFORE} {remedy}"
             verdicts = tuple(changed(v, units_now=0) for v in verdicts)
+        is_waiting = task.state is TaskState.PENDING or waits_in_region(task)
         plan = Plan(
             verdicts=verdicts,
             chosen=task.region,
@@ -220,6 +222,7 @@ class Explainer:
             state=task.state,
             wait=wait,
             progress=_progress(task, now),
+            length=describe_length(scheduling_class) if is_waiting else "",
             placement_reasons=task.run.placement_reasons if task.run is not None else (),
             warnings=(
                 *unknown_region_warnings(spec_of(task), self._registry.records),
@@ -267,7 +270,10 @@ class Explainer:
         if not plan.verdicts:  # It has ended.
             regions = dict.fromkeys(part.region for part in parts)
             plan = changed(plan, verdicts=tuple(Verdict(region=r, feasible=True) for r in regions))
-        return changed(with_parts(plan, parts), conclusion=sentence)
+        length = f"{format_estimate(decision.work_ms)} was expected when it was placed"
+        if parts[0].score.is_run_assumed:
+            length = "unknown when it was placed, so the run times are guesses"
+        return changed(with_parts(plan, parts), conclusion=sentence, length=length)
 
     def explain_decision(self, task: Task, decision: Decision) -> Plan:
         """Replay a stored routing decision, and list the inputs that have changed since."""

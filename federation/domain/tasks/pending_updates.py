@@ -201,7 +201,7 @@ def with_settings(task: Task, settings: UpdateSettings, now_ms: int) -> Task:
         return after
     run = task.live_run
     if run is not None and run.granted_settings is None:
-        original = changed(UpdateSettings.of(old), resources=None)
+        original = changed(UpdateSettings.of(old), resources=None, estimate=None, placement=None)
         after = changed(after, runs=(*task.runs[:-1], changed(run, granted_settings=original)))
     if settings.resources is not None and _devices(new) > _devices(old):
         after = changed(after, queued_ms=now_ms)

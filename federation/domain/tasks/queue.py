@@ -168,6 +168,16 @@ class TaskQueue:
             self.wake(class_queue)
         class_queue.movable[task] = None
 
+    def change_class(self, task: str, scheduling_class: SchedulingClass) -> None:
+        """Move a waiting task or a movable run to another class. It keeps the time of its entry."""
+        if task in self._movable:
+            self.remove_movable(task)
+            self.add_movable(task, scheduling_class)
+        else:
+            since_ns = self._class_of[task].tasks[task]
+            self.remove(task)
+            self.add(task, scheduling_class, since_ns)
+
     def is_movable(self, task: str) -> bool:
         """Return whether a task was added with `add_movable`."""
         return task in self._movable

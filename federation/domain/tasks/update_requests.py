@@ -21,7 +21,8 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.codes import EventReason
-from intertie.model.spec import Budget, Priority
+from intertie.model.inputs import volume_requirements
+from intertie.model.spec import Budget, Placement, Priority
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.model.task_updates import TaskUpdate, UpdateSettings
@@ -78,6 +79,8 @@ class UpdateRequests:
         now_ms = self.effects.now.utc_ms
         wanted = changed(task, spec=settings.applied_to(spec_of(task)))
         self.admission.check_update(wanted, settings)
+        for each in (task, *members) if settings.placement is not None else ():
+            _check_placement(each, spec_of(wanted).placement)
         if settings.deadline_ms and is_past_deadline(wanted, now_ms):
             age = format_millis((now_ms - task.created_ms) // 1000 * 1000)
             problem = f"has passed: it counts from the submission, {age} ago"
@@ -126,8 +129,9 @@ class UpdateRequests:
 
     def _needs_new_run(self, task: Task, settings: UpdateSettings) -> str:
         """Return why a change needs another grant, or "". Each run has exactly one."""
-        if settings.resources is not None:
-            return "resources can change only while it waits"
+        for path in ("resources", "estimate", "placement"):
+            if path in settings.paths:
+                return f"{path} can change only while it waits"
         if settings.priority is not None and self._has_other_price(task, settings.priority):
             return f"its grant cannot take the price of {settings.priority} in {task.region}"
         return ""
@@ -172,6 +176,25 @@ def _check_kind(task: Task, settings: UpdateSettings) -> None:
         raise invalid("resources", "of a workspace change with its next start", remedy=remedy)
     if any(variant.resources for variant in spec_of(task).run.variants):
         raise invalid("resources", "the variants have their own", remedy=_replacement_advice(task))
+
+
+def _check_placement(task: Task, new: Placement) -> None:
+    """Refuse more regions if the task's regions were a condition of its admission."""
+    spec = spec_of(task)
+    old = spec.placement
+    if new.spread != old.spread:
+        raise invalid("placement.spread", "cannot change", remedy=_replacement_advice(task))
+    keeps_only = not old.only or (new.only and set(new.only) <= set(old.only))
+    if keeps_only and set(old.never) <= set(new.never):
+        return
+    for is_bound, what in (
+        (spec.run.secrets or spec.run.image_pull_secret, "has secrets"),
+        (volume_requirements(spec, task.project), "has a volume"),
+        (task.lineage, "another task has submitted"),
+    ):
+        if is_bound:
+            problem = f"can only exclude more regions for a task that {what}"
+            raise invalid("placement", problem, remedy=_replacement_advice(task))
 
 
 def _check_array_budget(array: Task, members: list[Task], budget: Budget) -> None:

@@ -361,7 +361,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
             with suppress(IntertieError):  # The decision has expired.
                 decision = await self._tasks.decision(task, task.runs[-1].n)
                 plan = self._tasks.core.explainer.with_decision(plan, task, decision)
-        plan = changed(plan, moves=self._tasks.core.savings.explain(task))
+        plan = changed(plan, moves=self._tasks.core.running_moves.explain(task))
         return plan_to_pb(self._with_read_warnings(plan, task.spec) if task.spec else plan)
 
     async def _node_warnings(self, project: str, placement: Placement) -> tuple[str, ...]:

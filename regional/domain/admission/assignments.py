@@ -50,6 +50,7 @@ from regional.domain.nodes.named import GUESTS_NAME_NO_NODES
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.runs.checkpoints import has_saved_since
 from regional.domain.runs.controller import RunController
+from regional.domain.runs.gangs import is_fetching
 from regional.domain.runs.pin_encoding import decode_pins
 from regional.domain.runs.redaction import mask_image_digest
 from regional.domain.runs.run import (
@@ -191,10 +192,12 @@ class Assignments:
             before, run = run, run.revised(is_discarded=True)
             self.runs.save(before, run)
         ranks = self.runs.ranks(run)
+        is_queued = all(rank.state is RunState.QUEUED for rank in ranks)
+        abandons_copy = cancel.or_fetching and is_fetching(ranks)
         if cancel.max_unsaved_ms:
             if not has_saved_since(ranks, self.effects.now.utc_ms - cancel.max_unsaved_ms):
                 return
-        elif cancel.if_queued and not all(rank.state is RunState.QUEUED for rank in ranks):
+        elif cancel.if_queued and not (is_queued or abandons_copy):
             return
         outcome, cause = Outcome.CANCELLED, Party.SUBMITTER
         if cancel.superseded:
@@ -202,7 +205,9 @@ class Assignments:
         elif cancel.evict:
             outcome = Outcome.EVICTED
             cause = Party.SUBMITTER if cancel.for_task else Party.FEDERATION
-        intent = StopIntent(outcome=outcome, reason=cancel.reason, cause=cause)
+        intent = StopIntent(
+            outcome=outcome, reason=cancel.reason, cause=cause, abandons_copy=abandons_copy
+        )
         self.stops.stop_within(run, intent, cancel.prepare_ms)
 
     def on_grant_renewal(self, renewal: GrantRenewal) -> None:

@@ -42,6 +42,7 @@ from regional.domain.runs.credits import (
     UNPROVEN_FAULT_PERCENT,
     has_allowance,
     site_outage_percent,
+    with_abandoned_credit,
     with_fault_credit,
     with_mismatch_credit,
     with_reclaim_limit,
@@ -241,7 +242,7 @@ class RunCompletion:
         if failure is not None:
             failures = (*observed.attempts.failures, changed(failure, is_retried=retry))
             observed = observed.with_attempts(failures=failures[-MAX_FAILURES:])
-            if action_for(failure.failure_class, failure.diagnosis) in ELSEWHERE:
+            if _needs_other_node(observed, failure):
                 # After a timeout, the rank that reports it is rarely the one that caused it.
                 is_shared = failure.failure_class is FailureClass.COMMUNICATION
                 for rank in (*(self.runs.ranks(observed) if is_shared else ()), observed):
@@ -272,6 +273,8 @@ class RunCompletion:
         ranks = (after, *self.runs.ranks(before))
         if any(rank.result.failure_class is FailureClass.DRIVER for rank in ranks):
             after = with_mismatch_credit(after)
+        elif observed.stop is not None and observed.stop.abandons_copy:
+            after = with_abandoned_credit(after)
         self.controller.finish(before, after)
         return after
 
@@ -287,7 +290,7 @@ class RunCompletion:
             for d in (node.hello.capability.devices if node is not None else ())
             if d.index in placement.devices
         )
-        must_move = action_for(failure.failure_class, failure.diagnosis) in ELSEWHERE
+        must_move = _needs_other_node(run, failure)
         return changed(
             failure,
             placement=run.attempts.count,
@@ -423,6 +426,13 @@ def _excludes_node(cause: Cause | Failure) -> bool:
     """Return whether the node itself is faulty. A faulty device is quarantined instead."""
     is_hardware = action_for(cause.failure_class, cause.diagnosis) is Action.EXCLUDE_HARDWARE
     return is_hardware and not (cause.diagnosis and cause.diagnosis.device)
+
+
+def _needs_other_node(run: RegionRank, failure: Failure) -> bool:
+    """Return whether a retry should avoid the node. A task that asks for one may suspect it."""
+    if run.result.exit_code in run.spec.tolerance.retry_on_exit_codes:
+        return True
+    return action_for(failure.failure_class, failure.diagnosis) in ELSEWHERE
 
 
 def _bad_nodes(failure: Failure) -> tuple[str, ...]:

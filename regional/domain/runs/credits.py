@@ -70,6 +70,15 @@ def with_mismatch_credit(run: RegionRank) -> RegionRank:
     return run.with_billing(mismatch_ms=credit_ms)
 
 
+def with_abandoned_credit(run: RegionRank) -> RegionRank:
+    """Credit the staging of an ended rank that has left for a better region before its start."""
+    if run.placement.started_ms:
+        return run
+    billing = run.billing
+    credit_ms = min(run.placement.overhead_ms, billing.lost_ms - billing.hardware_ms, MAX_CREDIT_MS)
+    return run.with_billing(abandoned_ms=credit_ms, reclaimed_ms=0, uncredited_ms=0)
+
+
 def with_reclaim_limit(run: RegionRank, percent: int, earlier_ms: int) -> RegionRank:
     """Mark the part of an ended rank's reclaimed time that is not credited.
 

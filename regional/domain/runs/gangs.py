@@ -226,6 +226,14 @@ def _conditions(ranks: Sequence[RegionRank]) -> tuple[RunCondition, ...]:
     return tuple(conditions)
 
 
+def is_fetching(ranks: Sequence[RegionRank]) -> bool:
+    """Return whether a run has never had a process, and one of its ranks is in a download."""
+    if any(run.has_started or run.billing.first_started_ms for run in ranks):
+        return False
+    staging = (run.progress for run in ranks if run.state is RunState.STAGING)
+    return any(progress is not None and progress.bytes_per_s for progress in staging)
+
+
 def _progress(ranks: Sequence[RegionRank]) -> StagingProgress | None:
     """Return the progress of the first rank that has any. A queued gang shares its progress."""
     for run in ranks:

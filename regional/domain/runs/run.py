@@ -71,6 +71,8 @@ class StopIntent(Value, frozen=True, kw_only=True):
     """The most of its run time that may be credited. See `credits`."""
     must_leave: bool = False
     """Whether a later request, such as an eviction, forbids the run to resume on its node."""
+    abandons_copy: bool = False
+    """Whether the federation has found a better region while the run was fetching its inputs."""
 
     @property
     def allows_resume(self) -> bool:
@@ -323,6 +325,8 @@ class RunBilling(Value, frozen=True, kw_only=True):
     """When the last such time ended."""
     mismatch_ms: int = 0
     """The part of `lost_ms` whose devices are credited because of a driver mismatch."""
+    abandoned_ms: int = 0
+    """The part of `lost_ms` that is credited because its copy was abandoned."""
     metered_until_ms: int = 0
     """The end of the last interval of this run or its node. The next one starts no earlier."""
     usage_lost: bool = False

@@ -315,7 +315,7 @@ def run_end_body(run: RegionRank, region: str) -> Body:
 def _credit_fields(run: RegionRank) -> Body:
     """Return what `intertie.billing.pricing.skus.credits_of` needs, if any time may be credited."""
     billing, placement = run.billing, run.placement
-    last_ms = billing.reclaimed_ms + billing.mismatch_ms
+    last_ms = billing.reclaimed_ms + billing.mismatch_ms + billing.abandoned_ms
     if not last_ms and not billing.hardware_ms:
         return {}
     end_ms = billing.metered_until_ms if last_ms else billing.lost_end_ms
@@ -327,6 +327,7 @@ def _credit_fields(run: RegionRank) -> Body:
         "uncredited_ms": billing.uncredited_ms,
         "hardware_ms": billing.hardware_ms,
         **({"mismatch_ms": billing.mismatch_ms} if billing.mismatch_ms else {}),
+        **({"abandoned_ms": billing.abandoned_ms} if billing.abandoned_ms else {}),
         "lost_end_ms": end_ms,
         "model": placement.model,
         "share": share,

@@ -217,6 +217,7 @@ class NodeResources:
         "devices",
         "disk",
         "hardware",
+        "has_oversized_run",
         "id",
         "kept_cpu",
         "kept_memory",
@@ -251,6 +252,25 @@ class NodeResources:
         free_millis = sum(free.millis for free in self.devices.values())
         self.kept_cpu = hardware.cpu_per_device * free_millis // WHOLE
         self.kept_memory = hardware.memory_per_device * free_millis // WHOLE
+        self.has_oversized_run = False
+        if free_millis:
+            self._lend_to_oversized_runs()
+
+    def _lend_to_oversized_runs(self) -> None:
+        """Count a run without devices that is larger than the unkept part against the kept part.
+
+        Otherwise it would also take the place of the small runs, which no device needs.
+        """
+        capability = self.hardware.capability
+        unkept_cpu = capability.cpu - self.kept_cpu
+        unkept_memory = capability.memory - self.kept_memory
+        for claim in self.claims:
+            request = claim.request
+            is_oversized = request.cpu > unkept_cpu or request.memory > unkept_memory
+            if is_oversized and claim.project and not request.devices:
+                self.has_oversized_run = True
+                self.kept_cpu = max(0, self.kept_cpu - request.cpu)
+                self.kept_memory = max(0, self.kept_memory - request.memory)
 
     def ranks_beside_free_devices(self, request: ResourceRequest) -> int:
         """Return how many ranks without devices fit into the CPU and memory that are not kept."""
@@ -262,7 +282,8 @@ class NodeResources:
         """Return whether its runs without devices hold more than they could on the empty node."""
         runs = (claim for claim in self.claims if claim.project and not claim.request.devices)
         alone = NodeResources(self.hardware, runs)
-        return alone.cpu < alone.kept_cpu or alone.memory < alone.kept_memory
+        is_short = alone.cpu < alone.kept_cpu or alone.memory < alone.kept_memory
+        return is_short or alone.has_oversized_run
 
     def _host_memory(self, request: ResourceRequest, device: int, share: int) -> int:
         """Return the bytes of the host that a rank holds with `share` of devices like `device`."""

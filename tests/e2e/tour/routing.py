@@ -18,7 +18,7 @@ async def cost(tour: Tour) -> None:
     plan = await tour.until_plan(
         CHEAPEST, lambda plan: plan.chosen == WEST, f"free capacity in {WEST}"
     )
-    quotes = {v.region: v.cost.total_nanos for v in plan.verdicts if v.feasible and v.cost}
+    quotes = {v.region: v.per_hour.total_nanos for v in plan.verdicts if v.feasible and v.per_hour}
     lowest = min(quotes, key=lambda region: quotes[region])
     assert plan.chosen == lowest
     assert len(set(quotes.values())) > 1

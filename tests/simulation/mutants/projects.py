@@ -87,8 +87,8 @@ MUTANTS = (
         ("I20",),
         (
             Cut(
-                "federation.domain.routing.savings:SavingsEstimator.saving_at",
-                " * (1 - MIN_SAVING)",
+                "federation.domain.routing.leaving:should_leave",
+                " * (1 - MIN_GAIN)",
                 "",
             ),
         ),

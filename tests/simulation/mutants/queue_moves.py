@@ -9,7 +9,7 @@ MUTANTS = (
         ("L9",),
         (
             Cut(
-                "federation.domain.routing.moves:_min_stay_ms",
+                "federation.domain.routing.leaving:min_stay_ms",
                 "1 << len(withdrawn_runs(task))",
                 "1",
             ),

@@ -17,7 +17,19 @@ from intertie.model.units import HOUR_MS
 
 def feasible_verdict(region: str, cents: int, success_ms: int) -> Verdict:
     cost = Money("EUR", 0, cents * 10_000_000)
-    return Verdict(region=region, feasible=True, units_now=1, cost=cost, success_ms=success_ms)
+    verdict = Verdict(region=region, feasible=True, units_now=1, success_ms=success_ms)
+    return changed(verdict, cost=cost, per_hour=cost)
+
+
+def test_a_quote_has_the_hourly_price_and_the_basis_of_its_total(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    verdict = changed(feasible_verdict("eu", 1, 1), per_hour=Money("EUR", 36))
+    verdict = changed(verdict, score=Score(run_ms=1_000))
+    show_plan(Plan(verdicts=(verdict,), length="1 s, from earlier runs"), Format.TABLE)
+    out = capsys.readouterr().out
+    assert "36.00 EUR/h, 0.01 EUR for 1 s" in out
+    assert "length: 1 s, from earlier runs" in out
 
 
 def test_plan_shows_the_terms_and_ends_with_its_reason(capsys: pytest.CaptureFixture[str]) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from federation.domain.events import ChangeService, CreateDrain, PolicyChanged, SetProject
+from federation.domain.events import ChangeService, CreateDrain, PlanTask, PolicyChanged, SetProject
 from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.routing.scheduling_class import SchedulingClasses
 from federation.domain.services.in_place import replicas_to_stop
@@ -16,7 +16,7 @@ from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import Reason
 from intertie.formats.policy_file import parse_policy
-from intertie.model.federation_session import StartMove
+from intertie.model.federation_session import OfferRequest, StartMove
 from intertie.model.members import MemberRole
 from intertie.model.money import Money
 from intertie.model.project import ProjectSettings, Quotas
@@ -53,7 +53,7 @@ from intertie.model.states import (
     TaskState,
     WaitReason,
 )
-from intertie.model.task import Task, Wait
+from intertie.model.task import Plan, Task, Wait
 from intertie.wire.tasks import SERVICE, SPEC
 from serverlib.runtime.effects import Fail
 from tests.support.federation import (
@@ -64,6 +64,7 @@ from tests.support.federation import (
     messages,
     one,
     present,
+    reply,
 )
 from tests.support.scaling import GOAL, ScaledService
 
@@ -732,3 +733,29 @@ def test_a_replica_that_is_lost_while_it_stops_does_not_count_toward_max(world: 
     del world.harness.sessions["core"]
     world.run(5)
     assert world.ready == {"edge": 1}
+
+
+@pytest.mark.parametrize(
+    ("regions", "chosen"), [((), "far"), (EDGE_AND_CORE, "edge")], ids=["by-score", "listed"]
+)
+def test_the_first_replica_goes_where_the_plan_says(
+    regions: tuple[RegionReplicas, ...], chosen: str
+) -> None:
+    world = World()
+    harness = world.harness
+    fast = changed(NODES[1], model="H100 80GB HBM3")
+    slow = changed(NODES[1], model="V100-SXM2-16GB")
+    for region, place in PLACES.items():
+        harness.send_summary(
+            region, jurisdiction=place, classes=(fast if region == "far" else slow,)
+        )
+    spec = service_spec(replicas=Replicas(regions=regions))
+    spec = changed(spec, resources=Resources(accelerators=Accelerators(count=1)))
+    effects = harness.handle(PlanTask(correlation_id=99, spec=spec, project="demo"))
+    for region, request in messages(effects, OfferRequest):
+        effects = harness.offer(request, region)
+    assert reply(effects, Plan).chosen == chosen
+
+    revision = harness.submit(spec)
+    harness.advance(2)
+    assert [each.pinned_region for each in harness.members(revision)] == [chosen]

@@ -78,6 +78,7 @@ COUNTS = frozenset(
         "staging_ms",
         "hardware_ms",
         "mismatch_ms",
+        "abandoned_ms",
         "lost_end_ms",
         "unbilled_ms",
         "uncredited_ms",
@@ -115,7 +116,7 @@ REQUIRED: Mapping[str, frozenset[str]] = {
 OPTIONAL: Mapping[str, frozenset[str]] = {
     "usage": _USAGE_EXTRA,
     "run_end": frozenset({"failure_class", "checkpoint", "grant_sha256", "evidence_sha256", *SPAN})
-    | {"hardware_ms", "mismatch_ms", "lost_end_ms", "unbilled_ms", "uncredited_ms"}
+    | {"hardware_ms", "mismatch_ms", "abandoned_ms", "lost_end_ms", "unbilled_ms", "uncredited_ms"}
     | {"model", "share", "staging_ms"},
     "placement": frozenset({"grant_sha256", "evidence_sha256", "relay"}),
     "adjustment": _USAGE_EXTRA,
@@ -234,7 +235,8 @@ def _check_run_end(record: Mapping[str, Any]) -> None:
     rest = record["lost_ms"] + record.get("staging_ms", 0)
     if (got := record["useful_ms"] + rest) != ran:
         raise _field_error("useful_ms", f"useful + lost + staging: expected {ran} ms, got {got}")
-    if record["reclaimed_ms"] + record.get("hardware_ms", 0) + record.get("mismatch_ms", 0) > rest:
+    credited = ("reclaimed_ms", "hardware_ms", "mismatch_ms", "abandoned_ms")
+    if sum(record.get(name, 0) for name in credited) > rest:
         raise _field_error(
             "reclaimed_ms", f"with other credits, exceeds lost + staging ({rest} ms)"
         )

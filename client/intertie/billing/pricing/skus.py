@@ -61,6 +61,7 @@ def credits_of(run_end: Mapping[str, Any], grant: Grant, prices: PriceList) -> l
     reclaimed_ms = max(0, run_end["reclaimed_ms"] - run_end.get("uncredited_ms", 0))
     for reason, lost_ms, percent in (
         ("mismatch", run_end.get("mismatch_ms", 0), 100),
+        ("abandoned", run_end.get("abandoned_ms", 0), 100),
         ("reclaim", reclaimed_ms, prices.reclaim_credit_percent),
         ("hardware", run_end.get("hardware_ms", 0), prices.hardware_credit_percent),
     ):

@@ -71,7 +71,8 @@ def show_plan(plan: Plan, output: Format) -> None:
         print_table((*titles, "QUOTE", "REASON"), rows)
     if output is Format.WIDE:
         _show_all(plan)
-    notes = [*_cache_note(plan.verdicts), *_assumed(plan.verdicts)]
+    notes = [f"length: {plan.length}"] if plan.length and plan.verdicts else []
+    notes += [*_cache_note(plan.verdicts), *_assumed(plan.verdicts)]
     notes += [*_staging_estimates(plan.verdicts), *_staging_note(plan.verdicts)]
     if plan.move_pause:
         notes.append(plan.move_pause)
@@ -211,11 +212,12 @@ def _variant_rows(plan: Plan) -> Iterator[list[str]]:
 
 
 def _quote(verdict: Verdict) -> str:
-    if not verdict.feasible or verdict.cost is None:
+    if not verdict.feasible or verdict.per_hour is None:
         return "-"
-    cost = format_money(verdict.cost.to_decimal(), verdict.cost.currency)
-    if verdict.is_duration_assumed and verdict.per_hour is not None:
-        cost = format_money(verdict.per_hour.to_decimal(), verdict.per_hour.currency) + "/h"
+    cost = format_money(verdict.per_hour.to_decimal(), verdict.per_hour.currency) + "/h"
+    if verdict.cost is not None and verdict.score is not None:
+        total = format_money(verdict.cost.to_decimal(), verdict.cost.currency)
+        cost += f", {total} for {format_estimate(verdict.score.run_ms)}"
     grid = verdict.grid_g_per_kwh
     return cost if grid is None else f"{cost}, {grid:.0f} g CO2e/kWh"
 
@@ -313,7 +315,7 @@ def _staging_note(verdicts: Sequence[Verdict]) -> list[str]:
     regions: dict[int, list[str]] = {}
     for verdict in verdicts:
         allowance_ms = verdict.staging_allowance_ms
-        if verdict.feasible and verdict.cost is not None and allowance_ms is not None:
+        if verdict.feasible and verdict.per_hour is not None and allowance_ms is not None:
             regions.setdefault(max(0, allowance_ms), []).append(verdict.region)
     if not regions:
         return []

@@ -17,7 +17,8 @@ from federation.domain.routing.history import CACHE_MS
 from federation.domain.routing.latency import Estimated, round_trip
 from federation.domain.routing.lending import is_home, lending_rejection
 from federation.domain.routing.links import failed_latency
-from federation.domain.routing.quote import quote, typical_nanos
+from federation.domain.routing.price_limit import typical_nanos
+from federation.domain.routing.quote import quote
 from federation.domain.routing.scheduling_class import (
     SchedulingClass,
     bytes_to_move,

@@ -1,8 +1,8 @@
-"""I20: a task moves for savings only as docs/tasks/savings.md allows.
+"""I20: a running task moves only as docs/tasks/savings.md allows.
 
-It is interruptible, asks for cost or carbon, and its run has saved a checkpoint. The destination is
-within its residency, and at least 15% cheaper or greener. The saving of a task with variants also
-depends on their sizes and speeds, and is not checked.
+It is interruptible, its run has saved a checkpoint, and the destination is within its residency.
+For cost or carbon, the destination is at least 15% cheaper or greener. That also depends on the
+sizes and speeds of variants, and is not checked with those. Otherwise it moves at most five times.
 """
 
 from collections import defaultdict
@@ -20,6 +20,7 @@ from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, MessageSent, NodeJoined, StoreRestored
 
 _MAX_RATIO = 0.85
+_MAX_MOVES = 5
 
 
 class SavingsChecker(Checker):
@@ -101,7 +102,8 @@ class SavingsChecker(Checker):
             here = max(self._intensities[run.region])
             there = min(self._intensities[run.move_to])
         else:
-            return f"its objective is {spec.objective}"
+            moves = sum(bool(each.moved_to) for each in task.runs)
+            return f"it has already moved {moves} times" if moves >= _MAX_MOVES else ""
         if there > _MAX_RATIO * here and not spec.run.variants:
             return f"{there:g} instead of {here:g} is no clear saving"
         return ""

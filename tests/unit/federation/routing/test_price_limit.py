@@ -79,6 +79,12 @@ def test_a_price_cannot_hide_in_another_meter(meter: str) -> None:
     assert accepted(federation(tariff(cpu=0.04), usual, absurd), make_spec()) == "ab"
 
 
+@pytest.mark.parametrize(("egress", "regions"), [(0.2, "ab"), (20, "a")])
+def test_egress_counts_at_its_cap_beside_a_cheap_device(egress: float, regions: str) -> None:
+    harness = federation(tariff(cpu=4), tariff(cpu=1, egress=egress))
+    assert accepted(harness, make_spec()) == regions
+
+
 def test_a_price_cannot_hide_in_the_cap_on_egress() -> None:
     usual = tariff(cpu=0.04, egress=0.09)
     absurd = replace(usual, version="high-cap", max_egress_gib_per_hour=100_000)

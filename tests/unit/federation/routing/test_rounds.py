@@ -174,11 +174,11 @@ def test_budget_filter_uses_quote(harness: CoreHarness) -> None:
     assert not plan(harness, other).verdicts[0].feasible
 
 
-def test_budget_filter_fails_without_prices(harness: CoreHarness) -> None:
+def test_a_task_with_a_budget_starts_where_there_are_no_prices(harness: CoreHarness) -> None:
     harness.connect()
-    (verdict,) = plan(harness, make_spec(budget=Budget(total=Money("EUR", 5)))).verdicts
-    assert verdict.reason is WaitReason.BUDGET
-    assert [c.have for c in verdict.checks if c.name == "budget"] == ["no price list"]
+    spec = make_spec(budget=Budget(total=Money("EUR", 5), per_hour=Money("EUR", 1)))
+    assert plan(harness, spec).chosen == "eu"
+    assert harness.state(harness.run_task(spec)) is TaskState.RUNNING
 
 
 def test_latency_filter_requires_measurement(harness: CoreHarness) -> None:
@@ -426,8 +426,8 @@ def test_estimated_latency_check_names_allow_estimated(harness: CoreHarness) -> 
 def test_plan_lists_assumptions(harness: CoreHarness) -> None:
     harness.connect()
     (verdict,) = plan(harness, make_spec()).verdicts
-    assert "duration 12 h" in verdict.assumed
+    assert verdict.is_duration_assumed
     assert any(factor.name == "success" and factor.assumed for factor in verdict.weights)
     reported = make_spec(estimate=Estimate(duration=60_000), residency=Residency(within=("DE",)))
     (verdict,) = plan(harness, reported).verdicts
-    assert not any("duration" in text for text in verdict.assumed)
+    assert not verdict.is_duration_assumed

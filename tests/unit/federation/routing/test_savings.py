@@ -8,7 +8,7 @@ import pytest
 from federation.config import TimingSection
 from federation.domain.effects import SendAssignment
 from federation.domain.routing.prices import Prices
-from federation.domain.routing.savings_moves import seeks_savings
+from federation.domain.routing.scheduling_class import may_move
 from federation.domain.routing.score import assumed_offer
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
@@ -98,7 +98,7 @@ class TwoRegions:
         assert self.harness.place(region)
 
     def explain(self) -> str:
-        return "\n".join(self.harness.core.savings.explain(self.harness.task(self.tasks[0])))
+        return "\n".join(self.harness.core.running_moves.explain(self.harness.task(self.tasks[0])))
 
 
 @pytest.mark.parametrize(("objective", "saving"), [("carbon", "83%"), ("cost", "50%")])
@@ -223,7 +223,7 @@ def test_fewer_cores_are_no_saving_without_speeds() -> None:
 
 
 def test_a_workspace_never_moves() -> None:
-    assert not seeks_savings(changed(spec_from_dict(SPEC), kind=Kind.WORKSPACE))
+    assert not may_move(changed(spec_from_dict(SPEC), kind=Kind.WORKSPACE))
 
 
 def test_a_new_task_tries_other_regions_before_it_preempts_in_the_greenest() -> None:

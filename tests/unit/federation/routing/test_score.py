@@ -131,17 +131,16 @@ def test_a_task_spares_guests_only_if_it_starts_at_once_and_loses_under_an_hour(
 
 
 @pytest.mark.parametrize(
-    ("hours", "wait_min", "chosen"), [(0, 55, "home"), (0, 65, "away"), (10, 65, "home")]
+    ("reclaims", "hours", "wait_min", "chosen"),
+    [(1, 10, 30, "away"), (4, 10, 300, "home"), (4, 0, 9, "home"), (4, 0, 11, "away")],
 )
-def test_a_reclaim_delays_a_task_of_unknown_length_by_at_most_an_hour(
-    hours: float, wait_min: int, chosen: str
+def test_only_repeated_reclaims_are_worth_a_wait_and_only_for_work_of_known_length(
+    reclaims: int, hours: float, wait_min: int, chosen: str
 ) -> None:
     harness = federation(home=V100, away=V100)
-    record = HistoryRecord(key="lends/away", at_ms=harness.clock.now().utc_ms, bad=1.0)
+    record = HistoryRecord(key="lends/away", at_ms=harness.clock.now().utc_ms, bad=reclaims)
     harness.core.router.history.load(record)
-    plan = choose(harness, job(hours), home=waits(wait_min))
-    assert plan.chosen == chosen
-    assert ("unknown length waits at most 60 min" in plan.conclusion) == (chosen == "away")
+    assert choose(harness, job(hours), home=waits(wait_min)).chosen == chosen
 
 
 def with_origin(harness: CoreHarness) -> Latency:
@@ -226,15 +225,6 @@ def test_regions_that_never_keep_their_promise_cannot_hold_a_task(promise: Offer
     task = harness.task(task)
     assert (task.state, present(task.run).region) == (TaskState.ASSIGNED, "honest")
     assert len(task.runs) <= 10
-
-
-@pytest.mark.parametrize(("hours", "wait_min", "warns"), [(0, 180, 1), (0, 5, 0), (8, 180, 0)])
-def test_a_wait_that_rests_on_an_assumed_length_has_a_warning(
-    hours: float, wait_min: int, warns: int
-) -> None:
-    plan = choose(federation(home=V100, away=K80), job(hours), home=waits(wait_min))
-    assert plan.chosen == "home"
-    assert sum("although away is free" in each for each in plan.warnings) == warns
 
 
 def test_a_task_that_misses_the_nearest_region_names_it() -> None:

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from federation.domain.events import ShareTask
+from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.routing.score import assumed_offer
 from federation.domain.tasks.link_controller import END_GRACE_S, MAX_ABSENCE_S, REVIEW_S
@@ -166,7 +167,8 @@ def test_a_reclaimed_worker_does_not_wait_for_a_safer_region(fleet: ThreeRegions
     )
     fleet.route()
     router = fleet.core.router
-    offers = [("cn", assumed_offer(0)), ("fr", assumed_offer(0, wait_ms=20 * 60_000))]
+    router.history.load(HistoryRecord(key="lends/cn", at_ms=fleet.clock.now().utc_ms, bad=4))
+    offers = [("cn", assumed_offer(0)), ("fr", assumed_offer(0, wait_ms=9 * 60_000))]
     for spec, region in ((make_spec(), "fr"), (worker_of(hub), "cn")):
         scorer = router.scorer(
             router.classes.of(spec, (), PROJECT), router.facts(fleet.clock.now())

@@ -199,6 +199,11 @@ def test_only_one_such_task_shares_a_node_with_small_ones(region: Region) -> Non
     assert [node_of(region, job(cores)) for cores in (1, 5, 5)] == ["g1", "g1", ""]
 
 
+def test_such_a_task_leaves_the_small_ones_their_part(region: Region) -> None:
+    pool_of(region, g1=GPU_NODE)
+    assert [node_of(region, job(cores)) for cores in (5, 2, 2, 1)] == ["g1", "g1", "g1", ""]
+
+
 def test_a_large_task_waits_for_a_node_without_devices_unless_it_is_excluded(
     region: Region,
 ) -> None:
@@ -261,6 +266,9 @@ class CheckedPool:
         if new.devices or _leaves_enough(node, [*others, new]):
             return
         cpu_runs = [each for each in others if not each.devices]
+        small = [each for each in others if each.devices or _leaves_enough(node, [each])]
+        if _leaves_enough(node, [*small, new]):
+            return  # A run that is too large for the node's rest has taken what was kept.
         if new.task in self.has_waited and _leaves_enough(node, [*cpu_runs, new]):
             return  # Runs with devices may have taken more than their part during its reservation.
         assert not any(_leaves_enough(each, [new]) for each in allowed), "it fits elsewhere"

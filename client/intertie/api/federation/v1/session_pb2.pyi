@@ -582,7 +582,7 @@ class Assign(_message.Message):
     def __init__(self, assignment: _Optional[_Union[Assignment, _Mapping]] = ..., grant: _Optional[bytes] = ..., grant_index: _Optional[int] = ..., proof: _Optional[_Iterable[bytes]] = ..., envelope: _Optional[bytes] = ...) -> None: ...
 
 class CancelRun(_message.Message):
-    __slots__ = ("task", "epoch", "reason", "superseded", "evict", "if_queued", "for_task", "max_unsaved_ms", "prepare_ms", "is_withdrawn", "discard")
+    __slots__ = ("task", "epoch", "reason", "superseded", "evict", "if_queued", "for_task", "max_unsaved_ms", "prepare_ms", "is_withdrawn", "discard", "or_fetching")
     TASK_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
@@ -594,6 +594,7 @@ class CancelRun(_message.Message):
     PREPARE_MS_FIELD_NUMBER: _ClassVar[int]
     IS_WITHDRAWN_FIELD_NUMBER: _ClassVar[int]
     DISCARD_FIELD_NUMBER: _ClassVar[int]
+    OR_FETCHING_FIELD_NUMBER: _ClassVar[int]
     task: str
     epoch: _token_pb2.Epoch
     reason: str
@@ -605,7 +606,8 @@ class CancelRun(_message.Message):
     prepare_ms: int
     is_withdrawn: bool
     discard: bool
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., reason: _Optional[str] = ..., superseded: bool = ..., evict: bool = ..., if_queued: bool = ..., for_task: bool = ..., max_unsaved_ms: _Optional[int] = ..., prepare_ms: _Optional[int] = ..., is_withdrawn: bool = ..., discard: bool = ...) -> None: ...
+    or_fetching: bool
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., reason: _Optional[str] = ..., superseded: bool = ..., evict: bool = ..., if_queued: bool = ..., for_task: bool = ..., max_unsaved_ms: _Optional[int] = ..., prepare_ms: _Optional[int] = ..., is_withdrawn: bool = ..., discard: bool = ..., or_fetching: bool = ...) -> None: ...
 
 class RunClosed(_message.Message):
     __slots__ = ("task", "token")

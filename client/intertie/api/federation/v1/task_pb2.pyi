@@ -432,7 +432,7 @@ class TaskEvent(_message.Message):
     def __init__(self, task: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., before: _Optional[_Union[_states_pb2.TaskState, str]] = ..., after: _Optional[_Union[_states_pb2.TaskState, str]] = ..., reason: _Optional[str] = ..., actor: _Optional[str] = ..., run: _Optional[int] = ..., message: _Optional[str] = ..., run_state: _Optional[_Union[_states_pb2.RunState, str]] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ...) -> None: ...
 
 class Plan(_message.Message):
-    __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "changed_inputs", "refusal", "progress", "placement_reasons", "warnings", "copies", "callers", "moves", "on_disconnect", "sizes", "move_pause", "conclusion")
+    __slots__ = ("verdicts", "chosen", "remedy", "state", "wait", "decision", "differences", "changed_inputs", "refusal", "progress", "placement_reasons", "warnings", "copies", "callers", "moves", "on_disconnect", "sizes", "move_pause", "conclusion", "length")
     VERDICTS_FIELD_NUMBER: _ClassVar[int]
     CHOSEN_FIELD_NUMBER: _ClassVar[int]
     REMEDY_FIELD_NUMBER: _ClassVar[int]
@@ -452,6 +452,7 @@ class Plan(_message.Message):
     SIZES_FIELD_NUMBER: _ClassVar[int]
     MOVE_PAUSE_FIELD_NUMBER: _ClassVar[int]
     CONCLUSION_FIELD_NUMBER: _ClassVar[int]
+    LENGTH_FIELD_NUMBER: _ClassVar[int]
     verdicts: _containers.RepeatedCompositeFieldContainer[Verdict]
     chosen: str
     remedy: str
@@ -471,7 +472,8 @@ class Plan(_message.Message):
     sizes: _containers.RepeatedScalarFieldContainer[str]
     move_pause: str
     conclusion: str
-    def __init__(self, verdicts: _Optional[_Iterable[_Union[Verdict, _Mapping]]] = ..., chosen: _Optional[str] = ..., remedy: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., differences: _Optional[_Iterable[str]] = ..., changed_inputs: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., progress: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., copies: _Optional[str] = ..., callers: _Optional[str] = ..., moves: _Optional[_Iterable[str]] = ..., on_disconnect: _Optional[str] = ..., sizes: _Optional[_Iterable[str]] = ..., move_pause: _Optional[str] = ..., conclusion: _Optional[str] = ...) -> None: ...
+    length: str
+    def __init__(self, verdicts: _Optional[_Iterable[_Union[Verdict, _Mapping]]] = ..., chosen: _Optional[str] = ..., remedy: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., decision: _Optional[_Union[Decision, _Mapping]] = ..., differences: _Optional[_Iterable[str]] = ..., changed_inputs: _Optional[_Iterable[str]] = ..., refusal: _Optional[str] = ..., progress: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., warnings: _Optional[_Iterable[str]] = ..., copies: _Optional[str] = ..., callers: _Optional[str] = ..., moves: _Optional[_Iterable[str]] = ..., on_disconnect: _Optional[str] = ..., sizes: _Optional[_Iterable[str]] = ..., move_pause: _Optional[str] = ..., conclusion: _Optional[str] = ..., length: _Optional[str] = ...) -> None: ...
 
 class Decision(_message.Message):
     __slots__ = ("id", "event_time", "seed", "count", "objective", "work", "inputs", "candidates", "sampled", "offer_parts", "units", "budget_penalty", "risk_penalty")
@@ -516,7 +518,7 @@ class Candidate(_message.Message):
     def __init__(self, region: _Optional[str] = ..., weight: _Optional[float] = ..., incarnation: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class OfferPart(_message.Message):
-    __slots__ = ("region", "units", "wait", "expected", "success", "deadline_miss_probability", "cost_nanos", "over_budget_nanos", "assigned_units", "failure_probability", "preempts", "saturated", "carbon_g_per_kw", "saturation", "variant", "score", "interval_ms", "rtt_ms", "is_home", "is_preferred", "has_checkpoint", "is_speed_guessed")
+    __slots__ = ("region", "units", "wait", "expected", "success", "deadline_miss_probability", "cost_nanos", "over_budget_nanos", "assigned_units", "failure_probability", "preempts", "saturated", "carbon_g_per_kw", "saturation", "variant", "score", "interval_ms", "rtt_ms", "is_home", "is_preferred", "has_checkpoint", "is_speed_guessed", "patience_ms")
     REGION_FIELD_NUMBER: _ClassVar[int]
     UNITS_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
@@ -539,6 +541,7 @@ class OfferPart(_message.Message):
     IS_PREFERRED_FIELD_NUMBER: _ClassVar[int]
     HAS_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     IS_SPEED_GUESSED_FIELD_NUMBER: _ClassVar[int]
+    PATIENCE_MS_FIELD_NUMBER: _ClassVar[int]
     region: str
     units: int
     wait: _duration_pb2.Duration
@@ -561,7 +564,8 @@ class OfferPart(_message.Message):
     is_preferred: bool
     has_checkpoint: bool
     is_speed_guessed: bool
-    def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., deadline_miss_probability: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_budget_nanos: _Optional[int] = ..., assigned_units: _Optional[int] = ..., failure_probability: _Optional[float] = ..., preempts: bool = ..., saturated: bool = ..., carbon_g_per_kw: _Optional[float] = ..., saturation: _Optional[float] = ..., variant: _Optional[int] = ..., score: _Optional[_Union[Score, _Mapping]] = ..., interval_ms: _Optional[int] = ..., rtt_ms: _Optional[float] = ..., is_home: bool = ..., is_preferred: bool = ..., has_checkpoint: bool = ..., is_speed_guessed: bool = ...) -> None: ...
+    patience_ms: int
+    def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., deadline_miss_probability: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_budget_nanos: _Optional[int] = ..., assigned_units: _Optional[int] = ..., failure_probability: _Optional[float] = ..., preempts: bool = ..., saturated: bool = ..., carbon_g_per_kw: _Optional[float] = ..., saturation: _Optional[float] = ..., variant: _Optional[int] = ..., score: _Optional[_Union[Score, _Mapping]] = ..., interval_ms: _Optional[int] = ..., rtt_ms: _Optional[float] = ..., is_home: bool = ..., is_preferred: bool = ..., has_checkpoint: bool = ..., is_speed_guessed: bool = ..., patience_ms: _Optional[int] = ...) -> None: ...
 
 class Verdict(_message.Message):
     __slots__ = ("region", "feasible", "checks", "weights", "expected_wait_ms", "rtt_p95_ms", "units_now", "variant", "reason", "assumed", "per_hour", "cost", "success", "position", "preempts", "saturated", "grid_g_per_kwh", "forecast", "staging_allowance_ms", "staging_ms", "grid_problem", "variants", "is_duration_assumed", "score", "reservation")
@@ -698,20 +702,24 @@ class Lineage(_message.Message):
     def __init__(self, ancestors: _Optional[_Iterable[str]] = ..., root: _Optional[str] = ..., limit: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., writers: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class UpdateSettings(_message.Message):
-    __slots__ = ("timeout_ms", "deadline_ms", "budget", "priority", "max_parallel", "resources")
+    __slots__ = ("timeout_ms", "deadline_ms", "budget", "priority", "max_parallel", "resources", "estimate", "placement")
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     BUDGET_FIELD_NUMBER: _ClassVar[int]
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
     MAX_PARALLEL_FIELD_NUMBER: _ClassVar[int]
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
+    ESTIMATE_FIELD_NUMBER: _ClassVar[int]
+    PLACEMENT_FIELD_NUMBER: _ClassVar[int]
     timeout_ms: int
     deadline_ms: int
     budget: _task_spec_pb2.Budget
     priority: _task_spec_pb2.Priority
     max_parallel: int
     resources: _task_spec_pb2.Resources
-    def __init__(self, timeout_ms: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., budget: _Optional[_Union[_task_spec_pb2.Budget, _Mapping]] = ..., priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., max_parallel: _Optional[int] = ..., resources: _Optional[_Union[_task_spec_pb2.Resources, _Mapping]] = ...) -> None: ...
+    estimate: _task_spec_pb2.Estimate
+    placement: _task_spec_pb2.Placement
+    def __init__(self, timeout_ms: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., budget: _Optional[_Union[_task_spec_pb2.Budget, _Mapping]] = ..., priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., max_parallel: _Optional[int] = ..., resources: _Optional[_Union[_task_spec_pb2.Resources, _Mapping]] = ..., estimate: _Optional[_Union[_task_spec_pb2.Estimate, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ...) -> None: ...
 
 class TaskUpdate(_message.Message):
     __slots__ = ("number", "settings", "is_pending", "refusal", "needs_new_run", "budget_ms")

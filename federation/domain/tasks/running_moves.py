@@ -1,7 +1,8 @@
-"""Move running, interruptible tasks to cheaper or greener regions (ADR 32).
+"""Move running, interruptible tasks to faster, cheaper or greener regions (ADR 32).
 
-1. A timer reviews each task. A saving must last for `Timing.savings_delay_ms`.
-2. When the task commits its next snapshot, the other region is asked what is free.
+1. A task is reviewed when it commits a snapshot. Prices and grids fluctuate, so a timer also
+   reviews a task that seeks savings, and a saving must last for `Timing.savings_delay_ms`.
+2. If a move gains, the other region is asked what is free.
 3. If that covers this task and all that are on their way, the region prepares and is asked again.
    Then the run is evicted. Its region ignores the request unless the work is saved.
 4. The task is routed as usual, and prefers the new region.
@@ -11,13 +12,17 @@ import math
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.regions.fleet import Fleet
-from federation.domain.routing.offers import MAX_UNITS
+from federation.domain.routing.leaving import MIN_GAIN, SAVINGS, max_share
+from federation.domain.routing.move_gain import MAX_UNSAVED_MS, GainEstimator, MoveGain
+from federation.domain.routing.offers import MAX_UNITS, offer_request
+from federation.domain.routing.quote import quote_class
 from federation.domain.routing.router import Router
-from federation.domain.routing.savings import MAX_UNSAVED_MS, MIN_SAVING, Saving, SavingsEstimator
-from federation.domain.routing.scheduling_class import SchedulingClass
+from federation.domain.routing.scheduling_class import SchedulingClass, may_move
+from federation.domain.routing.score import Scorer
 from federation.domain.tasks import lifecycle
 from federation.domain.tasks.billing.projects import Projects
 from federation.domain.tasks.lifecycle import spec_of
@@ -27,10 +32,10 @@ from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
-from intertie.model.federation_session import CancelRun, Offer, OfferRequest
+from intertie.model.federation_session import CancelRun, Offer
 from intertie.model.pool import ResourceRequest
 from intertie.model.preparations import has_slow_staging
-from intertie.model.spec import Kind, Objective, TaskSpec
+from intertie.model.spec import Objective
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task
 from intertie.model.units import HOUR_MS, format_millis
@@ -47,17 +52,17 @@ _ANSWER_NS = 30_000 * NS_PER_MS
 
 @dataclass(slots=True)
 class _Review:
-    """The state of one task. Times are boot_ns. `since_ns` is the start of its `saving`."""
+    """The state of one task. Times are boot_ns. `since_ns` is the start of its `gain`."""
 
-    due_ns: int
+    due_ns: int = 0
     status: str = "other regions have not been compared yet"
-    saving: Saving | None = None
+    gain: MoveGain | None = None
     since_ns: int = 0
     asked_ns: int = 0
 
 
 @dataclass(eq=False)
-class SavingsMoves:
+class RunningMoves:
     """Decides the moves. `shortfall` is `Assigner.move_shortfall`."""
 
     effects: EffectBuffer
@@ -71,8 +76,9 @@ class SavingsMoves:
     preparations: TaskPreparations
 
     def __post_init__(self) -> None:
-        self._reviews: OrderedDict[str, _Review] = OrderedDict()
-        """By task ID. The one that is due first comes first."""
+        self._reviews: dict[str, _Review] = {}
+        self._timed: OrderedDict[str, _Review] = OrderedDict()
+        """The reviews that a timer repeats. The one that is due first comes first."""
         self._on_the_way: dict[str, tuple[str, ResourceRequest]] = {}
         """The destination and the size of each moving task that holds no resources there yet."""
         self._shortlists: dict[tuple[SchedulingClass, str], list[str]] = {}
@@ -81,7 +87,7 @@ class SavingsMoves:
     @property
     def deadline(self) -> int | None:
         """When the next review is due (boot_ns)."""
-        return next(iter(self._reviews.values())).due_ns if self._reviews else None
+        return next(iter(self._timed.values())).due_ns if self._timed else None
 
     def explain(self, task: Task) -> tuple[str, ...]:
         """Say why a task has moved, and why it stays if it is one that could move."""
@@ -94,7 +100,7 @@ class SavingsMoves:
     def on_task_change(self, before: Task | None, task: Task) -> None:
         """Track a task, and ask for an offer if it should move and has just saved its work."""
         run = task.run
-        if run is None or not self.delay_ms or not seeks_savings(spec_of(task)):
+        if run is None or not self.delay_ms or not may_move(spec_of(task)):
             return
         if not (destination := _destination_of(task)):
             self._on_the_way.pop(task.id, None)
@@ -103,13 +109,19 @@ class SavingsMoves:
             self._on_the_way[task.id] = destination, request
         if task.state is not TaskState.RUNNING or run.state is not RunState.RUNNING:
             self._reviews.pop(task.id, None)
+            self._timed.pop(task.id, None)
             return
-        review = self._reviews.setdefault(task.id, _Review(self._next_review_ns()))
+        review = self._reviews.setdefault(task.id, _Review())
+        now_ns = self.effects.now.boot_ns
         has_saved = before is not None and before.checkpoint != task.checkpoint
-        has_lasted = self.effects.now.boot_ns >= review.since_ns + self.delay_ms * NS_PER_MS
-        if review.saving is not None and has_saved and has_lasted:
-            self._ask(task, review.saving)
-            review.asked_ns = self.effects.now.boot_ns
+        if spec_of(task).objective in SAVINGS or destination:
+            if task.id not in self._timed:
+                self._start_timer(task.id, review)
+        elif has_saved and now_ns >= review.due_ns and task.id not in self._timed:
+            review.due_ns = self._next_review_ns()
+            self._review(task, review)
+        if review.gain is not None and has_saved and self._has_lasted(task, review, now_ns):
+            self._ask(task, review, review.gain)
 
     def tick(self) -> None:
         """Review some of the tasks that are due."""
@@ -117,28 +129,40 @@ class SavingsMoves:
         for _ in range(_MAX_REVIEWS_PER_TICK):
             if (due_ns := self.deadline) is None or due_ns > now_ns:
                 return
-            task_id, review = next(iter(self._reviews.items()))
-            self._reviews.move_to_end(task_id)
-            review.due_ns = self._next_review_ns()
+            task_id, review = self._timed.popitem(last=False)
             if task_id in self._on_the_way and now_ns > review.asked_ns + _ANSWER_NS:
                 self._store_move(self.tasks.live[task_id], "", "")
-            with self.router.errors.contain():
-                self._review(self.tasks.live[task_id], review)
+            task = self.tasks.live[task_id]
+            if spec_of(task).objective in SAVINGS or task_id in self._on_the_way:
+                self._start_timer(task_id, review)
+                self._review(task, review)
+
+    def _start_timer(self, task_id: str, review: _Review) -> None:
+        review.due_ns = self._next_review_ns()
+        self._timed[task_id] = review
+
+    def _has_lasted(self, task: Task, review: _Review, at_ns: int) -> bool:
+        delay_ms = self.delay_ms if spec_of(task).objective in SAVINGS else 0
+        return at_ns >= review.since_ns + delay_ms * NS_PER_MS
 
     def _next_review_ns(self) -> int:
         return self.effects.now.boot_ns + self.delay_ms * NS_PER_MS // 2
 
     def _review(self, task: Task, review: _Review) -> None:
-        found = self._reason_to_stay(task) or self._best_saving(task)
+        found: MoveGain | str = "an internal error hides the reason"
+        with self.router.errors.contain():
+            found = self._reason_to_stay(task) or self._best_gain(task)
         if isinstance(found, str):
-            review.saving = None
+            review.gain = None
             review.status = found
             return
-        if review.saving is None or review.saving.region != found.region:
+        if review.gain is None or review.gain.region != found.region:
             review.since_ns = self.effects.now.boot_ns
-        review.saving = found
-        review.status = (
-            f"{found.text}. It moves when that has lasted {format_millis(self.delay_ms)}, "
+        review.gain = found
+        review.status = f"{found.text}. It moves "
+        if spec_of(task).objective in SAVINGS:
+            review.status += f"when that has lasted {format_millis(self.delay_ms)}, "
+        review.status += (
             f"after a snapshot that is at most {format_millis(_max_unsaved_ms(task))} old"
         )
         if not self.router.classes.of_task(task).write_ms:
@@ -160,28 +184,35 @@ class SavingsMoves:
             return f"after a move, it runs for at least {format_millis(stay_ms)}"
         return ""
 
-    def _best_saving(self, task: Task) -> Saving | str:
+    def _best_gain(self, task: Task) -> MoveGain | str:
         """Return the best move, or why there is none."""
         scheduling_class = self.router.classes.of_task(task)
         facts = self.router.facts(self.effects.now)
-        estimator = SavingsEstimator(task, scheduling_class, self.fleet.members, facts)
+        members, objective = self.fleet.members, scheduling_class.objective
+        scorer_of = partial(Scorer, members=members, facts=facts, weights=self.router.weights)
+        estimator = GainEstimator(task, scheduling_class, members, facts, scorer_of)
         if estimator.left_ms <= 0:
             return "it is expected to end soon"
-        if estimator.amount_here(HOUR_MS) is None:
-            return f"the grid intensity of {task.region} is unknown"
+        if objective is Objective.CARBON:
+            here = quote_class(scheduling_class, 0, members[task.region], facts, HOUR_MS)
+            if here.grid_g_per_kwh is None:
+                return f"the grid intensity of {task.region} is unknown"
         self._add_sources(task, estimator)
         obstacles = []
-        for saving in self._savings(task, scheduling_class, estimator):
-            obstacle = saving.obstacle or self.shortfall(
-                task, saving.region, saving.variant, saving.needed_ms
+        for gain in self._gains(task, scheduling_class, estimator):
+            obstacle = gain.obstacle or self.shortfall(
+                task, gain.region, gain.variant, gain.needed_ms
             )
             if not obstacle:
-                return saving
-            obstacles.append(f"{saving.text}, but {obstacle}")
+                return gain
+            obstacles.append(f"{gain.text}, but {obstacle}")
         reach = ", and that its linked tasks may reach," if task.id in self.links.sources else ""
-        return next(iter(obstacles), f"no region that it may use{reach} saves {MIN_SAVING:.0%}")
+        enough = f"ends it {1 - max_share(task):.0%} sooner"
+        if objective in SAVINGS:
+            enough = f"saves {MIN_GAIN:.0%}"
+        return next(iter(obstacles), f"no region that it may use{reach} {enough}")
 
-    def _add_sources(self, task: Task, estimator: SavingsEstimator) -> None:
+    def _add_sources(self, task: Task, estimator: GainEstimator) -> None:
         counts = Counter[tuple[str, str, int]]()
         for source_id in self.links.sources.get(task.id, ()):
             source = self.tasks.live[source_id]
@@ -191,9 +222,9 @@ class SavingsMoves:
             source_class = self.router.classes.of_task(self.tasks.live[source_id])
             estimator.add_waiting(source_class, region, variant, count)
 
-    def _savings(
-        self, task: Task, scheduling_class: SchedulingClass, estimator: SavingsEstimator
-    ) -> list[Saving]:
+    def _gains(
+        self, task: Task, scheduling_class: SchedulingClass, estimator: GainEstimator
+    ) -> list[MoveGain]:
         """Compare the regions that pass all routing filters, and return the best first."""
         router = self.router
         now = self.effects.now
@@ -210,26 +241,17 @@ class SavingsMoves:
         # In a large federation, only the first task of a class compares all regions.
         if len(regions) > _MAX_COMPARED and key in self._shortlists:
             regions &= set(self._shortlists[key])
-        found = filter(None, map(estimator.saving_at, regions - {task.region}))
-        savings = sorted(found, key=lambda each: (bool(each.obstacle), -each.net, each.region))
-        self._shortlists.setdefault(key, [each.region for each in savings[:_MAX_COMPARED]])
-        return savings
+        found = filter(None, map(estimator.gain_at, regions - {task.region}))
+        gains = sorted(found, key=lambda each: (bool(each.obstacle), -each.net, each.region))
+        self._shortlists.setdefault(key, [each.region for each in gains[:_MAX_COMPARED]])
+        return gains
 
-    def _ask(self, task: Task, saving: Saving) -> None:
-        scheduling_class = self.router.classes.of_task(task)
-        request = OfferRequest(
-            id=f"{_OFFER_PREFIX}{task.id}",
-            resource_requests=(scheduling_class.requests[saving.variant],),
-            count=MAX_UNITS,
-            hold_ms=0,
-            within=scheduling_class.within,
-            not_within=scheduling_class.not_within,
-            interruptible=True,
-            timeout_ms=scheduling_class.timeout_ms,
-            write_ms=scheduling_class.write_ms,
-            queue=self.projects.queue_info(task, scheduling_class.work.ms),
-        )
-        self.effects.send(saving.region, request)
+    def _ask(self, task: Task, review: _Review, gain: MoveGain) -> None:
+        own = self.router.classes.of_task(task)
+        info = self.projects.queue_info(task, own.work.ms)
+        request = offer_request(f"{_OFFER_PREFIX}{task.id}", own, info, gain.region, [gain.variant])
+        self.effects.send(gain.region, changed(request, count=MAX_UNITS))
+        review.asked_ns = self.effects.now.boot_ns
 
     def on_offer(self, region: str, offer: Offer) -> bool:
         """Start a move if an offer has space for it. Return False if it is not for a move."""
@@ -237,39 +259,40 @@ class SavingsMoves:
             return False
         task_id = offer.id.removeprefix(_OFFER_PREFIX)
         review = self._reviews.get(task_id)
-        if review is None or review.saving is None or review.saving.region != region:
+        if review is None or review.gain is None or review.gain.region != region:
             return True
         if self.effects.now.boot_ns <= review.asked_ns + _ANSWER_NS:
             self._review(self.tasks.live[task_id], review)
-            self._move(self.tasks.live[task_id], review, offer)
+            if review.gain is not None and review.gain.region == region:
+                self._move(self.tasks.live[task_id], review, offer)
         return True
 
     def _move(self, task: Task, review: _Review, offer: Offer) -> None:
-        saving = review.saving
-        if saving is None or review.since_ns + self.delay_ms * NS_PER_MS > review.asked_ns:
-            return  # The saving has ended or changed since the request.
-        request = self.router.classes.of_task(task).requests[saving.variant]
+        gain = review.gain
+        if gain is None or not self._has_lasted(task, review, review.asked_ns):
+            return  # The gain has ended or changed since the request.
+        request = self.router.classes.of_task(task).requests[gain.variant]
         taken = sum(
             _units_taken(other, request)
             for task_id, (region, other) in self._on_the_way.items()
-            if region == saving.region and task_id != task.id
+            if region == gain.region and task_id != task.id
         )
         if offer.saturated or min(offer.units_now, offer.units, MAX_UNITS) <= taken:
-            review.status = f"{saving.text}, but it cannot start there now"
+            review.status = f"{gain.text}, but it cannot start there now"
             return
-        spec = with_variant(spec_of(task), saving.variant)
+        spec = with_variant(spec_of(task), gain.variant)
         is_slow = spec.payload is not None or has_slow_staging(spec, task.checkpoint)
         if is_slow and self.preparations.prepare_in(
-            task, saving.region, saving.variant, self._on_prepared
+            task, gain.region, gain.variant, self._on_prepared
         ):
-            review.status = f"{saving.text}. It moves when {saving.region} is prepared"
+            review.status = f"{gain.text}. It moves when {gain.region} is prepared"
             return
-        self._on_the_way[task.id] = saving.region, request
-        self._store_move(task, saving.region, saving.text)
+        self._on_the_way[task.id] = gain.region, request
+        self._store_move(task, gain.region, gain.text)
         cancel = CancelRun(
             task=str(task.name),
             epoch=task.runs[-1].token.epoch,
-            reason=f"moved, because {saving.text}",
+            reason=f"moved, because {gain.text}",
             evict=True,
             for_task=True,
             max_unsaved_ms=_max_unsaved_ms(task),
@@ -278,21 +301,13 @@ class SavingsMoves:
 
     def _on_prepared(self, task_id: str) -> None:
         review = self._reviews.get(task_id)
-        if review is not None and review.saving is not None:
-            self._ask(self.tasks.live[task_id], review.saving)
-            review.asked_ns = self.effects.now.boot_ns
+        if review is not None and review.gain is not None:
+            self._ask(self.tasks.live[task_id], review, review.gain)
 
     def _store_move(self, task: Task, region: str, reason: str) -> None:
         runs = (*task.runs[:-1], changed(task.runs[-1], move_to=region, move_reason=reason))
         after = lifecycle.transition(task, task.state, self.effects.now.utc_ms, runs=runs)
         self.tasks.update(task, after, EventReason.MOVING)
-
-
-def seeks_savings(spec: TaskSpec) -> bool:
-    """Return whether a task may be interrupted to save money or carbon."""
-    if spec.objective not in (Objective.COST, Objective.CARBON) or not spec.tolerance.interruptible:
-        return False
-    return spec.service is None and spec.kind is not Kind.WORKSPACE and not spec.placement.spread
 
 
 def _destination_of(task: Task) -> str:
