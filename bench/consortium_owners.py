@@ -1,7 +1,5 @@
 """The last steps of `bench.consortium`: the owner decides, against a guest and after a restore."""
 
-import json
-
 from bench.consortium_sites import (
     DISK,
     DISK_BYTES,
@@ -64,9 +62,9 @@ def restore_lab(sites: Consortium) -> None:
 
     chen.run(f"intertie submit --name patient {AT_HEIR} --disk 64MiB -- echo started")
     wait_until_prints(chen, "intertie task show patient", "is paused")
-    conditions = json.loads(head.attempt("intertie status -o json").stdout)["conditions"]
-    paused = [each for each in conditions if each["name"] == "restore"]
-    assert len(paused) == 2, f"status does not show both pauses: {conditions}"
+    failing = head.run("intertie status -o name").splitlines()
+    paused = [line for line in failing if line.endswith(" restore")]
+    assert len(paused) == 2, f"status does not show both pauses: {failing}"
     head.run(f"{CONFIRM_COMMAND} --yes")
 
     _wait_for_start(chen, "patient")

@@ -204,7 +204,7 @@ def test_a_new_head_needs_only_the_backup_and_its_key(lab: AgingLab) -> None:
         interrupted.stop(signal.SIGKILL)
     assert "For bob" in head.run(f"{restore} --invite bob", WAIT_S)
     assert "is not empty" in refusal(head, restore)
-    assert head.attempt("intertie status").stdout.count("confirm-restore") == 2
+    assert head.run("intertie status -o name").count(" restore\n") == 2
     assert "--yes" in refusal(head, "intertie admin confirm-restore")
     assert head.run("intertie admin confirm-restore --yes").count("has resumed") == 2
     lab.check_works()
