@@ -28,8 +28,8 @@ def test_a_quote_has_the_hourly_price_and_the_basis_of_its_total(
     verdict = changed(verdict, score=Score(run_ms=1_000))
     show_plan(Plan(verdicts=(verdict,), length="1 s, from earlier runs"), Format.TABLE)
     out = capsys.readouterr().out
-    assert "36.00 EUR/h, 0.01 EUR for 1 s" in out
-    assert "length: 1 s, from earlier runs" in out
+    assert "36.00 EUR/h" in out
+    assert "length: 1 s, from earlier runs\ntotal for that length: 0.01 EUR in eu" in out
 
 
 def test_plan_shows_the_terms_and_ends_with_its_reason(capsys: pytest.CaptureFixture[str]) -> None:

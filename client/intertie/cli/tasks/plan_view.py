@@ -71,8 +71,7 @@ def show_plan(plan: Plan, output: Format) -> None:
         print_table((*titles, "QUOTE", "REASON"), rows)
     if output is Format.WIDE:
         _show_all(plan)
-    notes = [f"length: {plan.length}"] if plan.length and plan.verdicts else []
-    notes += [*_cache_note(plan.verdicts), *_assumed(plan.verdicts)]
+    notes = [*_length_note(plan), *_cache_note(plan.verdicts), *_assumed(plan.verdicts)]
     notes += [*_staging_estimates(plan.verdicts), *_staging_note(plan.verdicts)]
     if plan.move_pause:
         notes.append(plan.move_pause)
@@ -215,9 +214,6 @@ def _quote(verdict: Verdict) -> str:
     if not verdict.feasible or verdict.per_hour is None:
         return "-"
     cost = format_money(verdict.per_hour.to_decimal(), verdict.per_hour.currency) + "/h"
-    if verdict.cost is not None and verdict.score is not None:
-        total = format_money(verdict.cost.to_decimal(), verdict.cost.currency)
-        cost += f", {total} for {format_estimate(verdict.score.run_ms)}"
     grid = verdict.grid_g_per_kwh
     return cost if grid is None else f"{cost}, {grid:.0f} g CO2e/kWh"
 
@@ -283,6 +279,18 @@ def _assumed(verdicts: Sequence[Verdict]) -> list[str]:
         + "; ".join(texts)
         for texts, regions in by_text.items()
     ]
+
+
+def _length_note(plan: Plan) -> list[str]:
+    """Give the length of the work, and the totals that rest on it."""
+    if not (plan.length and plan.verdicts):
+        return []
+    totals = ", ".join(
+        f"{format_money(v.cost.to_decimal(), v.cost.currency)} in {v.region}"
+        for v in plan.verdicts
+        if v.feasible and v.cost is not None
+    )
+    return [f"length: {plan.length}", *([f"total for that length: {totals}"] if totals else [])]
 
 
 def _cache_note(verdicts: Sequence[Verdict]) -> list[str]:
