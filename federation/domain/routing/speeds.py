@@ -58,7 +58,8 @@ def speed_of(
     reference = named_model(work.on) or work.model or usual
     ratio = model.power / reference.power
     if model != reference and not model.has_sheet:
-        if single.home and region == single.home and model == usual:
+        is_usual_at_home = single.home and region == single.home and model == usual
+        if is_usual_at_home and not single.moves_for_speed:
             return 1.0, True
         if single.home or reference.has_sheet:
             ratio = min(ratio, _MAX_UNLISTED_SPEED)

@@ -277,7 +277,7 @@ def test_regions_that_lie_about_their_links_cannot_keep_a_task_moving() -> None:
 # --- a task that saves ---
 
 
-def compute(harness: CoreHarness, task: Task, minutes: int) -> list[CancelRun]:
+def compute(harness: CoreHarness, task: Task, minutes: int, **offer: Any) -> list[CancelRun]:
     """Let a task save every five minutes, until it is asked to stop."""
     run = harness.task(task).runs[-1]
     for _ in range(minutes // 5):
@@ -290,7 +290,7 @@ def compute(harness: CoreHarness, task: Task, minutes: int) -> list[CancelRun]:
             task, RunState.RUNNING, run.region, checkpoint=ref, started_ms=run.assigned_ms
         )
         for region, request in messages(effects, OfferRequest):
-            if cancels := messages(harness.offer(request, region), CancelRun):
+            if cancels := messages(harness.offer(request, region, **offer), CancelRun):
                 return [cancel for _, cancel in cancels]
     return []
 
@@ -339,6 +339,21 @@ def test_what_keeps_it_on_the_slower_device(
     task = start_in_east(harness, changed(job(10, A100), **SAVES | fields))
     assert bool(compute(harness, task, 5)) == (reason is None)
     assert (reason or "") in " ".join(harness.core.running_moves.explain(harness.task(task)))
+
+
+@pytest.mark.parametrize(("fast", "moves"), [(H100, True), (A100, False)])
+def test_a_saturated_device_must_be_much_faster(fast: str, moves: bool) -> None:
+    harness = federation(west=fast, east="A100-PCIE-40GB")
+    task = start_in_east(harness, changed(job(10), **SAVES))
+    assert bool(compute(harness, task, 5, saturated="memory bandwidth")) == moves
+
+
+def test_it_leaves_a_home_whose_model_has_no_data_sheet() -> None:
+    harness = federation(west=V100, home=K80)
+    task = harness.submit(changed(job(10, V100), **SAVES))
+    play(harness, 1, west=FULL)
+    assert harness.task(task).region == "home"
+    assert compute(harness, task, 5)
 
 
 def test_regions_that_lie_about_their_speed_cannot_keep_a_task_moving() -> None:
