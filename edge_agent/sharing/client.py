@@ -91,6 +91,10 @@ class MountedDirectory:
             relay.run((replies, self._dispatcher, requests), self._lock)
         except Exception as error:  # noqa: BLE001 - after any failure, the task must not wait for ever
             self.error = f"{address[0]} port {address[1]}: {error}"
+        if self._session is not None:
+            # Later requests get no answer. They must still reach `is_drained`, which reveals them.
+            with suppress(OSError, EOFError):
+                relay.run((self._dispatcher,), self._lock)
 
     def _connect(self, connection: socket.socket, address: tuple[str, int]) -> ssl.SSLSocket:
         # Rank 0 may start later. Linux lets a blocking socket try again after a failure.

@@ -317,7 +317,8 @@ def _with_late_writes(
     )
     if request.command.always_restore:
         return result
-    outputs.errors.append(problem)
+    if not request.command.is_guest:  # Only the federation holds tasks, so a native one fails.
+        outputs.errors.append(problem)
     return _with_condition(result, ConditionKind.RESTORE_INCOMPLETE, problem)
 
 

@@ -267,7 +267,7 @@ async def test_a_write_after_the_gang_has_ended_with_rank_0_holds_it(user: User)
     gang = Gang(nodes=2, end_with_rank0=True)
     task = await user.submit(PRELUDE + script, gang=gang)
     held = await user.wait_until(task, lambda t: t.is_final or bool(t.held), "its end")
-    assert held.state is TaskState.HELD
+    assert held.state is TaskState.HELD, held.message
     assert "last writes may be missing" in held.message
 
 
