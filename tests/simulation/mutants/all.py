@@ -6,6 +6,7 @@ from tests.simulation.mutants import (
     federation,
     home_leases,
     isolation,
+    owner,
     partners,
     projects,
     queue_moves,
@@ -28,4 +29,5 @@ MUTANTS = (
     *queue_moves.MUTANTS,
     *waiting.MUTANTS,
     *partners.MUTANTS,
+    *owner.MUTANTS,
 )

@@ -26,6 +26,8 @@ class Detection:
 
 
 DETECTIONS: Mapping[str, Detection] = {
+    "wait_for_a_guests_upload": Detection("I29"),
+    "copy_to_excluded_region": Detection("I30"),
     "miss_freed_resources": Detection("L10"),
     "miss_returned_reclaim": Detection("L10"),
     "miss_released_quota": Detection("L10"),

@@ -4,6 +4,7 @@ from tests.simulator.checkers.base import Checker
 from tests.simulator.checkers.data.copies import CopyChecker
 from tests.simulator.checkers.data.departures import DepartureChecker
 from tests.simulator.checkers.data.indexes import CatalogIndexChecker
+from tests.simulator.checkers.data.places import PlaceChecker
 from tests.simulator.checkers.data.results import ResultChecker
 from tests.simulator.checkers.home_leases import HomeLeaseChecker
 from tests.simulator.checkers.internal_errors import InternalErrorChecker
@@ -14,6 +15,7 @@ from tests.simulator.checkers.message_storms import MessageStormChecker
 from tests.simulator.checkers.partners import FormerPartnerChecker, PartnerChecker
 from tests.simulator.checkers.pool.capacity import CapacityChecker
 from tests.simulator.checkers.pool.exclusion import ExclusionChecker
+from tests.simulator.checkers.pool.owner_starts import OwnerStartChecker
 from tests.simulator.checkers.pool.priority import PriorityChecker
 from tests.simulator.checkers.pool.reclaims import ReclaimChecker
 from tests.simulator.checkers.pool.reservations import ReservationChecker
@@ -63,6 +65,8 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         UpdateChecker(),
         PipelineChecker(federation),
         ReclaimChecker(),
+        OwnerStartChecker(),
+        PlaceChecker(),
         ReservationChecker(),
         BudgetChecker(federation),
         PreemptionChecker(),

@@ -35,6 +35,7 @@ from intertie.rules.residency.paths import check_path_bounds
 from regional.domain.runs.gangs import gang_state
 from regional.domain.runs.run import RegionRank, key_of
 from tests.simulator.checkers.base import Checker
+from tests.simulator.checkers.data.places import may_have
 from tests.simulator.engine.history import (
     BreakerEvent,
     ClusterHealed,
@@ -286,6 +287,8 @@ class LivenessChecker(Checker):
             return False  # A workspace does not borrow machines that can be taken back.
         if region in healed.borrowed and (spec.workspace or spec.payload):
             return False  # These stay in the task's own federation.
+        if not may_have(spec, region):
+            return False
         excluded = {n for run in task.runs if run.region == region for n in run.excluded}
         residency = spec.residency
         eligible = []

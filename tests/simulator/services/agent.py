@@ -94,6 +94,7 @@ class AgentService:
         self.supervisor = supervisor
         self.site = site
         self.staging_failure_rate = 0.0
+        self.is_store_stuck = False
         self.region = region
         self._network = network
         self._capability = capability
@@ -339,7 +340,9 @@ class AgentService:
     def _hash_disk(self, collect: Collect) -> None:
         """Announce the last snapshot of an interrupted run, if its upload takes long."""
         key, kernel = collect.key, self.supervisor.kernel
-        if self._awaits_pinned(collect.command):
+        if self._awaits_pinned(collect.command) or (
+            self.is_store_stuck and collect.command.is_guest
+        ):
             self._start_operation(key, 500, self._hash_disk, collect)
             return
         saved = kernel.final_snapshot(key, collect.snapshot.above_step)

@@ -42,7 +42,6 @@ from regional.domain.events import (
     PolicyReceived,
     RenewalSent,
 )
-from regional.domain.restore.replay import LogReplay
 from regional.domain.rows import (
     DONE,
     GRANT,
@@ -312,7 +311,7 @@ class SimulatedMembership:
             return
         if self._replayed_core is core:
             return
-        self._replayed_core, replay = core, LogReplay(core.runs.values(), self.federation)
+        self._replayed_core, replay = core, core.log_replay(self.federation)
         for body in self.fetched:
             replay.add(json.loads(body))
         self.host.push(

@@ -9,12 +9,13 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from intertie.base.values import changed
-from intertie.model.spec import OutputSpec, PayloadRef, TaskSpec
-from intertie.model.units import MINUTE_MS
+from intertie.model.spec import OutputSpec, PayloadRef, Placement, Resources, RunSpec, TaskSpec
+from intertie.model.units import GIB, MIB, MINUTE_MS
 from tests.simulator.swarm.plan import ClientRequest, Fault, Plan
 from tests.simulator.swarm.projects import vary_specs
 
 LONG_OUTAGE_MS = 11 * MINUTE_MS
+STUCK_MS = 45_000
 
 
 def add_data(plan: Plan) -> Plan:
@@ -108,6 +109,34 @@ def _full_store(rng: random.Random, plan: Plan) -> Plan:
     return replace(plan, faults=(*plan.faults, replace(fault, is_permanent=rng.random() < 0.4)))
 
 
+def _owner_needs_the_disk(rng: random.Random, plan: Plan) -> Plan:
+    """Let a native task ask for a whole disk, while the guests of its region cannot save."""
+    region = rng.choice(plan.regions).id
+    at_ms = rng.randint(5_000, 15_000)
+    fault = Fault(kind="stuck_saves", at_ms=2_000, for_ms=at_ms + STUCK_MS, target=region)
+    resources = Resources(cpu=300, memory=256 * MIB, disk=100 * GIB)
+    spec = TaskSpec(run=RunSpec(command=("true",)), resources=resources)
+    request = ClientRequest(kind="native", at_ms=at_ms, region=region, spec=spec)
+    return replace(
+        plan,
+        faults=(*plan.faults, fault),
+        requests=(*plan.requests, request),
+        safety_ms=max(plan.safety_ms, fault.at_ms + fault.for_ms),
+    )
+
+
+def _confined_tasks(rng: random.Random, plan: Plan) -> Plan:
+    """Keep some tasks out of one region."""
+    never = (rng.choice(plan.regions).id,)
+
+    def vary(rng: random.Random, spec: TaskSpec) -> TaskSpec:
+        if spec.payload or spec.placement != Placement() or rng.random() < 0.5:
+            return spec
+        return changed(spec, placement=Placement(never=never))
+
+    return vary_specs(rng, plan, vary)
+
+
 def _damage(rng: random.Random, plan: Plan) -> Plan:
     at_ms = rng.randint(plan.safety_ms // 2, plan.safety_ms - 1_000)
     region = rng.choice(plan.regions).id
@@ -145,6 +174,8 @@ _FEATURES: dict[str, tuple[float, Callable[[random.Random, Plan], Plan]]] = {
     "full store": (0.25, _full_store),
     "damage": (0.25, _damage),
     "slow uploads": (0.2, _slow_uploads),
+    "owner needs the disk": (0.12, _owner_needs_the_disk),
+    "confined tasks": (0.12, _confined_tasks),
     "long outage": (0.15, _long_outage),
 }
 """The probability of each feature. The long outage is last, because it postpones the healing."""

@@ -17,7 +17,12 @@ from tests.simulator.swarm.cluster import Cluster
 from tests.simulator.swarm.lying_regions import LIES
 from tests.simulator.swarm.plan import Fault
 from tests.simulator.swarm.restores import federation_restore, region_restore
-from tests.simulator.swarm.store_faults import damaged_files, failing_copies, full_store
+from tests.simulator.swarm.store_faults import (
+    damaged_files,
+    failing_copies,
+    full_store,
+    stuck_saves,
+)
 
 Undo = Callable[[], None]
 Inject = Callable[[Cluster, Fault], Undo]
@@ -288,6 +293,7 @@ ALL_KINDS = {
     "faulty_node": _faulty_node,
     "failing_copies": failing_copies,
     "full_store": full_store,
+    "stuck_saves": stuck_saves,
     "damaged_files": damaged_files,
     "long_outage": _crash,
     "planned_stop": _planned_stop,

@@ -38,6 +38,18 @@ def full_store(cluster: Cluster, fault: Fault) -> Callable[[], None]:
     return lambda: setattr(region.copies, "is_full", False)
 
 
+def stuck_saves(cluster: Cluster, fault: Fault) -> Callable[[], None]:
+    """Make a region's store take none of the last files of guests."""
+    agents = [each.agent for each in cluster.machines.values() if each.region == fault.target]
+
+    def set_stuck(is_stuck: bool) -> None:
+        for agent in agents:
+            agent.is_store_stuck = is_stuck
+
+    set_stuck(True)
+    return lambda: set_stuck(False)
+
+
 def damaged_files(cluster: Cluster, fault: Fault) -> Callable[[], None]:
     """Damage a share of a region's items. Its scrub finds them a moment later."""
     rng = random.Random(f"{cluster.plan.seed}/damage in {fault.target}")

@@ -13,6 +13,7 @@ from intertie.model.stored_items import ItemKind, LocationState, StoredItem
 from intertie.model.task import TaskEvent
 from intertie.rules.residency.paths import check_path_bounds
 from tests.simulator.checkers.data.items import DataChecker, ListedItem
+from tests.simulator.checkers.data.places import may_have
 from tests.simulator.engine.history import ClusterHealed, Committed, FaultEvent
 
 
@@ -136,6 +137,7 @@ class CopyChecker(DataChecker):
             region
             for region in self._in_state(RegionState.ACTIVE) & eligible
             if check_path_bounds(self._regions[region].jurisdiction, *bounds).allowed
+            and may_have(item.task.spec, region)
         }
 
 
