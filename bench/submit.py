@@ -82,7 +82,7 @@ async def upload(channel: grpc.aio.Channel) -> None:
     for number in range(CONTENTS):
         data = _content(number)
         chunk = UploadBlobRequest(
-            sha256=sha256(data).hexdigest(), size_bytes=len(data), offset=0, data=data
+            residency={}, sha256=sha256(data).hexdigest(), size_bytes=len(data), offset=0, data=data
         )
         await stub.UploadBlob(iter([chunk]), timeout=60)
 

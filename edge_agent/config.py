@@ -294,6 +294,10 @@ class SandboxSection(Section):
             "veth. 0 means no limit."
         ),
     )
+    imex_for_all: bool = Field(
+        default=False,
+        description="Give the IMEX channel to all tasks, and not only to gangs that ask for it.",
+    )
     host_paths: list[Annotated[str, AfterValidator(_host_path)]] = Field(
         default=[],
         description="Host paths that all tasks see. They are read-only, unless written `PATH:rw`.",
@@ -323,6 +327,7 @@ class SandboxSection(Section):
             allow_egress=tuple(map(parse_egress_rule, self.allow_egress)),
             deny_egress=tuple(self.deny_egress),
             max_bandwidth=self.max_bandwidth,
+            imex_for_all=self.imex_for_all,
             host_paths=paths,
             env=self.env,
         )
@@ -338,7 +343,10 @@ class ImageSection(Section):
     )
     auth_projects: list[str] = Field(
         default=[],
-        description="Projects whose pulls use `auth_file`. Empty means all but those of partners.",
+        description=(
+            "Projects whose pulls use `auth_file`. Empty means home projects and native tasks. "
+            "`*` is every project of your own federation."
+        ),
     )
     cdi_directories: list[str] = Field(
         default=list(CDI_DIRECTORIES),

@@ -25,6 +25,7 @@ from intertie.model.partners import (
     federation_of_task,
     tenant_of,
 )
+from intertie.model.states import Party
 from intertie.model.units import format_size
 from regional.adapters.checkpoint_import import CheckpointImport
 from regional.adapters.copies.payloads import PayloadHandover
@@ -33,6 +34,7 @@ from regional.adapters.copies.receiver import CopyReceiver
 from regional.adapters.data_review import DataReview
 from regional.adapters.egress import RegionEgress
 from regional.adapters.federation_sweeper import FederationSweeper
+from regional.adapters.hand_back import HandBack
 from regional.adapters.loss_reports import LossReports
 from regional.adapters.membership import Memberships
 from regional.adapters.overview import PoolObserver
@@ -61,7 +63,7 @@ from regional.storage.blob_source import BlobSource
 from regional.storage.older_snapshots import OlderSnapshots
 from regional.storage.peers import Peers
 from regional.storage.pull import Puller
-from regional.storage.task_data import TaskData
+from regional.storage.task_data import TaskData, task_of
 from serverlib.blobs.client_uploads import UPLOADS, ClientUploads
 from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.references import MIN_BLOB_BYTES, Reference, References, StorageClass
@@ -117,6 +119,7 @@ class DataPlane:
             self._is_home,
             self._drop_for_space,
         )
+        self.space.is_leaving = self._is_leaving
         self._older = OlderSnapshots(
             commit_loop, self.tasks, self._review.review, self._drop_for_space
         )
@@ -229,6 +232,7 @@ class DataPlane:
         config, commit_loop = self._config, self._commit_loop
         interval_s = config.blob.gc_interval / 1000
         for_each = partial(FederationSweeper, federations=self._federations)
+        hand_back = HandBack(self.space, self.tasks, self._check_runs, self._drop_for_space)
         runs = RunRetention(commit_loop, clock, config.retention.runs, self.tasks, self.logs)
         self.sweepers = (
             for_each("expired references", self._expire, interval_s=min(interval_s, EXPIRE_S)),
@@ -241,6 +245,7 @@ class DataPlane:
             Sweeper("logs", self.logs.seal_ended, SYNC_S),
             Sweeper("blobs", self._collect, SYNC_S),
             for_each("superseded snapshots", self._review.drop_superseded, interval_s=SYNC_S),
+            for_each("data to hand back", hand_back.sweep, interval_s=SYNC_S),
             for_each("reports of lost data", self._send_losses, interval_s=POLL_S),
             *self.scrubber.sweepers,
         )
@@ -295,6 +300,13 @@ class DataPlane:
         core = self._commit_loop.runtime.core
         homes = core.lender.policy.home_projects if isinstance(core, RegionCore) else ()
         return project == self._config.region or (project in homes and not federation_of(project))
+
+    def _is_leaving(self, lease: Reference) -> bool:
+        core = self._commit_loop.runtime.core
+        if not isinstance(core, RegionCore) or not (run := core.runs.latest(task_of(lease))):
+            return False
+        ranks = core.runs.ranks(run)
+        return any(rank.is_live and rank.stop and rank.stop.cause is Party.OWNER for rank in ranks)
 
     def _knows_its_runs(self, project: str) -> bool:
         """A region that was restored from a backup first learns of a federation's newer runs."""

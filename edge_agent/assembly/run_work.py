@@ -239,6 +239,7 @@ class RunWorkBuilder:
             exposure=node.monitor.devices,
             numa_cpus=numa_cpus(),
             address=node.local_address,
+            imex_for_all=settings.sandbox.imex_for_all,
         )
 
     def _input_step(self) -> InputStep:

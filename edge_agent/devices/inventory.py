@@ -127,6 +127,11 @@ class NodeDevices:
             paths.update(each.files, files.optional_device_files(self._root, each))
         return sorted(paths)
 
+    def fabric_files(self, indexes: Sequence[int]) -> list[str]:
+        """Return those `Exposure.fabric_files` of some devices that exist."""
+        paths = (path for _, each in self._of(indexes) for path in each.fabric_files)
+        return files.existing(self._root, paths)
+
     def describe_missing(self, index: int) -> str:
         """Return a device's missing files and the remedy, or "" if it has all that it needs."""
         _, exposure = self._exposures[index]

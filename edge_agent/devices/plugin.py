@@ -70,6 +70,8 @@ class Exposure(Value, frozen=True, kw_only=True):
         remedy: What the operator should do if one of `files` is missing.
         optional_files: Device files, or directories of them, that a task gets if they exist when
             it starts. The next three fields are optional in the same way.
+        fabric_files: Device files that let a task use the device memory of other tasks. Only a
+            gang that asks for one NVLink domain gets them.
         driver_paths: Files and directories of the driver. Every sandbox has them read-only, at the
             same path.
         toolkit_paths: The same, but only for a sandbox without an image. An image has its own.
@@ -85,6 +87,7 @@ class Exposure(Value, frozen=True, kw_only=True):
     files: tuple[str, ...] = ()
     remedy: str = "reload the device's driver"
     optional_files: tuple[str, ...] = ()
+    fabric_files: tuple[str, ...] = ()
     driver_paths: tuple[str, ...] = ()
     toolkit_paths: tuple[str, ...] = ()
     library_directories: tuple[str, ...] = ()

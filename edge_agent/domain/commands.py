@@ -333,10 +333,13 @@ class CommandHandler:
         self._lifecycle.stop_process(run, stop)
 
     def on_ack(self, key: RunKey) -> None:
-        """Purge a run after the region has stored its end and all of its samples."""
+        """Purge a run after the region has stored its end and all of its samples.
+
+        A region can end a run that still uploads, if the node's owner needs the disk.
+        """
         run = self._store.runs.get(key)
         if run is None:
             self._orphans.purge(key)
-        elif run.phase is Phase.ENDED:
+        elif run.phase in (Phase.COLLECTING, Phase.ENDED):
             self._lifecycle.purge(run)
             self._slots.release(run.slot)

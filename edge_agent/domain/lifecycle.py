@@ -269,6 +269,7 @@ class RunLifecycle:
 
     def purge(self, run: NodeRun) -> None:
         """Delete an ended run from the journal, the supervisor and the disk."""
+        self._collecting.discard(run.key)
         self._store.erase(run)
         self._outbox.purge(run.key)
         self._step.emit(PurgeRun(run.key, run.n))

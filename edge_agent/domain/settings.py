@@ -27,6 +27,7 @@ class SandboxSettings(Value, frozen=True, kw_only=True):
     allow_egress: tuple[EgressRule, ...] = ()
     deny_egress: tuple[str, ...] = ()
     max_bandwidth: int = 0
+    imex_for_all: bool = False
     host_paths: Mapping[str, bool] = field(default_factory=dict)
     resolved_paths: Mapping[str, str] | None = None
     """In an agent, the real path of each of the `host_paths` that is available."""

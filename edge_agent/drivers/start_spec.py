@@ -83,6 +83,7 @@ class TaskSettings:
     numa_cpus: Mapping[int, frozenset[int]] = field(default_factory=dict)
     address: str = ""
     """The IP address of this host at which other nodes reach it, if it is known."""
+    imex_for_all: bool = False
 
 
 class StartSpecBuilder:
@@ -207,6 +208,8 @@ class StartSpecBuilder:
         exposure = self._settings.exposure
         if prepared.image is None:
             env = device_access.with_defaults(env, exposure.toolkit_variables(command.devices))
+        if exposure.fabric_files(command.devices) and not self._may_use_fabric(command):
+            env = {"NCCL_MNNVL_ENABLE": "0"} | env  # NCCL would fail without the channel.
         libraries = exposure.library_directories(command.devices)
         libraries += library_directories(prepared.device_edits)
         if libraries:
@@ -274,10 +277,15 @@ class StartSpecBuilder:
             survives_oom=command.workspace is not None,
         )
 
+    def _may_use_fabric(self, command: StartRun) -> bool:
+        return command.asks_for_nvlink or self._settings.imex_for_all
+
     def _device_files(self, command: StartRun) -> dict[str, str]:
         """Return the host's file for each device file of a run. Raises OSError if one is gone."""
         exposure = self._settings.exposure
         paths = exposure.files(command.devices)
+        if self._may_use_fabric(command):
+            paths += exposure.fabric_files(command.devices)
         is_on_host_network = network_of(command, self._sandbox) == HOST_NETWORK
         if command.nodes > 1 and is_on_host_network and self._sandbox.has_rdma:
             paths += device_access.rdma_files(exposure.host_path("/"))

@@ -203,7 +203,9 @@ class ImageStep:
         project = TaskName.parse(run.command.task).project
         may_use = project in settings.auth_projects
         if not settings.auth_projects:
-            may_use = federation_of(project) == OWN_FEDERATION
+            may_use = run.command.at_home or not run.command.is_guest
+        elif "*" in settings.auth_projects:
+            may_use |= federation_of(project) == OWN_FEDERATION
         if not (settings.auth_file and may_use):
             return "public", {}
         try:

@@ -780,6 +780,8 @@ class FederationCore:
                 self.copies.on_read(event)
             case events.PurgeTasks() | events.DeleteTasks():
                 self._remove_tasks(event)
+            case events.DataOffered():
+                self.copies.on_offer(event)
             case events.DataLost():
                 self.copies.on_loss(event)
             case events.PurgeDecisions():

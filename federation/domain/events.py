@@ -5,6 +5,7 @@ They come from clients, administrators, region sessions and background jobs. An 
 """
 
 from collections.abc import Mapping
+from enum import Enum, auto
 
 from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
 from federation.domain.services.scaling.policy import ScalingPolicy
@@ -165,6 +166,25 @@ class CatalogRead(Value, frozen=True, kw_only=True):
     next_after: str = ""
     later: str = ""
     total: int = 0
+
+
+class OfferState(Enum):
+    """The reply to `DataOffered`."""
+
+    REFUSED = auto()
+    UNDER_WAY = auto()
+    DONE = auto()
+
+
+class DataOffered(Value, frozen=True, kw_only=True):
+    """A lender needs the space of an item. The reply is an `OfferState`."""
+
+    correlation_id: int = 0
+    task: Task
+    region: str
+    kind: ItemKind
+    run: int
+    manifest: str = ""
 
 
 class DataLost(Value, frozen=True, kw_only=True):
@@ -478,6 +498,7 @@ Event = (
     | FenceRun
     | ShareTask
     | DataLost
+    | DataOffered
     | PlanTask
     | GrantRead
     | CatalogRead

@@ -73,7 +73,7 @@ class LossReports:
     async def drop(self, reference: Reference) -> bool:
         """Drop a reference for its space, unless it has changed. Return whether it went."""
         async with self._dropping:
-            if reference.project != self._region and _items(reference, reference.trees):
+            if reference.project != self._region and stored_items(reference, reference.trees):
                 self._may_have_drops = True
                 key = f"{self._references.clock.now().utc_ms}/{reference.key}"
                 await self._references.commit(
@@ -155,8 +155,10 @@ class LossReports:
         for dropped in (_decode(row.body) for row in rows):
             # It may have been copied again, or a later run may have the same snapshot.
             owned = await self._references.below(dropped.project, f"{dropped.owner}/")
-            kept = {_identity(item) for each in owned for item in _items(each, each.trees)}
-            lost += [item for item in _items(dropped, dropped.trees) if _identity(item) not in kept]
+            kept = {_identity(item) for each in owned for item in stored_items(each, each.trees)}
+            lost += [
+                item for item in stored_items(dropped, dropped.trees) if _identity(item) not in kept
+            ]
         return await self._report(lost)
 
     async def _damaged_items(
@@ -213,7 +215,7 @@ class LossReports:
                 listed = set(group).union(*[await blobs.tree(tree) for tree in group])
                 if listed & found:
                     groups.append(group)
-            yield reference, _items(reference, groups)
+            yield reference, stored_items(reference, groups)
 
     async def _report(self, items: Sequence[StoredRun]) -> int:
         for start in range(0, len(items), BATCH):
@@ -221,7 +223,7 @@ class LossReports:
         return len(items)
 
 
-def _items(reference: Reference, snapshots: Iterable[Sequence[str]]) -> list[StoredRun]:
+def stored_items(reference: Reference, snapshots: Iterable[Sequence[str]]) -> list[StoredRun]:
     """Return the reports for the results of a reference, or for some of its snapshots."""
     name, task = reference.name, task_of(reference)
     is_continued = name.endswith(SAVED) and reference.storage_class is StorageClass.SPARE

@@ -4,8 +4,9 @@ The region has one membership in its own federation, and one in each partner. Co
 federation" about a project chooses the membership with `Memberships.of`.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Self
 
@@ -17,16 +18,19 @@ from intertie.identity.spiffe import federation_dns_name
 from intertie.model.federation_session import FromRegion
 from intertie.model.partners import OWN_FEDERATION, federation_of
 from regional.adapters.edge.channels import translated_channels
+from regional.adapters.edge.rules import NodeNames
 from regional.adapters.federation_client import ClientDeps, FederationClient
 from regional.adapters.federation_keys import EXCHANGE_INTERVAL_S, FederationKeys
 from regional.adapters.keys import Keys, load_keys
 from regional.adapters.stubs import FederationStubs
 from regional.config import Config
+from regional.domain.core import RegionCore
 from regional.metering.membership_log import LogDeps, MembershipLog
 from regional.metering.store import LogStore
 from regional.metering.witness import WitnessClient
 from regional.storage.peers import Peers
 from serverlib.rpc.tunnels import DialBacks
+from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.sweeper import Sweeper
 
 
@@ -71,6 +75,11 @@ class MembershipSettings:
         return f"{self.trust_domain}/region/{self.region}/metering"
 
 
+def _node_ids(commit_loop: CommitLoop) -> Collection[str]:
+    core = commit_loop.runtime.core
+    return core.pool.allocations.keys() if isinstance(core, RegionCore) else ()
+
+
 class FederationMembership:
     """One membership. Create it with `open`, then call `log.load`, `start`, `stop` and `close`."""
 
@@ -86,8 +95,9 @@ class FederationMembership:
         self._server_name = federation_dns_name(settings.trust_domain)
         self._hello_timeout_s = deps.config.timing.hello_timeout / 1000
         self.identity = IdentityDirectory(settings.identity_path, settings.trust_domain)
+        nodes = NodeNames(deps.config.region, partial(_node_ids, deps.commit_loop))
         self.channels = translated_channels(
-            self.federation, self.identity, deps.clock, deps.metrics
+            self.federation, self.identity, deps.clock, deps.metrics, nodes
         )
         self.stubs = FederationStubs(self.channels, settings.targets, self._server_name)
         self.peers = Peers(self.channels, settings.trust_domain, self.stubs.tasks, deps.clock)

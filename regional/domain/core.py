@@ -54,7 +54,13 @@ from intertie.model.federation_session import (
 from intertie.model.grid import GridData
 from intertie.model.health import DeviceReport
 from intertie.model.lending import Lending, Quantity, Reclaim
-from intertie.model.partners import OWN_FEDERATION, Partner, federation_of, federation_of_task
+from intertie.model.partners import (
+    OWN_FEDERATION,
+    Partner,
+    federation_of,
+    federation_of_task,
+    node_alias,
+)
 from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.reservations import NodeReservation
@@ -158,6 +164,7 @@ from regional.domain.provisioning.controller import PilotController
 from regional.domain.provisioning.record import ProviderRecord
 from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.reconciler import RestoreReconciler
+from regional.domain.restore.replay import LogReplay
 from regional.domain.restore.status import PAUSED, AwaitedNode, RestoreMarker, RestoreStatus
 from regional.domain.rows import PREPARATION, RUN, UNFENCED, federation_of_key
 from regional.domain.runs.barrier import StartBarrier
@@ -167,6 +174,7 @@ from regional.domain.runs.controller import RunController
 from regional.domain.runs.deadlines import DeadlineTimers
 from regional.domain.runs.first_cause import FirstCause
 from regional.domain.runs.imports import ImportingRuns
+from regional.domain.runs.lingering import LingeringRuns
 from regional.domain.runs.overhead import OverheadMeter
 from regional.domain.runs.progress import RunProgress
 from regional.domain.runs.run import RegionRank, StopIntent
@@ -294,6 +302,10 @@ class RegionCore:
             self._rates.current,
         )
         self._budgets = BudgetTimers(timing.notice_ms)
+        self._lingering = LingeringRuns(
+            timing, effects, runs, pool, self.queue, controller, self._completion
+        )
+        self.discarded_partners = self._lingering.discarded
         self._slow_saves = SlowSaveWarnings(timing, pool, sessions, controller)
 
     def _init_nodes(self, site: Site, timing: Timing) -> None:
@@ -377,7 +389,14 @@ class RegionCore:
             self._preparations,
         )
         self._partnerships = Partnerships(
-            effects, runs, sessions, residency, lender, self._restorer, controller.stop
+            effects,
+            runs,
+            sessions,
+            residency,
+            lender,
+            self._restorer,
+            controller.stop,
+            self.discarded_partners,
         )
         self._operator = RunRequests(site.region, effects, runs, controller.stop, pool)
         running = RunningJobs(site.queue)
@@ -471,6 +490,7 @@ class RegionCore:
             self.reservations.deadline,
             self._stops.deadline,
             self._last_uploads.deadline,
+            self._lingering.deadline,
             self._preparations.active.deadline,
             self._deadlines.deadline,
             self._budgets.deadline,
@@ -484,6 +504,12 @@ class RegionCore:
             self.pilot_controller.deadline,
             self.forecasts.deadline,
         )
+
+    def log_replay(self, federation: str) -> LogReplay:
+        """Return what adds up a federation's metering log after a restore."""
+        region = self.site.region
+        nodes = {node_alias(node, federation, region): node for node in self.pool.allocations}
+        return LogReplay(self.runs.values(), federation, nodes)
 
     def handle(self, event: RegionEvent, now: Now) -> Sequence[RegionEffect]:
         """Apply one event, schedule the queued runs, and return the resulting effects."""
@@ -790,6 +816,7 @@ class RegionCore:
         self.lender.tick()
         self._stops.tick()
         self._last_uploads.tick()
+        self._lingering.tick()
         self._preparations.active.tick()
         self._deadlines.tick()
         self._imports.tick()
@@ -853,6 +880,7 @@ class RegionCore:
         self._overhead.on_run_change(run)
         self._imports.on_run_change(run)
         self._stops.on_run_change(run)
+        self._lingering.on_run_change(run)
         self._preparations.on_run_change(run)
         self.monitor.on_run_change(run)
         self.reservations.on_run_change(run)
@@ -892,7 +920,9 @@ class RegionCore:
         classes = partner_classes(self.classes()) if federation else self.classes()
         terms = self.lender.terms()
         quarantines = self.health.store.quarantines.values()
-        unavailable = unavailable_nodes(self.pool, quarantines, self.site.declared)
+        unavailable = unavailable_nodes(
+            self.pool, quarantines, self.site.declared, for_partner=bool(federation)
+        )
         return Summary(
             region=self.sessions.region_id(federation),
             incarnation=self.site.incarnation,

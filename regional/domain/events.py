@@ -326,6 +326,8 @@ class LeavePartner(_Request, frozen=True, kw_only=True):
     """Admit no more runs of a partner, and stop its runs with notice. The reply is the partner."""
 
     name: str
+    discard: bool = False
+    """Whether they end after the notice even if their files are not stored."""
 
 
 class RemovePartner(_Request, frozen=True, kw_only=True):

@@ -10,6 +10,7 @@ from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.variants import declared_speed
 from intertie.rules.capability.sizing import with_sizes
+from regional.domain.admission.partner_rules import reason_for
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun
 from regional.domain.nodes.named import unknown_nodes_warning
@@ -80,7 +81,8 @@ class RunRequests:
             message = f"{request.task} has no active run in this region."
             self.effects.fail(request, error(Reason.NOT_FOUND, message))
             return
-        stop = StopIntent(outcome=Outcome.EVICTED, reason=request.reason, cause=Party.OWNER)
+        reason = reason_for(run.project, request.reason)
+        stop = StopIntent(outcome=Outcome.EVICTED, reason=reason, cause=Party.OWNER)
         self.effects.reply(request, self.stop_run(run, stop), result=run.key)
 
     def adjust_usage(self, request: AdjustUsage) -> None:

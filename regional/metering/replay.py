@@ -93,7 +93,7 @@ class LogReplayer:
         core = self._core()
         copy = core.restore.markers.get(self._log.federation)
         assert copy is not None, "the store was not restored"
-        replay = LogReplay(core.runs.values(), self._log.federation)
+        replay = core.log_replay(self._log.federation)
         if copy.size < 0:
             return replay  # The backup already had every cosigned record.
         async for page in self._log.leaves(copy.size, (await self._log.load()).size):

@@ -149,9 +149,14 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
                 remedy = "Upload to the federation, or to a region's gateway."
                 raise invalid("residency", "is not checked on this port", remedy=remedy)
             return
+        if not chunk.HasField("residency"):
+            remedy = (
+                "Set it to the result of CheckResidency. An empty one means anywhere. "
+                "If you use the Python client, upgrade it."
+            )
+            raise invalid("residency", "is required in the first chunk", remedy=remedy)
         residency = RESIDENCY.from_pb(chunk.residency)
-        if chunk.HasField("residency"):
-            validate(TaskSpec(run=RunSpec(command=("-",)), residency=residency))
+        validate(TaskSpec(run=RunSpec(command=("-",)), residency=residency))
         await self._check_residency(residency)
 
     async def store_small(self, contents: Sequence[bytes], context: Context) -> None:
@@ -160,7 +165,9 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
 
         async def chunks(sha256: str) -> AsyncIterator[pb.UploadBlobRequest]:
             data = by_digest[sha256]
-            yield pb.UploadBlobRequest(sha256=sha256, size_bytes=len(data), data=data)
+            request = pb.UploadBlobRequest(sha256=sha256, size_bytes=len(data), data=data)
+            request.residency.SetInParent()  # The caller has checked that of their task.
+            yield request
 
         for stat in (await self.StatBlobs(pb.StatBlobsRequest(sha256=by_digest), context)).blobs:
             if not stat.exists:

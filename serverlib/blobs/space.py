@@ -8,7 +8,8 @@ A guest's write drops only the caches and spare data of a home project. A copy f
 drops only those classes of any project.
 
 Results and checkpoints are never dropped, and a dead partner cannot delete its own. So partners may
-fill only a part of the store with them.
+fill only a part of the store with them, apart from the last save of a run that must leave. What
+exceeds that part, or keeps a home project waiting, is handed back (`to_hand_back`).
 """
 
 import asyncio
@@ -28,7 +29,7 @@ from dataclasses import dataclass
 
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.partners import federation_of, tenant_of
+from intertie.model.partners import federation_of, qualified_project, tenant_of
 from intertie.model.units import format_size
 from serverlib.blobs.drop_plan import DropPlan
 from serverlib.blobs.group_commit import GroupCommit
@@ -53,6 +54,10 @@ DROP_ORDER = (*_EXPENDABLE, StorageClass.COPY, StorageClass.LAST_DISK)
 _DELETE_TASKS = (
     "Find large tasks (intertie project show --storage) and delete them (intertie task delete)"
 )
+_DISCARD_PARTNER = (
+    "If this lasts, a partner is down or has no space. Delete your own large tasks, have the "
+    "operator delete the partner's data (intertie pool partner remove NAME --discard)"
+)
 _STORE_LESS = "Store less (for a snapshot, list data sets in checkpoint.ignore)"
 
 _log = logger(__name__)
@@ -71,6 +76,7 @@ class _Write:
     project: str
     size: int
     is_copy: bool
+    is_last_save: bool = False
 
     @property
     def counted_bytes(self) -> int:
@@ -128,6 +134,8 @@ class StoreSpace:
         self._droppable = droppable
         self._announce = announce
         self.is_home = is_home
+        self.is_leaving: Callable[[Reference], bool] = lambda _: False
+        """Returns whether a lease belongs to a run that the owner has stopped."""
         self._drop_one = drop or (lambda each: references.drop(each, each.__eq__))
         self._reservations: dict[str, _Reservation] = {}
         self._dropping = asyncio.Lock()
@@ -136,6 +144,8 @@ class StoreSpace:
         self._reserving = defaultdict[str, asyncio.Lock](asyncio.Lock)
         self._refused_ms: dict[str, int] = {}
         """When each lease that still waits for space was last refused."""
+        self._home_needs: dict[str, tuple[int, int]] = {}
+        """For each home project, when it last found too little free space, and how many bytes."""
         references.on_dropped.append(self.release)
 
     async def reserve(
@@ -155,7 +165,7 @@ class StoreSpace:
         self.release(lease)
         await self.references.collect(lease.project)
         if size:
-            await self._reserve(lease, _Write(lease.project, size, is_copy), older)
+            await self._reserve(lease, self._write_of(lease, size, is_copy), older)
 
     async def admit(
         self, lease: Reference, size: int, remaining: int = 0, *, is_copy: bool = False
@@ -166,7 +176,7 @@ class StoreSpace:
         Otherwise each of its chunks could drop data, and the last one still be refused.
         """
         if not await self.has_space(lease, size, is_copy=is_copy):
-            await self._reserve(lease, _Write(lease.project, max(size, remaining), is_copy))
+            await self._reserve(lease, self._write_of(lease, max(size, remaining), is_copy))
 
     async def has_space(self, lease: Reference, size: int, *, is_copy: bool = False) -> bool:
         """Return whether `size` bytes are reserved for a lease, or are free. Drops nothing."""
@@ -177,7 +187,7 @@ class StoreSpace:
             if size <= (await in_thread(self.references.blobs.disk_space))[1]:
                 return True
         with suppress(IntertieError):
-            return not size or await self._is_free(_Write(lease.project, size, is_copy))
+            return not size or await self._is_free(self._write_of(lease, size, is_copy))
         return False
 
     async def is_within_share(self, project: str, size: int) -> bool:
@@ -190,6 +200,19 @@ class StoreSpace:
     async def project_limit(self, project: str) -> int:
         """Return the most bytes that a project may store."""
         return int(await self._capacity_for(_Write(project, 0, is_copy=False)) * PROJECT_SHARE)
+
+    async def to_hand_back(self, partner: str) -> int:
+        """Return how many bytes a partner should take back. It is 0 or less if none."""
+        tenant = tenant_of(qualified_project("", partner))
+        write = _Write(tenant, 0, is_copy=False)
+        kept = self._stored(write, self._new_plan(), lambda name: tenant_of(name) == tenant)
+        excess = kept - await self.project_limit(tenant) if kept else 0
+        since_ms = self.references.clock.now().utc_ms - IDLE_MS
+        needs = [size for at_ms, size in self._home_needs.values() if at_ms > since_ms]
+        if not needs:
+            return excess
+        _, free = await self.measure()
+        return max(excess, max(needs) - free - self.used(_EXPENDABLE))
 
     async def record(self, lease: Reference, sha256: str, size: int) -> None:
         """Add a verified blob to a lease, and take its size from the reservation."""
@@ -217,6 +240,10 @@ class StoreSpace:
             free -= min(capacity // 50, 1 << 30)
         return capacity, free - sum(each.left_bytes for each in self._active())
 
+    def _write_of(self, lease: Reference, size: int, is_copy: bool) -> _Write:
+        is_last_save = bool(federation_of(lease.project)) and not is_copy and self.is_leaving(lease)
+        return _Write(lease.project, size, is_copy, is_last_save)
+
     async def _reserve(
         self, lease: Reference, write: _Write, older: FindOlderSnapshot | None = None
     ) -> None:
@@ -236,6 +263,8 @@ class StoreSpace:
                     self._waiting()[lease.key] = self.references.clock.now().utc_ms
                 raise
             self._refused_ms.pop(lease.key, None)
+            if write.size >= self._home_needs.get(write.project, (0, 0))[1]:
+                self._home_needs.pop(write.project, None)
             now_ms = self.references.clock.now().utc_ms
             self._reservations[lease.key] = _Reservation(
                 write.project, write.is_copy, write.size, now_ms
@@ -273,7 +302,7 @@ class StoreSpace:
                 while (victims := await self._plan(write, older)) or older:
                     self._claimed_bytes = write.size
                     if not await self._drop(victims, older):
-                        raise await self._refusal(write.size)
+                        raise await self._refusal(write)
                     older = None
             finally:
                 self._claimed_bytes = 0
@@ -285,7 +314,8 @@ class StoreSpace:
             return capacity
         # Other programs may share the disk, so only the space that they leave is divided.
         reserved = sum(each.left_bytes for each in self._active())
-        return int(min(capacity, self.used() + reserved + free) * PARTNERS_SHARE)
+        share = PROJECT_SHARE if write.is_last_save else PARTNERS_SHARE
+        return int(min(capacity, self.used() + reserved + free) * share)
 
     def _check_partners_limit(self, write: _Write, plan: DropPlan, capacity: int) -> None:
         if federation_of(write.project):
@@ -313,11 +343,14 @@ class StoreSpace:
 
     def _kept(self, write: _Write, plan: DropPlan, is_counted: Callable[[str], bool]) -> int:
         """Return the bytes of some projects that are reserved, or that a write cannot displace."""
+        reserved = sum(each.left_bytes for each in self._active() if is_counted(each.project))
+        return self._stored(write, plan, is_counted) + reserved
+
+    def _stored(self, write: _Write, plan: DropPlan, is_counted: Callable[[str], bool]) -> int:
         classes = set(StorageClass).difference(DROP_ORDER)
         if write.is_copy:
             classes.add(StorageClass.COPY)
-        stored = sum(plan.used(classes, name) for name in filter(is_counted, self.references.usage))
-        return stored + sum(each.left_bytes for each in self._active() if is_counted(each.project))
+        return sum(plan.used(classes, name) for name in filter(is_counted, self.references.usage))
 
     def _exceeds_copy_limit(
         self, write: _Write, plan: DropPlan, *also_counted: StorageClass
@@ -352,7 +385,7 @@ class StoreSpace:
                 async for _ in steps:
                     if await self._missing(write, plan) <= 0:
                         return plan.victims()
-        raise await self._refusal(write.size)
+        raise await self._refusal(write)
 
     def _projects_that_give(self, write: _Write, storage_class: StorageClass) -> set[str]:
         """Return the projects whose data of a class may be dropped for a write."""
@@ -430,9 +463,15 @@ class StoreSpace:
                 has_dropped = True
         return has_dropped
 
-    async def _refusal(self, size: int) -> IntertieError:
-        _, free = await self.measure(size)
-        return _full(size, f"{format_size(max(free, 0))} are free")
+    async def _refusal(self, write: _Write) -> IntertieError:
+        _, free = await self.measure(write.size)
+        why = f"{format_size(max(free, 0))} are free"
+        lent = self._stored(write, self._new_plan(), lambda name: bool(federation_of(name)))
+        if not (lent and self.is_home(write.project)) or write.is_copy:
+            return _full(write.size, why)
+        self._home_needs[write.project] = self.references.clock.now().utc_ms, write.size
+        why += f", and the region is handing back the {format_size(lent)} of its partners"
+        return _full(write.size, why, _DISCARD_PARTNER)
 
     def used(self, classes: Iterable[StorageClass] = StorageClass) -> int:
         """Return the bytes that all projects store in some classes."""

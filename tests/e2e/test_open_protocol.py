@@ -201,7 +201,9 @@ async def test_the_trust_and_residency_of_a_project_bind_any_client(
     cluster: RealCluster, user: User, tmp_path: Path
 ) -> None:
     async def chunks() -> AsyncIterator[UploadBlobRequest]:
-        yield UploadBlobRequest(sha256=hashlib.sha256(b"x").hexdigest(), size_bytes=1, data=b"x")
+        yield UploadBlobRequest(
+            residency={}, sha256=hashlib.sha256(b"x").hexdigest(), size_bytes=1, data=b"x"
+        )
 
     async with ProjectClient.from_context("dev-admin", config=cluster.layout.context_file) as admin:
         await admin.set_trust("demo", ProjectTrust(regions=("hamburg", "china"), within=("DE",)))
@@ -268,7 +270,11 @@ async def test_a_server_in_the_wrong_country_refuses_the_uploads_of_the_sdk(user
         assert (stat.exists, stat.size_bytes) == (False, 0)
     assert await Uploader(berlin, residency=GERMANY).upload({ref: content}) == len(content)
 
-    # An upload that names no residency stays only until the gateway refuses its task.
+    for server in (federation, china):
+        with pytest.raises(IntertieError, match="residency: is required"):
+            await Uploader(server, residency=None).upload({ref: content})
+
+    # An upload that claims to be for anywhere stays only until the gateway refuses its task.
     await Uploader(china).upload({ref: content})
     spec = changed(user.spec("true", residency=GERMANY), payload=PayloadRef(salt="a" * 64))
     spec = changed(spec, run=changed(spec.run, files=(ref,)))

@@ -65,7 +65,7 @@ async def test_customer_runs_on_booked_nodes_while_nothing_is_lent(
     try:
         task = await user.submit("true")
         await _wait_for_reason(cluster, task, "does not lend")
-        await _cli(cluster, *RESERVE, "--project", user.client.project, "--for", "1h")
+        await _cli(cluster, *RESERVE, "--project", user.client.project, "--for", "1h", "--yes")
         assert (await user.wait(task)).state is TaskState.SUCCEEDED
     finally:
         policy.write_text("lends: true")
@@ -78,6 +78,7 @@ async def test_misspelled_holder_is_named_at_once_and_in_the_list(
     project = user.client.project
     await user.wait(await user.submit("true"))
     holders = ("--project", project, "--project", f"{project}x", "--user", f"{project}/alcie")
+    assert "--yes" in await _cli(cluster, *RESERVE, "--since", "+30d", *holders, succeeds=False)
     created = await _cli(cluster, *RESERVE, "--since", "+30d", "--yes", *holders)
     for text in (created, await _cli(cluster, "pool", "reservation", "list")):
         assert text.count("warning: test: the region has no recent run of") == 2

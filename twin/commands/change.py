@@ -53,7 +53,7 @@ def parse_change(snapshot: TwinSnapshot, flags: Mapping[str, Any]) -> Change:
                 yield name, value
 
     lending = {
-        name: load_lending(Path(file), home_projects=regions[name].lending.home_projects)
+        name: load_lending(Path(file), current=regions[name].lending)
         for name, file in each("lending")
     }
     for name, text in each("share"):

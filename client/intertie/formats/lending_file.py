@@ -1,13 +1,19 @@
-"""Read a lending policy from a YAML file (docs/operate/run-a-region.md)."""
+"""Read and write a lending policy as a YAML file (docs/operate/run-a-region.md).
+
+A file changes only the fields that it names, and of the caps only those of its projects. A file
+with a `revision`, as `lending_fields` writes it, is a whole policy.
+"""
 
 from pathlib import Path
 
 from msgspec.structs import asdict
 
+from intertie.base.values import changed
 from intertie.errors import invalid
-from intertie.formats.specfile import load_value
+from intertie.formats.specfile import load_named_fields
+from intertie.formats.specwriter import plain_fields
 from intertie.model.lending import FULL_SHARE, UNLIMITED, Lending, ProjectCap, Quantity
-from intertie.model.spec import Bytes, Milli, Millis
+from intertie.model.spec import Bytes, Milli
 from intertie.model.units import format_milli
 from intertie.model.validate.lending import check_policy
 
@@ -26,26 +32,27 @@ class _FileCap(ProjectCap, frozen=True, kw_only=True):
 
 class _LendingFile(Lending, frozen=True, kw_only=True):
     caps: tuple[_FileCap, ...] = ()
-    home_projects: tuple[str, ...] | None = None  # type: ignore[assignment] # None: omitted
-    longest_home_run: Millis | None = None  # type: ignore[assignment] # None: omitted
 
 
-def load_lending(path: Path, *, home_projects: tuple[str, ...] = ()) -> Lending:
+def load_lending(
+    path: Path, *, home_projects: tuple[str, ...] = (), current: Lending | None = None
+) -> Lending:
     """Read and validate a policy. A resource that a cap omits is unlimited.
 
-    `home_projects` applies if the file does not have that field. Without `longest_home_run`,
-    `longest_run` binds the home projects too.
+    The file changes `current`, which defaults to no limits and these `home_projects`.
+    `longest_run` binds the home projects too, unless they have their own value.
     Raises NOT_FOUND, or INVALID_FIELD naming the field.
     """
-    file = load_value(path, _LendingFile)
-    caps = tuple(
-        ProjectCap(project=cap.project, limit=Quantity(**asdict(cap.limit))) for cap in file.caps
-    )
-    if file.home_projects is not None:
-        home_projects = file.home_projects
-    home_run = file.longest_run if file.longest_home_run is None else file.longest_home_run
-    filled = {"caps": caps, "home_projects": home_projects, "longest_home_run": home_run}
-    policy = Lending(**asdict(file) | filled)
+    file, names = load_named_fields(path, _LendingFile)
+    base = current or Lending(home_projects=home_projects)
+    if "revision" in names:
+        base = Lending(home_projects=base.home_projects, banned_users=base.banned_users)
+    values = {name: getattr(file, name) for name in names}
+    if "longest_run" in names and base.longest_home_run == base.longest_run:
+        values.setdefault("longest_home_run", file.longest_run)
+    if file.caps:
+        values["caps"] = _merged_caps(base.caps, file.caps)
+    policy = changed(base, **values)
     if not 0 <= policy.share <= FULL_SHARE:
         raise invalid(
             "share",
@@ -54,3 +61,18 @@ def load_lending(path: Path, *, home_projects: tuple[str, ...] = ()) -> Lending:
         )
     check_policy(policy)
     return policy
+
+
+def lending_fields(policy: Lending) -> dict[str, object]:
+    """Return a policy as a file has it."""
+    return plain_fields(_LendingFile, policy)
+
+
+def _merged_caps(
+    current: tuple[ProjectCap, ...], named: tuple[_FileCap, ...]
+) -> tuple[ProjectCap, ...]:
+    """Replace the caps of some projects. One without any limit is removed."""
+    new = [ProjectCap(project=cap.project, limit=Quantity(**asdict(cap.limit))) for cap in named]
+    projects = {cap.project for cap in new}
+    kept = [cap for cap in current if cap.project not in projects]
+    return tuple(cap for cap in (*kept, *new) if cap.limited)

@@ -90,6 +90,11 @@ def load_spec(path: Path | str, changes: Mapping[str, str] | None = None) -> Tas
 
 def load_value(path: Path, model: type[T]) -> T:
     """Read a YAML file into any model class, with the same rules and errors as `load_spec`."""
+    return load_named_fields(path, model)[0]
+
+
+def load_named_fields(path: Path, model: type[T]) -> tuple[T, set[str]]:
+    """Like `load_value`, and also return the names of the top-level fields that the file has."""
     root, violations = parse(_read(path), str(path)), Violations()
     try:
         value = _Converter(violations).value(model, root, "")
@@ -97,7 +102,7 @@ def load_value(path: Path, model: type[T]) -> T:
     except CallerError as exc:
         raise with_line_numbers(exc, root, str(path)) from None
     assert isinstance(value, model), "a conversion without errors returns the model"
-    return value
+    return value, set(_fields_of(root))
 
 
 def _read(path: Path) -> bytes:

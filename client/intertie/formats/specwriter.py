@@ -56,6 +56,12 @@ def format_spec(spec: TaskSpec) -> str:
     return yaml.dump(_plain(TaskSpec, spec), Dumper=_Dumper, sort_keys=False, allow_unicode=True)
 
 
+def plain_fields(model: type[Any], value: object) -> dict[str, object]:
+    """Return all top-level fields of a value, as a file has them."""
+    hints = get_type_hints(model, include_extras=True)
+    return {f.name: _plain(hints[f.name], getattr(value, f.name)) for f in fields(model)}
+
+
 def _plain(hint: Any, value: Any) -> object:  # noqa: ANN401 - a type hint, and a value of that type
     origin, arguments = get_origin(hint), get_args(hint)
     if origin in (Union, UnionType):

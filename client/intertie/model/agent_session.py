@@ -338,6 +338,8 @@ class StartRun(Value, frozen=True, kw_only=True):
     always_restore: bool = False
     skips_driver_check: bool = False
     is_guest: bool = False
+    at_home: bool = False
+    asks_for_nvlink: bool = False
     reclaim_notice_ms: int = 0
     links: tuple[Link, ...] = ()
     principal: str = ""

@@ -23,6 +23,8 @@ PARTNER_RUNS = "partner_runs"
 """An agent has a lease for each federation. No spec uses it: the region requires it (ADR 74)."""
 PINS = "pins"
 """An agent accepts `StartRun.pins`. No spec uses it (ADR 17)."""
+OWNER_RESOURCES = "owner_resources"
+"""An agent accepts `StartRun.at_home` and `StartRun.asks_for_nvlink`. No spec uses it."""
 
 
 def _shares_directories(spec: TaskSpec) -> bool:
@@ -32,6 +34,7 @@ def _shares_directories(spec: TaskSpec) -> bool:
 
 NAMED_FEATURES: Mapping[str, UsesFeature] = {
     PARTNER_RUNS: lambda _: False,
+    OWNER_RESOURCES: lambda _: False,
     PINS: lambda _: False,
     "shared_locks": _shares_directories,
 }

@@ -5,7 +5,9 @@ project names. So inside a region and on its nodes, the project `lab-team` of th
 `lab-team.east`. No federation has a project with a dot, so the name tells whose project it is.
 """
 
+from collections.abc import Iterable
 from enum import StrEnum
+from hashlib import sha256
 
 from intertie.base.values import Value
 from intertie.model.names import REGION, project_of
@@ -70,6 +72,18 @@ def federation_of(project: str) -> str:
 def federation_of_task(task: str) -> str:
     """Return the partner that a task belongs to, given its full name, or `OWN_FEDERATION`."""
     return federation_of(project_of(task))
+
+
+def node_alias(node: str, federation: str, region: str) -> str:
+    """Return the name that a federation has for a node. `region` is the region's own ID."""
+    if not federation:
+        return node
+    return "node-" + sha256(f"{region}/{federation}/{node}".encode()).hexdigest()[:10]
+
+
+def node_of_alias(alias: str, nodes: Iterable[str], federation: str, region: str) -> str:
+    """Reverse `node_alias`. A name that is the alias of none of `nodes` is returned as it is."""
+    return next((node for node in nodes if node_alias(node, federation, region) == alias), alias)
 
 
 def tenant_of(project: str) -> str:

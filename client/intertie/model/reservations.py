@@ -38,6 +38,13 @@ class NodeReservation(Value, frozen=True, kw_only=True):
         """Return whether the period is over at a time."""
         return 0 < self.until_ms <= at_ms
 
+    def overlap(self, other: "NodeReservation") -> list[str]:
+        """Return the nodes that both have at the same time."""
+        if self.has_ended(other.since_ms) or other.has_ended(self.since_ms):
+            return []
+        others = set(other.nodes)
+        return [node for node in self.nodes if node in others]
+
     def is_active(self, at_ms: int) -> bool:
         """Return whether a time is within the period."""
         return self.since_ms <= at_ms and not self.has_ended(at_ms)

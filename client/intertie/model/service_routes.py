@@ -49,6 +49,7 @@ class ServiceRoute(Value, frozen=True, kw_only=True):
     key_limits: Mapping[str, int] = field(default_factory=dict)
     public: bool = False
     cors: tuple[str, ...] = ()
+    all_paths: bool = False
 
 
 class ServicePeer(Value, frozen=True, kw_only=True):

@@ -482,6 +482,7 @@ class ServiceSpec(Value, frozen=True, kw_only=True):
     public: bool = False
     cors: tuple[str, ...] = ()
     websockets: int = 256
+    all_paths: bool = False
 
 
 class WorkspaceSpec(Value, frozen=True, kw_only=True):

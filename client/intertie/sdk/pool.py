@@ -182,7 +182,7 @@ class PoolClient(ServiceClient):
         """
         packed = pack(spec, base or Path())
         await ServerFeatures(self.connection).check(packed.spec)
-        await Uploader(self.connection, on_progress).upload(packed.blobs)
+        await Uploader(self.connection, on_progress, None).upload(packed.blobs)
         request = pb.CreateNativeTaskRequest(
             spec=spec_to_pb(packed.spec), request_id=request_id or self._ids.uuid7()
         )

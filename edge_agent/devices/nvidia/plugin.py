@@ -133,7 +133,8 @@ class NvidiaPlugin(DevicePlugin):
             sandbox_env={"CUDA_VISIBLE_DEVICES": POSITION},
             files=(*files, *self._capability_files(device)),
             remedy="run `nvidia-smi` and `nvidia-modprobe -u -c 0` as root",
-            optional_files=(*_OPTIONAL_FILES, *self._shared_imex_channel()),
+            optional_files=_OPTIONAL_FILES,
+            fabric_files=self._shared_imex_channel(),
         )
 
     def create_files(self, device: Device) -> None:

@@ -2,7 +2,8 @@
 
 The file is untrusted, and the SDK runs inside the federation here. So `_with_uploads` resolves all
 local paths against the uploaded files, and refuses what would read a file or probe the network.
-The form stays in memory: nothing is stored or logged before residency has been checked.
+The page sends its files only after a `check` of the text. The form stays in memory: nothing is
+stored or logged before residency has been checked.
 """
 
 import asyncio
@@ -76,7 +77,7 @@ class _Form:
     text: str
     files: Mapping[FileRef, bytes]
     request_id: str
-    is_preview: bool
+    action: str
 
 
 async def show_form(visit: Visit) -> Response:
@@ -160,11 +161,15 @@ async def _submit(visit: Visit, client: Client) -> Response:
     warnings: list[str] = []
     try:
         form = await _read_form(visit.request)
-        specs = await _compute(_load, form, warnings)
+        specs = await _compute(_parse if form.action == "check" else _load, form, warnings)
         linked = await client.link_pipeline(specs)
         sender = PayloadSender(visit.connection, f"projects/{client.project}")
         is_restricted = not all([await sender.may_relay(spec) for spec in linked])
-        if form.is_preview or is_restricted:
+        if form.action == "check" and is_restricted:
+            return visit.render("tasks/preview.html", warnings=warnings, is_restricted=True)
+        if form.action == "check":
+            return Response(status_code=204)
+        if form.action != "submit" or is_restricted:
             planned = map(standalone, linked) if len(linked) > 1 else linked
             plans = [
                 (spec, len(indexes_of(spec)), await client.plan_task(spec, base=_NO_DIRECTORY))
@@ -230,15 +235,21 @@ async def _read_form(request: Request) -> _Form:
     await form.close()
     if not _UUID.fullmatch(request_id := str(form.get("request_id"))):
         raise invalid("request_id", "must be a UUID", remedy="Reload the page.")
-    return _Form(str(form.get("text", "")), files, request_id, form.get("action") != "submit")
+    return _Form(str(form.get("text", "")), files, request_id, str(form.get("action")))
 
 
-def _load(form: _Form, warnings: list[str]) -> list[TaskSpec]:
-    """Parse the text, and return packed specs. Call it in a thread, which has its own context."""
+def _parse(form: _Form, warnings: list[str]) -> list[TaskSpec]:
+    """Parse the text. Call it in a thread, which has its own context."""
     _warnings.set(warnings)
     specs = parse_pipeline(form.text.encode(), "task.yaml")
     if len(specs) > MAX_STEPS:
         raise invalid("task.yaml", f"has more than {MAX_STEPS} tasks", remedy=_USE_CLI)
+    return specs
+
+
+def _load(form: _Form, warnings: list[str]) -> list[TaskSpec]:
+    """Like `_parse`, and pack the specs with the attached files."""
+    specs = _parse(form, warnings)
     uploads = {ref.path: ref for ref in form.files}
     if len(uploads) < len(form.files):
         raise invalid("files", "two files have the same name")

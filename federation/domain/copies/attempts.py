@@ -47,6 +47,8 @@ class CopyState:
     is_waiting: bool = False
     """Whether the current reconciliation has found a destination busy."""
     is_checkpoint_spare: bool = False
+    offered: dict[str, str] = field(default_factory=dict)
+    """The lender that needs the space of an item, by the item's key."""
 
 
 class CopyAttempts:
@@ -118,11 +120,8 @@ class CopyAttempts:
             is_required: Whether a lasting lack of destinations is worth an event.
             is_spare: Whether the copy gives way to those that live tasks need.
         """
-        state, spec = self.state(task), spec_of(task)
-        having = item.intact_regions if item.kind is ItemKind.PAYLOAD else ()
-        permitted = self._regions.permitted(task.project, spec, source, item.size, having)
-        permitted = [region for region in permitted if region not in skip]
-        regions = self._regions.without_detours(task, item, permitted)
+        state = self.state(task)
+        regions = [region for region in self.destinations(task, item, source) if region not in skip]
         if not regions and is_required:
             # What blocks a handover matters more than the lack of a second copy.
             if not (skip and state.problem and self._regions.leaving):
@@ -140,6 +139,15 @@ class CopyAttempts:
                 return ""
             return region
         return ""
+
+    def destinations(self, task: Task, item: StoredItem, source: str) -> list[str]:
+        """Return the regions that may copy an item from `source` now, best first."""
+        spec = spec_of(task)
+        if item.key in self.state(task).offered:
+            spec = changed(spec, placement=self._regions.with_home(task.project, spec.placement))
+        having = item.intact_regions if item.kind is ItemKind.PAYLOAD else ()
+        permitted = self._regions.permitted(task.project, spec, source, item.size, having)
+        return self._regions.without_detours(task, item, permitted)
 
     def has_capacity(self, task: Task, region: str, is_spare: bool = False) -> bool:
         """Return whether a region takes another request now. If not, the task waits for it."""

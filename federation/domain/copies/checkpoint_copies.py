@@ -125,6 +125,8 @@ class CheckpointCopies:
 
     def _wanted_copies(self, task: Task, item: StoredItem) -> int:
         """Return how many regions should have the checkpoint now, apart from a handover."""
+        if item.key in self.attempts.state(task).offered:
+            return 2  # The lender, and the region that takes it back.
         if task.members is not None or (task.is_final and not item.lacks_copy):
             return 0
         wait_ms = item.retry_ms - self.effects.now.utc_ms

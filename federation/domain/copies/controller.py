@@ -12,6 +12,7 @@ from federation.domain.copies.catalog import DataCatalog
 from federation.domain.copies.checkpoint_copies import CheckpointCopies
 from federation.domain.copies.departures import Departures
 from federation.domain.copies.fallback import CopyFallback
+from federation.domain.copies.hand_back import OfferedItems
 from federation.domain.copies.inputs import TaskInputs
 from federation.domain.copies.item_copies import ItemCopies
 from federation.domain.copies.items import with_item
@@ -29,7 +30,7 @@ from federation.domain.copies.transfers import BACKOFF_NS, CopyTransfer, CopyTra
 from federation.domain.copies.unlisted import UnlistedTasks
 from federation.domain.copies.view import CatalogView
 from federation.domain.effects import EffectBuffer
-from federation.domain.events import CatalogRead, DataLost
+from federation.domain.events import CatalogRead, DataLost, DataOffered, OfferState
 from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRecord, RegionRegistry
 from federation.domain.routing.router import Router
@@ -80,6 +81,7 @@ class CopyController:
         self._checkpoints = CheckpointCopies(
             effects, catalog, regions, transfers, attempts, self.departures
         )
+        self._offered = OfferedItems(catalog, regions, attempts)
         self.view = CatalogView(regions, self.fallback, self.queues, attempts.states)
         self._review_ns: int | None = None
         self._may_read = True
@@ -198,12 +200,20 @@ class CopyController:
 
     def on_loss(self, loss: DataLost) -> None:
         """Apply a region's report, and reply whether the task was found."""
-        task = self.catalog.get(loss.task.id)
-        if task is None and loss.task.is_final:
-            task = self.catalog.load(loss.task)
-        if task is not None:
+        if (task := self._in_memory(loss.task)) is not None:
             record_loss(self.catalog, self.regions, task, loss, self._effects.now.utc_ms)
         self._effects.reply(loss.correlation_id, task is not None)
+
+    def on_offer(self, offer: DataOffered) -> None:
+        """Answer a lender that needs the space of an item."""
+        state = OfferState.REFUSED
+        if (task := self._in_memory(offer.task)) is not None:
+            state = self._offered.on_offer(task, offer, self._effects.now.utc_ms)
+        self._effects.reply(offer.correlation_id, state)
+
+    def _in_memory(self, read: Task) -> Task | None:
+        task = self.catalog.get(read.id)
+        return self.catalog.load(read) if task is None and read.is_final else task
 
     def on_run_end(self, region: str, update: RunUpdate) -> None:
         """Check that a region still knows the newest snapshot of a run that has ended."""
@@ -317,7 +327,9 @@ class CopyController:
             source = request.source.region if isinstance(request, CopyRequest) else destination
             has_source = source in self.regions.leaving or self._attempts.is_safe(task, source)
             is_copy = isinstance(request, CopyRequest)
-            is_refused = is_copy and not self.regions.may_store(task, destination)
+            is_offered = source in self._attempts.state(task).offered.values()
+            may_store = self.regions.may_store(task, destination, is_handed_back=is_offered)
+            is_refused = is_copy and not may_store
             if is_refused or not has_source or not self._attempts.is_safe(task, destination):
                 self._cancel(task, transfer)
             elif stall := self.transfers.advance(transfer):

@@ -78,6 +78,9 @@ class ItemCopies:
         if item.kind is ItemKind.RESULTS and self._find_copy(task, item):
             return
         leaving = self.regions.connected_leaving()
+        lender = self.attempts.state(task).offered.get(item.key, "")
+        if lender and self.regions.is_connected(lender):
+            leaving.append(lender)
         for region in sorted(leaving, key=lambda each: each not in item.intact_regions):
             if self.regions.depends_on(item, region):
                 self._hand_over(task, item, region)

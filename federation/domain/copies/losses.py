@@ -8,7 +8,7 @@ from federation.domain.copies.items import describe_item, find_item, with_item
 from federation.domain.copies.queues import DAY_MS
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import copy_at, locations_of, with_copy, with_primary
-from federation.domain.events import DataLost
+from federation.domain.events import DataLost, DataOffered
 from federation.domain.regions.runs import with_possible_durations
 from federation.domain.tasks.lifecycle import accept_late_checkpoint
 from intertie.base.values import changed
@@ -25,12 +25,14 @@ def record_loss(
     catalog: DataCatalog, regions: CopyRegions, task: Task, loss: DataLost, now_ms: int
 ) -> None:
     """Update the location of a task that is in memory. A repeated report changes nothing."""
-    region, item = loss.region, _reported_item(task, loss)
+    region, item = loss.region, reported_item(task, loss)
     location = item.location(region) if item is not None else None
     if item is None or location is None or not location.has_data:
         return
     is_checkpoint = item.kind is ItemKind.CHECKPOINT
-    if (location.is_damaged and loss.is_damaged) or (is_checkpoint and not _applies(task, loss)):
+    if (location.is_damaged and loss.is_damaged) or (
+        is_checkpoint and not is_current_snapshot(task, loss)
+    ):
         return
     what = describe_item(item)
     if loss.is_repaired:
@@ -45,8 +47,6 @@ def record_loss(
         is_last = all(map(regions.is_gone, item.intact_regions))
         message += "; no copy is intact" if is_last else "; another copy is intact"
     else:
-        # A new copy would push out the next one, so each wait is as long as the item's age.
-        wait_ms = max(DAY_MS, now_ms - task.ended_ms) if task.is_final else DAY_MS
         reason, message = (
             EventReason.COPY_LOST,
             f"{region} needed space, and deleted its copy of {what}",
@@ -55,12 +55,22 @@ def record_loss(
         if is_only_primary and loss.kind is not ItemKind.RESULTS:
             reason = EventReason.LAST_DISK_DROPPED
             message = f"{region} needed space, and deleted the last disk of run {loss.run}"
-        item = item.with_location(region, LocationState.LOST)
-        item = changed(item, retry_ms=now_ms + wait_ms, problem=message)
+        item = dropped_at(region, task, item, now_ms, message)
+    catalog.save(task, with_locations(task, item, regions), reason, message)
+
+
+def dropped_at(region: str, task: Task, item: StoredItem, now_ms: int, why: str) -> StoredItem:
+    """Return an item without its location in a region that needed the space."""
+    # A new copy would push out the next one, so each wait is as long as the item's age.
+    wait_ms = max(DAY_MS, now_ms - task.ended_ms) if task.is_final else DAY_MS
+    item = item.with_location(region, LocationState.LOST)
+    return changed(item, retry_ms=now_ms + wait_ms, problem=why)
+
+
+def with_locations(task: Task, item: StoredItem, regions: CopyRegions) -> Task:
+    """Record the changed locations of an item."""
     after = with_item(task, item)
-    if is_checkpoint:
-        after = without_lost_snapshots(after, regions)
-    catalog.save(task, after, reason, message)
+    return without_lost_snapshots(after, regions) if item.kind is ItemKind.CHECKPOINT else after
 
 
 def record_late_saves(
@@ -153,7 +163,7 @@ def _replaced_message(region: str, epoch: Epoch, what: str) -> str:
     return f"{cause}, which replaced {what} there"
 
 
-def _reported_item(task: Task, loss: DataLost) -> StoredItem | None:
+def reported_item(task: Task, loss: DataLost | DataOffered) -> StoredItem | None:
     """A region does not know whether the task has moved on from a checkpoint."""
     earlier = find_item(task, ItemKind.EARLIER_CHECKPOINT, loss.run)
     if earlier is not None and earlier.sha256 == loss.manifest:
@@ -161,7 +171,7 @@ def _reported_item(task: Task, loss: DataLost) -> StoredItem | None:
     return find_item(task, loss.kind, 0 if loss.kind is ItemKind.CHECKPOINT else loss.run)
 
 
-def _applies(task: Task, loss: DataLost) -> bool:
+def is_current_snapshot(task: Task, loss: DataLost | DataOffered) -> bool:
     """Return whether a report is about the newest snapshot that its region is known to have."""
     own = next(each for each in locations_of(task) if each.region == loss.region)
     if loss.manifest:

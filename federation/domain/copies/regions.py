@@ -116,27 +116,37 @@ class CopyRegions:
         if own is None or not own.has_data:
             return False
         trusted = (LocationState.PROVEN,) if item.kind is ItemKind.PAYLOAD else PRIMARY_STATES
-        others = (each for each in item.locations if each.is_intact and self.is_safe(each.region))
+        intact = (each for each in item.locations if each.is_intact and each is not own)
+        others = (each for each in intact if self.is_safe(each.region))
         return not any(own.is_damaged or each.state in trusted for each in others)
 
     def jurisdiction_of(self, region: str) -> str:
         """Return a region's jurisdiction path, or "" if it is unknown."""
         return self._router.places.get(region, "")
 
-    def may_store(self, task: Task, region: str) -> bool:
+    def only_lends(self, region: str) -> bool:
+        """Return whether a region belongs to another federation."""
+        return self._registry.records[region].only_lends
+
+    def may_store(self, task: Task, region: str, *, is_handed_back: bool = False) -> bool:
         """Return whether the project's trust and the task's placement allow a copy in a region."""
         placement = self._placement_of_copies(task.project, spec_of(task).placement)
+        if is_handed_back:
+            placement = self.with_home(task.project, placement)
         return not self._router.refusal(task.project, region, placement)
 
     def _placement_of_copies(self, project: str, placement: Placement) -> Placement:
-        """Add the project's home to `only`, if that names a lender that leaves or has left.
+        departing = (each for each in placement.only if not self.stays(each))
+        is_returned = any(map(self.only_lends, departing))
+        return self.with_home(project, placement) if is_returned else placement
 
-        A lender belongs to another federation, and must be able to leave without the consent of
+    def with_home(self, project: str, placement: Placement) -> Placement:
+        """Return the places for data that a lender hands back: also the project's home.
+
+        A lender belongs to another federation, and must get its disk back without the consent of
         each task's owner. All of its data has passed through this federation already.
         """
-        records = self._registry.records
-        departing = (records[each] for each in placement.only if not self.stays(each))
-        if any(each.only_lends for each in departing) and (home := self._router.home_of(project)):
+        if placement.only and (home := self._router.home_of(project)):
             return changed(placement, only=(*placement.only, home))
         return placement
 
@@ -149,7 +159,7 @@ class CopyRegions:
         def is_eligible(region: str) -> bool:
             if self.is_gone(region) or router.refusal(project, region, placement):
                 return False
-            if spec.workspace is not None and self._registry.records[region].only_lends:
+            if spec.workspace is not None and self.only_lends(region):
                 return False  # A workspace stays in its own federation, and so does its home.
             origin = self.jurisdiction_of(source or region)
             hops = (Hop("region", self.jurisdiction_of(region)),)

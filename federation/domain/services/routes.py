@@ -197,6 +197,7 @@ def _route(service: Service, revision: Task, site: ServiceRegion) -> ServiceRout
         request_timeout_ms=settings.request_timeout,
         key_sha256s=tuple(key.sha256 for key in service.keys),
         cors=settings.cors,
+        all_paths=settings.all_paths,
         peers=site.peers,
         sources=tuple(other.region for other in service.regions if site.region in other.peers),
         residency=spec_of(revision).residency,

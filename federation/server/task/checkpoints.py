@@ -5,7 +5,7 @@ from contextlib import aclosing
 
 from federation.domain.copies.items import find_item
 from federation.domain.copies.snapshots import is_superseded, locations_of
-from federation.domain.events import DataLost
+from federation.domain.events import DataLost, DataOffered, OfferState
 from federation.domain.tasks.resume import check_residency, matching_variant
 from federation.server.ownership import Ownership
 from federation.server.policy.egress import FederationEgress
@@ -114,12 +114,10 @@ class CheckpointReader:
         if not kind:  # With `drops_last_disk`. A region cannot tell such a disk from a checkpoint.
             is_disk = any(run.n == stored.run and run.last_disk for run in task.runs)
             kind = ItemKind.LAST_DISK if is_disk else ItemKind.CHECKPOINT
-        if kind not in list(ItemKind):
-            raise invalid("runs.lost_item", f"{kind[:40]!r} is not one of {', '.join(ItemKind)}")
         loss = DataLost(
             task=task,
             region=caller().region or "",
-            kind=ItemKind(kind),
+            kind=_item_kind("runs.lost_item", kind),
             run=stored.run,
             manifest=stored.manifest,
             is_damaged=stored.is_damaged,
@@ -127,6 +125,16 @@ class CheckpointReader:
         )
         if not await self._commit_loop.call(lambda id_: changed(loss, correlation_id=id_)):
             raise commit_unconfirmed_error()
+
+    async def _offer(self, task: Task, stored: pb.StoredRun) -> object:
+        offer = DataOffered(
+            task=task,
+            region=caller().region or "",
+            kind=_item_kind("runs.offered_item", stored.offered_item),
+            run=stored.run,
+            manifest=stored.manifest,
+        )
+        return await self._commit_loop.call(lambda id_: changed(offer, correlation_id=id_))
 
     async def status(self, stored: pb.StoredRun) -> pb.StoredRunStatus:
         """Tell the calling region whether it must still keep the data of a run."""
@@ -144,6 +152,10 @@ class CheckpointReader:
             return status
         if stored.lost_item or stored.repaired_item or stored.drops_last_disk:
             await self._report_loss(task, stored)
+        if stored.offered_item:
+            state = await self._offer(task, stored)
+            status.is_handed_back = state is OfferState.DONE
+            status.is_handing_back = state is OfferState.UNDER_WAY
         status.is_live = not task.is_final
         status.is_superseded = not may_resume and is_superseded(task, stored.run, stored.manifest)
         status.is_continued = stored.run in superseded_runs(task)
@@ -210,6 +222,12 @@ class CheckpointReader:
         if notice := older_copy_notice(self._tasks.core.copies.view.describe(workspace)):
             remedy = older_home_remedy(workspace.display_name)
             raise error(Reason.WRONG_STATE, notice, remedy=remedy)
+
+
+def _item_kind(field: str, name: str) -> ItemKind:
+    if name not in list(ItemKind):
+        raise invalid(field, f"{name[:40]!r} is not one of {', '.join(ItemKind)}")
+    return ItemKind(name)
 
 
 def _is_in_s3(spec: TaskSpec | None) -> bool:

@@ -19,6 +19,7 @@ from intertie.transport.channels import Channels
 from intertie.transport.metadata import EXTEND_METHOD
 from intertie.transport.rpc_errors import preserve_status
 from regional.adapters.edge.fields import PARTNER_METHODS
+from regional.adapters.edge.rules import NodeNames
 from regional.adapters.edge.translator import Translator
 from serverlib.rpc.channels import monitored_channels
 from serverlib.rpc.methods import RUN_GATEWAY_METHODS
@@ -29,13 +30,13 @@ _OPAQUE_METHODS = RUN_GATEWAY_METHODS | {EXTEND_METHOD}
 
 
 def translated_channels(
-    federation: str, identity: IdentityDirectory, clock: Clock, metrics: Metrics
+    federation: str, identity: IdentityDirectory, clock: Clock, metrics: Metrics, nodes: NodeNames
 ) -> Channels:
     """Return the channels to a federation and its regions. Callers use the region's names.
 
     The metrics of certificates and channels are those of the own federation.
     """
-    wrap = partial(translated_channel, Translator(federation))
+    wrap = partial(translated_channel, Translator(federation, nodes))
     if federation == OWN_FEDERATION:
         return monitored_channels(identity, clock, metrics, wrap=wrap)
     return Channels(identity, clock, wrap=wrap)

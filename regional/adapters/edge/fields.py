@@ -110,7 +110,6 @@ _CONSUMERS: Fields = {
 }
 _TEXTS: Fields = {
     "AssignAck": "message",
-    "Attestation": "reason",
     "ByteChunk": "error_message",
     "CopyStatus": "message",
     "DeviceStats": "error",
@@ -124,6 +123,14 @@ _TEXTS: Fields = {
     "Status": "message",
     "UnavailableNodes": "reason",
     "Wait": "detail next",
+}
+_NODES: Fields = {
+    "Assignment": "excluded",
+    "Failure": "node",
+    "LastSeenRun": "nodes",
+    "OfferRequest": "excluded",
+    "RankStats": "node",
+    "RunUpdate": "node nodes excluded",
 }
 _SOFTWARE: Fields = {
     "NodeClass": "software",
@@ -143,6 +150,7 @@ _REQUIRED: Fields = {
 # A partner has no say about who may call the region, where it sends packets, or which nodes it
 # uses. The region has no gateway, beacon, service, workspace or link there.
 _WITHHELD: Fields = {
+    "Attestation": "by reason",
     "DebugStart": "link",
     "DeviceHistory": "partners",
     "FederationHello": "regions_trust_pem refuses_simulated_devices",
@@ -294,30 +302,23 @@ _RESIDENCY: Fields = {
 # What the pool is, and who operates it. Every borrower needs it. Pseudonyms mean something only to
 # the federation that issued them, and a digest of the audit log reveals no entry.
 _THE_POOL: Fields = {
-    "Attestation": "by",
     "DeviceStats": "model",
     "Diagnosis": "device",
-    "Failure": "node",
     "LendingTerms": "kinds data_classes models network banned_users",
     "Location": "block rack nvlink fabric",
     "LogHead": "link",
     "NodeClass": "architecture vendor model free_blocks tags declared free_shares features",
     "Offer": "incarnation",
-    "RankStats": "node",
     "RecordedRun": "device_model",
     "RegionHello": "incarnation jurisdiction software coordinates features",
-    "RunUpdate": "node nodes excluded device_model",
+    "RunUpdate": "device_model",
     "Summary": "incarnation jurisdiction",
 }
 # These only narrow down where the sender's own run is placed.
 _PLACEMENT: Fields = {
-    "Assignment": "excluded",
-    "OfferRequest": "excluded",
     "ResourceRequest": "device_models device_vendors architectures requires sharing topology "
     "preferred_topology features",
 }
-# After a restore, the region asks each of these nodes whether it has the run.
-_CLAIMED_NODES: Fields = {"LastSeenRun": "nodes"}
 # Words from a fixed list, dates, and the details of an error about the receiver's own request.
 _CODES: Fields = {
     "Any": "type_url value",
@@ -329,7 +330,7 @@ _CODES: Fields = {
     "ReadBytes": "stream since until",
     "ReadTaskLogsRequest": "stream",
     "StoredData": "storage_class",
-    "StoredRun": "lost_item repaired_item",
+    "StoredRun": "lost_item repaired_item offered_item",
 }
 # These occur only inside the withheld messages.
 _INSIDE_WITHHELD: Fields = {
@@ -405,6 +406,7 @@ _GROUPS: Mapping[Rule, tuple[Fields, ...]] = {
     Rule.RESOURCE: (_RESOURCES,),
     Rule.CONSUMER: (_CONSUMERS,),
     Rule.TEXT: (_TEXTS,),
+    Rule.NODE: (_NODES,),
     Rule.ACTOR: ({"DebugStart": "actor"},),
     Rule.SOFTWARE: (_SOFTWARE,),
     Rule.REQUIRED: (_REQUIRED,),
@@ -412,7 +414,7 @@ _GROUPS: Mapping[Rule, tuple[Fields, ...]] = {
     Rule.REFUSED: (_REFUSED,),
     Rule.HARMLESS: (
         *(_SESSION_MEMBERS, _WITHIN_A_PROJECT, _TASK_DATA, _SIGNED, _PER_FEDERATION, _REGIONS),
-        *(_RESIDENCY, _NODES_OF_THE_HOME, _THE_POOL, _PLACEMENT, _CLAIMED_NODES),
+        *(_RESIDENCY, _NODES_OF_THE_HOME, _THE_POOL, _PLACEMENT),
         *(_CODES, _INSIDE_WITHHELD),
         *(_SPEC_WITHIN_THE_PROJECT, _SPEC_FOR_THE_FEDERATION, _SPEC_IN_THE_SANDBOX, _SPEC_HARDWARE),
     ),

@@ -1,19 +1,28 @@
 """What the edge does with each class of field. `fields` assigns the classes."""
 
 import re
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from enum import Enum, auto
 
 from intertie.errors import IntertieError, PeerError, Reason
 from intertie.model.copies import COPY_CONSUMERS
 from intertie.model.inputs import VOLUME
 from intertie.model.names import PROJECT, TASK_ID, project_of
-from intertie.model.partners import federation_of, qualified_project, unqualified_task
+from intertie.model.partners import (
+    federation_of,
+    node_alias,
+    node_of_alias,
+    qualified_project,
+    unqualified_task,
+)
 
 WITHHELD_TASK = "(a task)"
 """Stands in a text for the name of a task that may belong to another federation."""
 
 _TASK = re.compile(rf"projects/{PROJECT.pattern}/tasks/{TASK_ID.pattern}")
 _RESOURCE = re.compile(rf"projects/(?:{PROJECT.pattern}(?:/tasks/{TASK_ID.pattern})?)?")
+_WORD = re.compile(r"[\w-]+(?:\.+[\w-]+)*")
 _QUOTED_TASK = re.compile(rf"projects/[^/\s]+/tasks/{TASK_ID.pattern}")
 
 
@@ -29,7 +38,9 @@ class Rule(Enum):
     CONSUMER = auto()
     """The full name of a task, or one of `COPY_CONSUMERS`."""
     TEXT = auto()
-    """A sentence for people. A partner sees only its own tasks in it."""
+    """A sentence for people. A partner sees only its own tasks in it, and aliases for nodes."""
+    NODE = auto()
+    """The ID of a node. A partner knows it by an alias."""
     ACTOR = auto()
     """A user's identity, for the audit log. A partner's is marked: trust domains can be equal."""
     SOFTWARE = auto()
@@ -47,6 +58,14 @@ class Rule(Enum):
 NAME_RULES = frozenset({Rule.PROJECT, Rule.TASK, Rule.RESOURCE, Rule.CONSUMER})
 
 
+@dataclass(frozen=True, slots=True)
+class NodeNames:
+    """What gives nodes their aliases: the region's own ID, and the IDs of its nodes."""
+
+    region: str = ""
+    known: Callable[[], Collection[str]] = tuple
+
+
 def refusal(field: str, problem: str) -> IntertieError:
     """Return the error for a field. It quotes no value, because a partner may receive it."""
     return PeerError(Reason.INVALID_FIELD, f"{field}: {problem}.")
@@ -59,7 +78,7 @@ def check_own(_rule: Rule, field: str, name: str) -> str:
     return name
 
 
-def from_partner(partner: str, rule: Rule, field: str, text: str) -> str:
+def from_partner(partner: str, nodes: NodeNames, rule: Rule, field: str, text: str) -> str:
     """Return a partner's text as the region knows it. Raises INVALID_FIELD."""
     match rule:
         case Rule.PROJECT if PROJECT.fullmatch(text):
@@ -68,6 +87,8 @@ def from_partner(partner: str, rule: Rule, field: str, text: str) -> str:
             return _qualified_name(text, partner)
         case Rule.RESOURCE if _RESOURCE.fullmatch(text):
             return _qualified_name(text, partner)
+        case Rule.NODE:
+            return node_of_alias(text, nodes.known(), partner, nodes.region)
         case Rule.ACTOR:
             return f"partner {partner}: {text}"
         case Rule.SOFTWARE if text.startswith(VOLUME):
@@ -77,13 +98,16 @@ def from_partner(partner: str, rule: Rule, field: str, text: str) -> str:
     return text
 
 
-def to_partner(partner: str, rule: Rule, field: str, text: str) -> str | None:
+def to_partner(partner: str, nodes: NodeNames, rule: Rule, field: str, text: str) -> str | None:
     """Return a text as a partner knows it, or None to leave it out. Raises INVALID_FIELD."""
     if not text or (rule is Rule.CONSUMER and text in COPY_CONSUMERS):
         return text
     match rule:
         case Rule.TEXT:
-            return _QUOTED_TASK.sub(lambda match: _quoted_task(match[0], partner), text)
+            text = _QUOTED_TASK.sub(lambda match: _quoted_task(match[0], partner), text)
+            return _with_aliases(text, partner, nodes)
+        case Rule.NODE:
+            return node_alias(text, partner, nodes.region)
         case Rule.SOFTWARE if text.startswith(VOLUME):
             return None
     if rule not in NAME_RULES:
@@ -96,6 +120,15 @@ def to_partner(partner: str, rule: Rule, field: str, text: str) -> str | None:
 def _qualified_name(name: str, partner: str) -> str:
     project, separator, rest = name.removeprefix("projects/").partition("/")
     return f"projects/{qualified_project(project, partner)}{separator}{rest}"
+
+
+def _with_aliases(text: str, partner: str, nodes: NodeNames) -> str:
+    known = nodes.known()
+
+    def replace(word: re.Match[str]) -> str:
+        return node_alias(word[0], partner, nodes.region) if word[0] in known else word[0]
+
+    return _WORD.sub(replace, text)
 
 
 def _quoted_task(task: str, partner: str) -> str:

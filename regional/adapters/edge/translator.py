@@ -22,7 +22,7 @@ from intertie.model.storage import STORAGE_STREAM
 from intertie.wire.tasks import spec_to_pb
 from regional.adapters.edge import rules
 from regional.adapters.edge.fields import ENVELOPES, RULES
-from regional.adapters.edge.rules import NAME_RULES, Rule, refusal
+from regional.adapters.edge.rules import NAME_RULES, NodeNames, Rule, refusal
 
 REPORTS: Mapping[str, type[Message]] = {
     STORAGE_STREAM: StorageReport,
@@ -34,6 +34,7 @@ M = TypeVar("M", bound=Message)
 Convert = Callable[[Rule, str, str], str | None]
 """Given a class, the field's name and a text, returns the new text, or None to leave it out."""
 _Step = tuple[FieldDescriptor, str, Rule]
+_NO_NODES = NodeNames()
 
 _log = logger(__name__)
 
@@ -46,14 +47,14 @@ class Translator:
     is left out instead, because the other tasks of that federation need the session.
     """
 
-    def __init__(self, federation: str) -> None:
+    def __init__(self, federation: str, nodes: NodeNames = _NO_NODES) -> None:
         self.federation = federation
         self._is_partner = federation != OWN_FEDERATION
         self._incoming: Convert = rules.check_own
         self._outgoing: Convert = rules.check_own
         if self._is_partner:
-            self._incoming = partial(rules.from_partner, federation)
-            self._outgoing = partial(rules.to_partner, federation)
+            self._incoming = partial(rules.from_partner, federation, nodes)
+            self._outgoing = partial(rules.to_partner, federation, nodes)
 
     def incoming(self, message: M) -> M:
         """Give a received message the region's names, in place, and return it."""

@@ -362,7 +362,8 @@ class PartnerLifecycle:
         name = directory.name
         removal.drain = None
         while any(run.is_live and not run.preparation for run in self._ranks(name)):
-            self._set_problem(removal, self._lost_node_problem(name))
+            if self._row(name) is not None and name not in self._core().discarded_partners:
+                await self._submit(partial(LeavePartner, name=name, discard=True))
             await asyncio.sleep(POLL_S)
         self._set_problem(removal, "")
         if membership := self._memberships.get(name):

@@ -28,12 +28,7 @@ from intertie.model.validate import resource_requests
 from intertie.model.workspaces import SetIdleTimeout
 from intertie.rules.scheduling.order import FIRST_GUEST
 from regional.domain.admission.lending import Lender
-from regional.domain.admission.lending_rules import (
-    USER_BANNED,
-    admission_refusal,
-    policy_for_holders,
-    run_limits_of,
-)
+from regional.domain.admission.lending_rules import admission_refusal, run_limits_of, run_refusal
 from regional.domain.admission.partner_rules import (
     LEAVING,
     partner_assignment,
@@ -369,20 +364,11 @@ class Assignments:
 
     def _lending_refusal(self, assignment: Assignment, run: RegionRank) -> str:
         """Return why the pool's owner does not admit a run, or ""."""
-        policy = self.lender.policy
         if self.sessions.is_leaving(run.federation):
             return LEAVING
-        if run.request.principal in policy.banned_users:
-            return USER_BANNED
         if run.resources.only_nodes and not run.request.at_home:
             return GUESTS_NAME_NO_NODES
-        return admission_refusal(
-            policy_for_holders(policy) if run.request.needs_booking else policy,
-            run.variant_spec,
-            run.project,
-            at_home=run.request.at_home,
-            reclaimable=assignment.reclaimable,
-        )
+        return run_refusal(self.lender.policy, run, reclaimable=assignment.reclaimable)
 
     def _is_queue_full(self, run: RegionRank) -> bool:
         """Runs of a lower class or of another project fill the queue only at twice its limit."""

@@ -3,7 +3,8 @@
 The policy, the lending hours and the reclaims together define one quantity that is lent. When
 guests use more than that, some of them are stopped with notice. A lower share, the end of the
 lending hours and a reclaim therefore all work the same way. Native runs, runs at home and
-guests on the nodes that are reserved for them do not count, and are not stopped.
+guests on the nodes that are reserved for them do not count. A guest that the policy would no longer
+admit, or that exceeds its project's cap, is stopped in the same way.
 """
 
 import math
@@ -17,10 +18,9 @@ from intertie.errors import Reason, error, invalid
 from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH
 from intertie.model.lending import Lending, Quantity, Reclaim, ReclaimState
 from intertie.model.pool import LendingTerms, NodeClass, ResourceRequest
-from intertie.model.states import Outcome, Party
+from intertie.model.states import Outcome, Party, RunState
 from intertie.model.telemetry import reclaim_reason
 from intertie.model.units import format_bytes
-from intertie.rules.capability.matching import model_matches
 from regional.domain.admission.lending_rules import (
     USER_BANNED,
     Guest,
@@ -29,10 +29,13 @@ from regional.domain.admission.lending_rules import (
     is_unrestricted,
     lent_quantity,
     next_change_ms,
+    over_caps,
+    run_refusal,
     select_victims,
     total_quantity,
     with_lent_ratios,
 )
+from regional.domain.admission.partner_rules import reason_for
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
 from regional.domain.moves.delayed_stops import DelayedStops
@@ -45,6 +48,7 @@ from regional.domain.settings import Timing
 from serverlib.runtime.effects import Write
 
 _UNRESTRICTED = Lending()
+_OVER_CAP = "the region lends less to its project now"
 
 
 @dataclass(eq=False)
@@ -109,7 +113,7 @@ class Lender:
 
     def could_lend(self, run: RegionRank) -> bool:
         """Return whether what is lent has space for a placed guest that does not count yet."""
-        if run.resources.devices and not model_matches(self.policy.models, run.placement.model):
+        if run_refusal(self.policy, run.with_placement(is_booked=False)):
             return False
         quota = self.quota()
         resources = changed(run.resources, max_share=run.counted_resources.max_share)
@@ -207,8 +211,8 @@ class Lender:
         left_ms = max(0, reclaim.deadline_ms - self.timing.kill_ms)
         victims = self._excess_guests(self.lent())
         stopped = len(victims)
-        intent = _reclaim_intent(request.reason, left_ms)
         for run in victims:
+            intent = _reclaim_intent(reason_for(run.project, request.reason), left_ms)
             # A guest that will wait for the reclaim's end needs no other region to prepare.
             transfer_ms = 1000 * run.checkpoint.size / ASSUMED_BANDWIDTH if run.checkpoint else 0
             is_immediate = request.immediate or 0 < request.for_ms < transfer_ms
@@ -296,13 +300,21 @@ class Lender:
         return uploads
 
     def _reconcile(self) -> None:
+        unwanted = self._unwanted_guests()
+        for run, reason in unwanted:
+            intent = _reclaim_intent(reason, self.policy.notice)
+            if run.state is RunState.QUEUED:
+                self.stops.controller.stop(run, intent)
+            else:
+                self.stops.stop_within(run, intent, self.policy.notice)
+        stopped = {run.task for run, _ in unwanted}
         by_policy = lent_quantity(self.policy, self._pool_size(), [], self.effects.now.utc_ms)
         exceeds_policy = bool(self._excess_guests(in_thousandths(by_policy)))
         intent = _reclaim_intent("the region lends less now", self.policy.notice)
         for run in self._excess_guests(self.lent()):
             delayed = run.placement.delayed_stop
             has_deadline = delayed is not None and delayed.intent.outcome is Outcome.RECLAIMED
-            if exceeds_policy or not has_deadline:
+            if (exceeds_policy or not has_deadline) and run.task not in stopped:
                 self.stops.stop_within(run, intent, self.policy.notice)
         self._keep_guests_that_fit()
         self.update_reclaims()
@@ -322,8 +334,25 @@ class Lender:
 
     def _keep_guests_that_fit(self) -> None:
         staying = [self._as_guest(run) for run in self._guest_runs() if run.stop is None]
-        if not select_victims(staying, self.lent()):
+        if not (select_victims(staying, self.lent()) or self._unwanted_guests()):
             self.stops.withdraw_reclaims()
+
+    def _unwanted_guests(self) -> list[tuple[RegionRank, str]]:
+        """Return one rank of each guest that the policy refuses or that exceeds a cap, and why."""
+        guests = {
+            (run.task, run.token.epoch): run
+            for run in self.stops.runs.values()
+            if run.is_live and run.is_guest and run.stop is None and not run.holds_only_disk
+        }
+        refusals = {name: run_refusal(self.policy, run) for name, run in guests.items()}
+        unwanted = [(guests[name], reason) for name, reason in refusals.items() if reason]
+        admitted = {
+            run.key: run
+            for run in self._guest_runs()
+            if refusals.get((run.task, run.token.epoch)) == ""
+        }
+        excess = over_caps(self.policy, [self._as_guest(run) for run in admitted.values()])
+        return unwanted + [(admitted[key], _OVER_CAP) for key in excess]
 
     def _excess_guests(self, lent: Quantity) -> list[RegionRank]:
         """Return the guests that must stop, so that the others fit in a quantity."""

@@ -14,10 +14,12 @@ from intertie.model.units import (
     MINUTE_MS,
     format_millis,
 )
-from intertie.rules.capability.matching import common_models
+from intertie.rules.capability.matching import common_models, model_matches
 from regional.domain.admission.partner_rules import projects_of
+from regional.domain.runs.run import RegionRank
 
 USER_BANNED = "the region has banned the user who submitted the task"
+_NO_NETWORK = "the region gives guests no network"
 _EPOCH_WEEKDAY = 3
 """1970-01-01 was a Thursday."""
 _WEEK_DAYS = 7
@@ -129,6 +131,34 @@ def admission_refusal(
     return rejection_reason(policy, spec, project)
 
 
+def run_refusal(policy: Lending, run: RegionRank, *, reclaimable: bool | None = None) -> str:
+    """Return why the policy does not admit a run, whether it is new or running, or ""."""
+    request = run.request
+    if request.principal in policy.banned_users:
+        return USER_BANNED
+    is_holder = request.needs_booking or run.placement.is_booked
+    if refusal := admission_refusal(
+        policy_for_holders(policy) if is_holder else policy,
+        run.variant_spec,
+        run.project,
+        at_home=request.at_home,
+        reclaimable=reclaimable,
+    ):
+        return refusal
+    if not run.is_guest:
+        return ""
+    # A new run gets these three terms from the policy. An older one has those of an earlier policy.
+    if policy.network == "none" and not request.offline:
+        return _NO_NETWORK
+    longest_ms = run_limits_of(policy, run.spec, at_home=False).longest_ms
+    if longest_ms and not 0 < run.timeout_ms <= longest_ms:
+        return f"the region's longest run is now {format_millis(longest_ms)}"
+    model = run.placement.model
+    if model and not is_holder and not model_matches(policy.models, model):
+        return f"the region does not lend its {model}"
+    return ""
+
+
 def policy_for_holders(policy: Lending) -> Lending:
     """Return what admits a guest to the nodes that it has booked.
 
@@ -155,7 +185,7 @@ def rejection_reason(policy: Lending, spec: TaskSpec, project: str) -> str:
         return f"the region does not accept data of class {refused[0]}"
     is_gang = spec.gang is not None and spec.gang.nodes > 1
     if policy.network == "none" and (is_gang or spec.run.network == "internet"):
-        return "the region gives guests no network"
+        return _NO_NETWORK
     if refusal := run_time_refusal(policy, spec, at_home=False):
         return refusal
     write_ms = spec.checkpoint.write_time if spec.checkpoint is not None else 0
@@ -276,6 +306,18 @@ def _lasting_limits(policy: Lending, pool: Quantity) -> tuple[LendingLimit, ...]
 
 def _lent_when_open(policy: Lending, pool: Quantity) -> Quantity:
     return lent_quantity(changed(policy, lends=True, hours=()), pool, (), 0)
+
+
+def over_caps(policy: Lending, guests: Sequence[Guest]) -> list[str]:
+    """Return the keys of the guests to stop, so that each project fits in its cap."""
+    by_project: dict[str, list[Guest]] = {}
+    for guest in guests:
+        by_project.setdefault(guest.project, []).append(guest)
+    return [
+        key
+        for cap in policy.caps
+        for key in select_victims(by_project.get(cap.project, ()), in_thousandths(cap.limit))
+    ]
 
 
 def select_victims(guests: Sequence[Guest], amount: Quantity) -> Sequence[str]:

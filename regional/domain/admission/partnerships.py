@@ -41,6 +41,8 @@ class Partnerships:
     lender: Lender
     restorer: RestoreReconciler
     stop_run: RunStopper
+    discarded: set[str]
+    """See `LingeringRuns`."""
 
     def load(self, partner: Partner) -> None:
         """Load a stored partner."""
@@ -66,6 +68,8 @@ class Partnerships:
             self.effects.emit(ReconnectNodes(reason=f"The region leaves {partner.name}."))
         partner = changed(partner, is_leaving=True)
         self._save(partner)
+        if request.discard:
+            self.discarded.add(partner.name)
         self.lender.stop_runs(lambda run: run.federation == partner.name, LEAVING)
         self.restorer.stop_waiting(partner.name)
         self.sessions.send_summary_soon()
@@ -84,6 +88,7 @@ class Partnerships:
         for run in runs:
             if not run.rank:
                 self.runs.close(run)
+        self.discarded.discard(partner.name)
         self.restorer.finish(partner.name)
         self.sessions.remove(partner.name)
         self.residency.remove(partner.name)

@@ -29,7 +29,7 @@ from regional.domain.federations import FederationSessions
 from regional.domain.nodes.pool import NodePool
 from regional.domain.rows import LISTED, PREPARATION, PREPARED, SHARD
 from regional.domain.runs.checkpoints import needs_import
-from regional.domain.runs.commands import ZonePaths, start_command
+from regional.domain.runs.commands import ZonePaths, start_command, with_access
 from regional.domain.runs.pins import with_pins
 from regional.domain.runs.run import RegionRank, RunPlacement
 from serverlib.runtime.effects import Erase, Write
@@ -237,6 +237,7 @@ class NodePreparations:
             command = start_command(run, 0, self.zone_paths, [run])
             if (node := self.pool.nodes.get(run.node)) is not None:
                 command = with_pins(command, run, node.hello.capability)
+                command = with_access(command, run, node.hello.capability)
             if preparation.is_build_limited:
                 execution = changed(command.execution, python=None, build=None)
                 command = changed(command, execution=execution)

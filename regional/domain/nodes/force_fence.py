@@ -53,7 +53,10 @@ class ForceFence:
         attestation = Attestation(by=actor, at_ms=self.effects.now.utc_ms, reason=reason)
         attested = run.with_attempts(attestation=attestation).revised()
         self.runs.save(run, attested)
-        after = self.completion.abandon(attested, f"{actor} attests that it is dead: {reason}")
+        message = f"{actor} attests that it is dead: {reason}"
+        if run.federation:
+            message = "an operator attests that it is dead"
+        after = self.completion.abandon(attested, message)
         fact = {"fenced": str(run.token), "node": run.node, "by": actor, "reason": reason}
         self.effects.emit(Record(SHARD, run.key, run.project, fact))
         assert after.node != run.node or not after.is_live, "a fenced run leaves its node"

@@ -384,10 +384,11 @@ class NodePool:
     def reservation_of(self, node_id: str) -> tuple[str, bool]:
         """Describe a node's current or next reservation, and return whether it has begun."""
         now_ms = self.effects.now.utc_ms
-        for each in self.reservations:
-            if node_id in each.nodes and not each.has_ended(now_ms):
-                return format_reservation(each, each.nodes, now_ms), each.is_active(now_ms)
-        return "", False
+        found = [r for r in self.reservations if node_id in r.nodes and not r.has_ended(now_ms)]
+        if not found:
+            return "", False
+        first = next((r for r in found if r.is_maintenance and r.is_active(now_ms)), found[0])
+        return format_reservation(first, first.nodes, now_ms), first.is_active(now_ms)
 
     def connected(self, node_id: str) -> PoolNode | None:
         """Return a node if it has a session."""

@@ -97,9 +97,10 @@ class NodeRemoval:
 
     def abandon_runs(self, node_id: str) -> None:
         """Abandon the runs on a node that was declared dead."""
-        message = f"an operator declared {node_id} dead: {self._rows[node_id].reason}"
+        message = f"an operator declared {node_id} dead"
         for run in self.pool.runs_on(node_id):
-            self.completion.abandon(run, message)
+            reason = "" if run.federation else f": {self._rows[node_id].reason}"
+            self.completion.abandon(run, message + reason)
 
     def on_node_connect(self, node: PoolNode) -> None:
         """Require a removed node to report the end of everything that may be alive on it.

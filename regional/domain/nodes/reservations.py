@@ -37,6 +37,7 @@ from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.jobs import Job, full_notice_ms, job_of
 from regional.domain.scheduler.node_reservations import (
     booked_nodes,
+    described,
     foreign,
     latest_start_ms,
     notice_due_ms,
@@ -113,11 +114,17 @@ class NodeReservations:
 
     def described(self) -> list[NodeReservation]:
         """Return the reservations by start, each with its unavailable nodes."""
-        nodes = self.pool.capacity().nodes
-        return [
-            changed(each, unavailable_nodes=tuple(n for n in each.nodes if n not in nodes))
-            for each in self._not_ended()
-        ]
+        now_ms = self.effects.now.utc_ms
+        reservations = self._not_ended()
+        up = set(self.pool.capacity().nodes)
+        serviced = (each for each in reservations if each.is_maintenance and each.is_active(now_ms))
+        usable = up.difference(*(each.nodes for each in serviced))
+
+        def unavailable(reservation: NodeReservation) -> tuple[str, ...]:
+            available = up if reservation.is_maintenance else usable
+            return tuple(node for node in reservation.nodes if node not in available)
+
+        return [changed(each, unavailable_nodes=unavailable(each)) for each in reservations]
 
     def plan(self, new: NodeReservation) -> list[InterruptedRun]:
         """Return the runs that a new reservation would stop. Raises if it cannot be created."""
@@ -183,8 +190,8 @@ class NodeReservations:
             if other.name == new.name:
                 message = f"The reservation {new.id} exists already."
                 raise error(Reason.ALREADY_EXISTS, message, remedy=f"Use another name, {remedy}")
-            shared = [node for node in other.nodes if node in new.nodes]
-            if shared and not (other.has_ended(new.since_ms) or new.has_ended(other.since_ms)):
+            # Maintenance may overlap a reservation. Nobody holds it, so it closes the nodes to all.
+            if (shared := other.overlap(new)) and other.is_maintenance == new.is_maintenance:
                 message = f"It overlaps {other.id}: {format_reservation(other, shared, now_ms)}."
                 remedy = f"Choose other nodes or another period, {remedy}"
                 raise error(Reason.WRONG_STATE, message, remedy=remedy)
@@ -254,7 +261,7 @@ class NodeReservations:
             self._update_booking(run, job)
             if (conflict := self._conflict(run, job, reservations)) is not None:
                 times_ms.append(conflict.due_ms)
-            self._warn_or_stop(run, conflict)
+            self._warn_or_stop(run, job, conflict)
         if reservations:
             delays_ms = (at_ms - now_ms for at_ms in times_ms if at_ms > now_ms)
             self._review_within(min((*delays_ms, _MAX_PAUSE_MS)))
@@ -314,11 +321,11 @@ class NodeReservations:
                 return _Conflict(each, nodes, due_ms)
         return None
 
-    def _warn_or_stop(self, run: RegionRank, conflict: _Conflict | None) -> None:
+    def _warn_or_stop(self, run: RegionRank, job: Job, conflict: _Conflict | None) -> None:
         now_ms = self.effects.now.utc_ms
         text = ""
         if conflict is not None and conflict.is_certain:
-            text = format_reservation(conflict.reservation, conflict.nodes, now_ms)
+            text = described(job, conflict.reservation, conflict.nodes, now_ms)
         for position, rank in enumerate(self._placed_ranks(run)):
             is_warned = bool(text) and position == 0
             after = rank.with_condition(ConditionKind.NODE_RESERVED, is_warned, now_ms, text)

@@ -5,11 +5,11 @@ The federation would otherwise tell users that the region has no such hardware.
 
 from collections.abc import Iterable
 
-from intertie.formats.reservations import format_reservation
+from intertie.formats.reservations import format_reservation, nodes_are
 from intertie.model.days import format_utc
 from intertie.model.pool import NodeClass, UnavailableNodes
 from intertie.model.report_limits import MAX_DETAIL_BYTES
-from intertie.model.texts import abbreviated, shortened
+from intertie.model.texts import shortened
 from regional.domain.health.store import Quarantined
 from regional.domain.nodes.classes import NodeClasses
 from regional.domain.nodes.pool import NodePool
@@ -21,7 +21,11 @@ _MAX_CLASSES = 4
 
 
 def unavailable_nodes(
-    pool: NodePool, quarantines: Iterable[Quarantined], declared: Iterable[str]
+    pool: NodePool,
+    quarantines: Iterable[Quarantined],
+    declared: Iterable[str],
+    *,
+    for_partner: bool,
 ) -> tuple[UnavailableNodes, ...]:
     """Return the quarantined hardware, and the nodes that are off for maintenance, by reason."""
     now_ms = pool.effects.now.utc_ms
@@ -30,12 +34,13 @@ def unavailable_nodes(
     for each in pool.reservations:
         nodes = [node for node in each.nodes if node not in schedulable]
         if nodes and each.is_active(now_ms) and each.is_maintenance:
-            groups[format_reservation(each, nodes, now_ms)] = nodes
+            text = format_reservation(each, nodes, now_ms, for_partner=for_partner)
+            groups.setdefault(text, []).extend(nodes)
     by_cause: dict[str, dict[str, None]] = {}
     for row in quarantines:
-        by_cause.setdefault(_cause(row), {})[row.node] = None
+        by_cause.setdefault(_cause(row, for_partner=for_partner), {})[row.node] = None
     for cause, ids in by_cause.items():
-        groups[f"{abbreviated(list(ids), 3)} {'are' if len(ids) > 1 else 'is'} {cause}"] = list(ids)
+        groups[f"{nodes_are(list(ids), for_partner=for_partner)} {cause}"] = list(ids)
     return tuple(
         UnavailableNodes(
             reason=shortened(reason, MAX_DETAIL_BYTES), classes=_classes(pool, nodes, declared)
@@ -44,11 +49,11 @@ def unavailable_nodes(
     )
 
 
-def _cause(row: Quarantined) -> str:
+def _cause(row: Quarantined, *, for_partner: bool) -> str:
     what = "partly quarantined" if row.device else "quarantined"
     if row.until_ms:  # An automatic reason can describe the run of another project.
         return f"{what} after a fault, until {format_utc(row.until_ms)} at the earliest"
-    return f"{what} until further notice ({row.reason})"
+    return f"{what} until further notice" + ("" if for_partner else f" ({row.reason})")
 
 
 def _classes(

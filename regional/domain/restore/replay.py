@@ -56,9 +56,16 @@ class LogReplay:
     Args:
         runs: The runs in the backup.
         federation: The federation whose log it is. The runs of other federations are ignored.
+        nodes: The IDs of the known nodes, by the names that this log has for them.
     """
 
-    def __init__(self, runs: Iterable[RegionRank], federation: str = OWN_FEDERATION) -> None:
+    def __init__(
+        self,
+        runs: Iterable[RegionRank],
+        federation: str = OWN_FEDERATION,
+        nodes: Mapping[str, str] | None = None,
+    ) -> None:
+        self._nodes = nodes or {}
         self._federation = federation
         self._backup = {
             run.key: run for run in runs if run.is_live and federation_of(run.project) == federation
@@ -73,6 +80,7 @@ class LogReplay:
         """Apply one record. Records that are not about a run are ignored."""
         if record["kind"] not in ("run_end", "placement", "usage"):
             return
+        record = {**record, "node": self._nodes.get(record["node"], record["node"])}
         token = Token.parse(record["run"])
         task = TaskName(qualified_project(record["project"], self._federation), record["task"])
         key = key_of(str(task), token.epoch, record["rank"])

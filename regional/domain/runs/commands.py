@@ -6,11 +6,13 @@ from intertie.base.values import changed
 from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.arrays import INDEX_VARIABLE, array_id_of, parameters_of, with_braces
 from intertie.model.dependencies import with_consumer
+from intertie.model.features import OWNER_RESOURCES
 from intertie.model.images import pinned_image
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
 from intertie.model.names import TaskName
 from intertie.model.outputs import ignore_pattern
 from intertie.model.partners import unqualified_task
+from intertie.model.pool import NodeCapability
 from intertie.model.run_identity import USER_VARIABLE
 from intertie.model.run_record import GIT_COMMIT_VARIABLE, git_commit
 from intertie.model.runtimes import ANY_RUNTIME
@@ -95,6 +97,15 @@ def start_command(
         reclaim_notice_ms=run.request.notice_ms,
         has_other_copy=_may_have_other_copy(run, checkpoint),
     )
+
+
+def with_access(command: StartRun, run: RegionRank, node: NodeCapability) -> StartRun:
+    """Tell a node what decides whether a run gets the owner's credentials and IMEX channel."""
+    if OWNER_RESOURCES not in node.features:
+        return command
+    levels = (run.resources.topology, run.resources.preferred_topology)
+    asks_for_nvlink = run.resources.nodes > 1 and "nvlink" in levels
+    return changed(command, at_home=run.request.at_home, asks_for_nvlink=asks_for_nvlink)
 
 
 def _may_have_other_copy(run: RegionRank, spec: CheckpointSpec) -> bool:

@@ -20,6 +20,7 @@ from regional.domain.runs.commands import (
     ZonePaths,
     start_command,
     stop_command,
+    with_access,
 )
 from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.pins import awaits_rank_0, with_pins
@@ -85,6 +86,7 @@ class RunController:
         node = self.pool.nodes.get(run.node)
         if node is not None:
             command = with_pins(command, run, node.hello.capability)
+            command = with_access(command, run, node.hello.capability)
         if node is not None and ACCOUNTS_SOFTWARE in node.hello.capability.software:
             command = changed(command, account=account_of(run, self.site))
         self.pool.send(run.node, command)

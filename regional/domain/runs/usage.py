@@ -26,7 +26,7 @@ from intertie.model.meters import (
     STORAGE_METER,
 )
 from intertie.model.names import TaskName
-from intertie.model.partners import unqualified_project
+from intertie.model.partners import node_alias, unqualified_project
 from intertie.model.pool import WHOLE, NodeCapability
 from intertie.model.units import HOUR_MS, MIB, MINUTE_MS
 from intertie.rules.capability.simulated import is_simulated_model
@@ -57,7 +57,7 @@ def _record_key(run: RegionRank, region: str) -> MeteredRunKey:
         task=TaskName.parse(run.task).id,
         run=str(run.token),
         rank=run.rank,
-        node=run.node or NEVER_PLACED,
+        node=node_alias(run.node, run.federation, region) if run.node else NEVER_PLACED,
         grant_sha256=run.billing.grant_sha256,
     )
 

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from intertie.base.values import changed
 from intertie.formats.reservations import format_reservation
+from intertie.model.partners import federation_of
 from intertie.model.pool import ResourceRequest
 from intertie.model.reservations import NodeReservation, is_holder
 from intertie.model.texts import abbreviated
@@ -33,6 +34,12 @@ def holds(job: Job, reservation: NodeReservation) -> bool:
         user=job.user,
         principal=job.info.principal,
     )
+
+
+def described(job: Job, reservation: NodeReservation, nodes: Sequence[str], now_ms: int) -> str:
+    """Return what the user of a job may know about a reservation."""
+    is_partner = bool(federation_of(job.project))
+    return format_reservation(reservation, nodes, now_ms, for_partner=is_partner)
 
 
 def notice_due_ms(job: Job, reservation: NodeReservation) -> int:
@@ -133,7 +140,7 @@ class Openings:
         for each in closing(self.reservations, job, now_ms):
             nodes = [n for n in self._suitable_nodes(job, each) if n not in job.excluded]
             if nodes:
-                texts.append(format_reservation(each, nodes, now_ms) + _advice(job, each, now_ms))
+                texts.append(described(job, each, nodes, now_ms) + _advice(job, each, now_ms))
         if not texts and job.needs_booking and not self.fits_at(job, now_ms):
             return NO_BOOKED_NODE
         return abbreviated(texts, _MAX_DESCRIBED)
@@ -167,7 +174,7 @@ def risks(reservations: Sequence[NodeReservation], job: Job, now_ms: int, free: 
         return ""
     used = {rank.node for rank in free.find(job.resources, job.project, excluded=closed)}
     texts = [
-        format_reservation(each, sorted(used.intersection(each.nodes)), now_ms)
+        described(job, each, sorted(used.intersection(each.nodes)), now_ms)
         for each in foreign(reservations, job, now_ms)
         if not used.isdisjoint(each.nodes)
     ]

@@ -62,6 +62,27 @@ document.addEventListener("htmx:afterRequest", ({ detail }) => {
   }
 });
 
+// Files leave the browser only after the server has found that the text's residency allows it.
+document.addEventListener("htmx:configRequest", ({ detail }) => {
+  const form = detail.elt;
+  if (!form.matches("[data-check-first]")) return;
+  const text = form.elements.text.value;
+  const isChecked = form.checkedText === text;
+  form.checkedText = form.pendingCheck = null;
+  if (isChecked || !form.elements.files.files.length) return;
+  form.pendingCheck = { text, submitter: detail.triggeringEvent.submitter };
+  delete detail.parameters.files;
+  detail.parameters.action = "check";
+});
+
+document.addEventListener("htmx:afterRequest", ({ detail }) => {
+  const form = detail.elt;
+  if (!form.pendingCheck || detail.xhr.status !== 204) return;
+  const { text, submitter } = form.pendingCheck;
+  form.checkedText = text;
+  setTimeout(() => form.requestSubmit(submitter));
+});
+
 document.addEventListener("click", ({ target }) => {
   if (target.matches("[data-theme-switch]")) {
     root.dataset.bsTheme = root.dataset.bsTheme === "dark" ? "light" : "dark";

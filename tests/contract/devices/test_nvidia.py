@@ -116,8 +116,9 @@ async def test_tasks_get_only_an_imex_channel_that_is_for_everyone(
     channels = [f"/dev/nvidia-caps-imex-channels/channel{number}" for number in range(2)]
     host.write({path[1:]: "" for path in channels})
     (host.root / channels[0][1:]).chmod(mode)
-    files = NodeDevices(await discover_devices()).files([0])
-    assert [path for path in files if "imex" in path] == (channels[:1] if is_passed else [])
+    devices = NodeDevices(await discover_devices())
+    assert devices.fabric_files([0]) == (channels[:1] if is_passed else [])
+    assert not [path for path in devices.files([0]) if "imex" in path]
 
 
 async def test_wsl_has_one_device_file(host: Host, nvml: Path) -> None:

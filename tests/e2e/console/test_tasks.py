@@ -120,7 +120,9 @@ async def test_a_user_submits_a_pipeline(
     )
     text, submit = page.get_by_label("Task file"), page.get_by_role("button", name="Submit")
     await text.fill(PIPELINE.replace("64MiB", "64 apples"))
-    await submit.click()
+    async with page.expect_request("**/tasks/submit") as check:
+        await submit.click()
+    assert "prepare.sh" not in ((await check.value).post_data or "prepare.sh")
     await expect(page.locator("#preview")).to_contain_text("resources.memory line 4")
     await expect(text).to_have_value(re.compile("apples"))
     await browser.check("submit-error")

@@ -159,6 +159,12 @@ async def test_a_private_image_needs_credentials_even_if_cached(
                 with pytest.raises(CallerError, match="unauthorized"):
                     await node.stage(project, secret=secret, image=image)
         node.images = {"auth_file": str(tmp_path / "auth.json")}
+        node.resources = {"is_guest": True, "at_home": True}
+        assert read_marker(await node.stage("home", image=image)) == "secret"
+        node.resources = {"is_guest": True}
+        with pytest.raises(CallerError, match="unauthorized"):
+            await node.stage("any", image=image)
+        node.images["auth_projects"] = ["*"]
         assert read_marker(await node.stage("any", image=image)) == "secret"
         with pytest.raises(CallerError, match="unauthorized"):
             await node.stage("own.partner", image=image)

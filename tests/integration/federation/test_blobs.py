@@ -44,7 +44,9 @@ def blobs(harness: FederationHarness) -> Callable[..., BlobServiceStub]:
 
 async def upload(stub: BlobServiceStub, data: bytes = DATA) -> None:
     sha256 = hashlib.sha256(data).hexdigest()
-    first = blob_pb.UploadBlobRequest(sha256=sha256, size_bytes=len(data), offset=0, data=data)
+    first = blob_pb.UploadBlobRequest(
+        residency={}, sha256=sha256, size_bytes=len(data), offset=0, data=data
+    )
     await stub.UploadBlob(iter([first]))
 
 
@@ -84,15 +86,17 @@ async def test_knowing_a_digest_does_not_give_access_to_the_blob(
 ) -> None:
     await upload(blobs())
     eve = blobs("project/other/eve")
-    claim = blob_pb.UploadBlobRequest(sha256=SHA, size_bytes=len(DATA), offset=0)
+    claim = blob_pb.UploadBlobRequest(residency={}, sha256=SHA, size_bytes=len(DATA), offset=0)
     refused = await refusal_of(eve.UploadBlob(iter([claim])))
     assert refused.reason is Reason.OFFSET_MISMATCH
     assert refused.metadata["expected_offset"] == "0"
     forged = blob_pb.UploadBlobRequest(
-        sha256=SHA, size_bytes=len(DATA), offset=0, data=b"x" * len(DATA)
+        residency={}, sha256=SHA, size_bytes=len(DATA), offset=0, data=b"x" * len(DATA)
     )
     assert (await refusal_of(eve.UploadBlob(iter([forged])))).reason is Reason.DIGEST_MISMATCH
-    wrong_size = blob_pb.UploadBlobRequest(sha256=SHA, size_bytes=3, offset=0, data=b"abc")
+    wrong_size = blob_pb.UploadBlobRequest(
+        residency={}, sha256=SHA, size_bytes=3, offset=0, data=b"abc"
+    )
     assert (await refusal_of(eve.UploadBlob(iter([wrong_size])))).reason is Reason.DIGEST_MISMATCH
     assert not await exists(eve)
     await upload(eve)
@@ -104,7 +108,7 @@ async def test_repeated_upload_sends_no_data(
 ) -> None:
     ann = blobs()
     await upload(ann)
-    again = blob_pb.UploadBlobRequest(sha256=SHA, size_bytes=len(DATA), offset=0)
+    again = blob_pb.UploadBlobRequest(residency={}, sha256=SHA, size_bytes=len(DATA), offset=0)
     assert (await ann.UploadBlob(iter([again]))).size_bytes == len(DATA)
 
 
@@ -258,7 +262,9 @@ async def test_pending_uploads_are_limited_per_project(
 
     async def part(stub: BlobServiceStub, number: int) -> IntertieError:
         sha256 = hashlib.sha256(b"%d" % number).hexdigest()
-        first = blob_pb.UploadBlobRequest(sha256=sha256, size_bytes=10, offset=0, data=b"part")
+        first = blob_pb.UploadBlobRequest(
+            residency={}, sha256=sha256, size_bytes=10, offset=0, data=b"part"
+        )
         return await refusal_of(stub.UploadBlob(iter([first])))
 
     assert (await part(ann, 1)).reason is Reason.OFFSET_MISMATCH
@@ -278,7 +284,9 @@ async def test_failed_uploads_count_against_the_quota_of_their_project(
     await harness.start()
 
     async def attempt(user: str) -> Reason:
-        first = blob_pb.UploadBlobRequest(sha256=ABSENT, size_bytes=40_000, data=bytes(sent))
+        first = blob_pb.UploadBlobRequest(
+            residency={}, sha256=ABSENT, size_bytes=40_000, data=bytes(sent)
+        )
         return (await refusal_of(blobs(f"project/{user}").UploadBlob(iter([first])))).reason
 
     reasons = [await attempt(user) for user in ("demo/a", "demo/b", "demo/c", "other/eve")]
@@ -299,7 +307,9 @@ async def test_size_limits_and_expiry_of_unfinished_uploads(
     assert not await exists(stub)  # The replica deletes nothing until a call confirms its clock.
 
     async def begin(sha256: str, size: int) -> Reason:
-        first = blob_pb.UploadBlobRequest(sha256=sha256, size_bytes=size, data=bytes(size - 1))
+        first = blob_pb.UploadBlobRequest(
+            residency={}, sha256=sha256, size_bytes=size, data=bytes(size - 1)
+        )
         return (await refusal_of(stub.UploadBlob(iter([first])))).reason
 
     assert await begin(SHA, 100_001) is Reason.TOO_LARGE

@@ -109,6 +109,18 @@ data: [{{name: table, uri: "file:table"}}]
     assert await stored(tasks) == [spec, spec]
 
 
+async def test_files_are_asked_for_only_after_the_check_of_the_text(
+    tasks: TaskServiceStub, eu: FakeRegion, web: httpx.AsyncClient
+) -> None:
+    await eu.summarise()
+    text = "run: {command: [a], workdir: .}\ndata: [{name: table, uri: 'file:table'}]\n"
+    for more, status in (("", 204), ("residency: {within: [BR]}", 200), ("oops: 1", 200)):
+        data = {"text": text + more, "action": "check", "request_id": make_request_id(1)}
+        response = await web.post("/tasks/submit", data=data, files=[("files", ("", b""))])
+        assert response.status_code == status, response.text
+    assert not await stored(tasks)
+
+
 async def test_a_descendant_is_submitted_again_with_its_limit(
     web: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -52,7 +52,9 @@ async def test_standby_forwards_unary_and_streaming_calls(both: tuple[Replicas, 
     data = b"a script"
     digest = hashlib.sha256(data).hexdigest()
     blobs = BlobServiceStub(replicas.channel(replicas.address(standby)))
-    chunk = UploadBlobRequest(sha256=digest, size_bytes=len(data), offset=0, data=data)
+    chunk = UploadBlobRequest(
+        residency={}, sha256=digest, size_bytes=len(data), offset=0, data=data
+    )
     await blobs.UploadBlob(iter([chunk]))
     stat = await blobs.StatBlobs(StatBlobsRequest(sha256=[digest]))
     assert stat.blobs[0].exists

@@ -154,6 +154,21 @@ async def test_a_key_sees_only_its_models_and_errors_have_the_shape_of_openai(
                 assert error.keys() == {"message", "type", "param", "code"}
 
 
+async def test_a_key_reaches_only_v1_unless_the_owner_opens_all_paths(models: Models) -> None:
+    await models.add_replica("a")
+    client = models.client()
+
+    async def status(path: str) -> int:
+        target = {"target": f"/vision/inspect{path}".encode()}  # httpx would remove the dots.
+        return (await client.post("/", json={}, extensions=target)).status_code
+
+    assert await status("/v1/tokenize") == 200
+    for path in ("/update_weights_from_disk", "/v1", "/v1/../sleep", "/v1/%2e%2e%2Fsleep", "/v1x/"):
+        assert await status(path) == 403, path
+    await models.campus.edge.load(models=(MODEL,), all_paths=True)
+    assert await status("/update_weights_from_disk") == 200
+
+
 @pytest.mark.heavy
 async def test_cors_and_public_access_are_those_of_the_model(models: Models) -> None:
     edge, page = models.campus.edge, {"origin": "https://app.example"}

@@ -1,7 +1,7 @@
 """`intertie pool lending|lend|reclaim|give-back`: lend and reclaim capacity."""
 
 import asyncio
-from collections.abc import Container
+import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, TypeVar
@@ -23,9 +23,16 @@ from intertie.cli.clients import (
 from intertie.cli.gate import GatedChange
 from intertie.cli.homes import format_guest_term, related_homes
 from intertie.cli.options import AuditReason, DryRun, Force, Format, NoWait, Output, Rehearse
-from intertie.cli.printing import Column, RelatedList, View, print_notice, should_show_progress
+from intertie.cli.printing import (
+    Column,
+    RelatedList,
+    View,
+    print_notice,
+    print_structured,
+    should_show_progress,
+)
 from intertie.errors import IntertieError, invalid
-from intertie.formats.lending_file import load_lending
+from intertie.formats.lending_file import lending_fields, load_lending
 from intertie.formats.text import (
     format_age,
     format_cores,
@@ -165,10 +172,15 @@ def _with_region_column(ctx: typer.Context, view: View[T]) -> View[T]:
 def lending(ctx: typer.Context, output: Output = Format.TABLE) -> None:
     """Show what the region lends, which projects go first in it, and what it has taken back.
 
+    `-o yaml` prints the policy as a file, which you can edit and give to `pool lend`.
+
     Example: intertie pool lending
     """
     view = _with_region_column(ctx, LENDING)
     result = call_api(open_pool(ctx), lambda client: client.get_lending_policy())
+    if output is Format.YAML:
+        print_structured(lending_fields(result), output)
+        return
     reclaims = fetch_all(open_pool(ctx), lambda client: client.list_reclaims())
     homes = related_homes(_fetch_homes(ctx, result) or ())
     view.print_one(result, output, homes, RelatedList("Reclaims", RECLAIMS, reclaims))
@@ -207,10 +219,10 @@ def lend(
     dry_run: DryRun = False,
     output: Output = Format.TABLE,
 ) -> None:
-    """Set what the region lends. Borrowers' runs that exceed the new limits get notice to stop.
+    """Set what the region lends. Guests that the new policy would not admit get notice to stop.
 
-    docs/operate/run-a-region.md describes the file. Bans stay until `pool ban --lift`. A file
-    without `home_projects` keeps them.
+    docs/operate/run-a-region.md describes the file. It changes only what it names, unless it is the
+    output of `pool lending -o yaml`. Bans stay until `pool ban --lift`.
 
     Example: intertie pool lend lending.yaml --reason "lend at night"
 
@@ -232,17 +244,13 @@ def lend(
         async with open_pool(ctx) as client:
             current = await client.get_lending_policy()
             check_complete(type(current))  # A file would replace a setting that was never shown.
-            policy = load_lending(file, home_projects=current.home_projects) if file else current
+            policy = load_lending(file, current=current) if file else current
             policy = changed(_with_homes(policy, add_home, remove_home), **run_times)
-            _warn_of_run_times(current, policy, given=run_times)
             await _warn_of_unknown_models(client, policy)
-            if current.projects and not policy.projects:
-                print_notice(
-                    "warning: this policy lends to all projects. To keep the current limit, add "
-                    f"`projects: [{', '.join(current.projects)}]`."
-                )
             banned = tuple(sorted({*current.banned_users, *policy.banned_users}))
             new = changed(policy, banned_users=banned)
+            if file:
+                _list_changes(current, changed(new, revision=current.revision))
             revision = etag or str(current.revision)
             return await gated.run(
                 client.set_lending_policy(new, reason, revision, gate=gated.gate, replace_home=True)
@@ -271,17 +279,13 @@ def _parse_run_times(**texts: str) -> dict[str, int]:
     }
 
 
-def _warn_of_run_times(current: Lending, new: Lending, given: Container[str]) -> None:
-    """Say what a file changes without naming it."""
-    for name in ("default_run", "longest_run", "longest_home_run"):
-        if getattr(current, name) and not getattr(new, name) and name not in given:
-            before = format_duration(getattr(current, name))
-            print_notice(f"warning: this policy removes `{name}: {before}`.")
-    if new.longest_home_run and not current.longest_home_run and "longest_home_run" not in given:
-        print_notice(
-            f"notice: runs of home projects are now limited to "
-            f"{format_duration(new.longest_home_run)}. To exempt them: `longest_home_run: 0s`."
-        )
+def _list_changes(current: Lending, new: Lending) -> None:
+    """Show each field that a file changes, so that no rule goes unnoticed."""
+    before = lending_fields(current)
+    for name, value in lending_fields(new).items():
+        if value != before[name]:
+            old_text, new_text = (json.dumps(v, ensure_ascii=False) for v in (before[name], value))
+            print_notice(f"notice: {name} changes from {old_text} to {new_text}")
 
 
 def _with_homes(policy: Lending, add: str, remove: str) -> Lending:

@@ -18,6 +18,7 @@ from intertie.model.names import TaskName, full_name
 from intertie.model.partners import federation_of
 from intertie.model.reservations import InterruptedRun, NodeReservation
 from intertie.model.tags import suggestion
+from intertie.model.texts import abbreviated
 from intertie.model.units import parse_millis
 from intertie.sdk.pool import PoolClient
 from intertie.sdk.protojson import json_of
@@ -43,7 +44,7 @@ NODE_RESERVATIONS: View[NodeReservation] = View(
         Column("NAME", lambda each: each.id),
         Column("STATE", _state),
         Column("NODES", lambda each: ", ".join(each.nodes), brief=True),
-        Column("FOR", lambda each: ", ".join((*each.projects, *each.users)) or "(maintenance)"),
+        Column("FOR", lambda each: ", ".join(_holders(each)) or "(maintenance)"),
         Column("START", lambda each: format_time(each.since_ms)),
         Column("END", lambda each: format_time(each.until_ms) or "when deleted"),
         Column("UNAVAILABLE", lambda each: ", ".join(each.unavailable_nodes), brief=True),
@@ -92,6 +93,7 @@ def create(
 
     Other tasks start there only if they end or can save in time. Those that still run get their
     notice before the period, and are queued again. The command lists them, and asks first.
+    It also asks about a holder that the region does not know. Maintenance wins over a reservation.
 
     Example: intertie pool reservation create cvpr --nodes w1 --user alice --for 3d --reason paper
     """
@@ -111,6 +113,8 @@ def create(
         until_ms = (new.since_ms or now_ms) + parse_millis(duration, "--for")
         new = changed(new, until_ms=until_ms)
     interrupted = call_api(open_pool(ctx), lambda client: client.plan_reservation(new))
+    if _warn_of_unknown_holders(ctx, [new]):
+        confirm("Reserve the nodes for these names?", yes=yes)
     for run in interrupted:
         print_notice(_describe_interruption(run))
     if interrupted:
@@ -120,27 +124,39 @@ def create(
         lambda client: client.create_reservation(new, may_interrupt=yes or bool(interrupted)),
     )
     NODE_RESERVATIONS.print_one(created, output)
-    _warn_of_unknown_holders(ctx, [created])
+    for other in call_api(open_pool(ctx), lambda client: client.list_reservations()):
+        if other.name != created.name and (shared := other.overlap(created)):
+            held, maintenance = (other, created) if created.is_maintenance else (created, other)
+            print_notice(
+                f"notice: the maintenance {maintenance.id} takes {abbreviated(shared)} from "
+                f"{held.id}. The tasks of {', '.join(_holders(held))} show that."
+            )
 
 
-def _warn_of_unknown_holders(ctx: typer.Context, found: Sequence[NodeReservation]) -> None:
-    """Warn about each holder without a recent run.
+def _holders(reservation: NodeReservation) -> tuple[str, ...]:
+    return (*reservation.projects, *reservation.users)
+
+
+def _warn_of_unknown_holders(ctx: typer.Context, found: Sequence[NodeReservation]) -> bool:
+    """Warn about each holder that neither the policy nor a recent run names. Return True if so.
 
     A region has no list of projects and users, so it cannot refuse a misspelled one.
     """
-    holders = {holder for each in found for holder in (*each.projects, *each.users)}
+    holders = {holder for each in found for holder in _holders(each)}
     if not holders:
-        return
-    known = call_api(open_pool(ctx), lambda client: _recent_holders(client, holders))
+        return False
+    known = call_api(open_pool(ctx), lambda client: _known_holders(client, holders))
     for reservation in found:
-        for holder in (*reservation.projects, *reservation.users):
+        for holder in _holders(reservation):
             if holder not in known:
                 print_notice(_describe_unknown_holder(reservation, holder, known))
+    return not holders <= known
 
 
-async def _recent_holders(client: PoolClient, wanted: set[str]) -> set[str]:
-    """Return each way to name the submitters of recent runs. It stops once it has all `wanted`."""
-    known: set[str] = set()
+async def _known_holders(client: PoolClient, wanted: set[str]) -> set[str]:
+    """Return each way to name known projects and users. It stops once it has all `wanted`."""
+    policy = await client.get_lending_policy()
+    known = {*policy.home_projects, *policy.projects, *(cap.project for cap in policy.caps)}
     examined = 0
     async for run in client.list_runs():
         project = TaskName.parse(run.task).project
@@ -149,6 +165,8 @@ async def _recent_holders(client: PoolClient, wanted: set[str]) -> set[str]:
             known.add(run.principal)
             if run.user:
                 known.add(f"{project}/{run.user}")
+            if run.user and project in policy.home_projects:
+                known.add(run.user)
         examined += 1
         if examined == _RECENT_RUNS or wanted <= known:
             break

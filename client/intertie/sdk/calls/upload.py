@@ -44,6 +44,7 @@ class Progress:
 Source = Path | BlobContent | FetchedBlob | bytes
 """The content of a blob, or where to read it."""
 OnProgress = Callable[[Progress], None]
+_ANYWHERE = Residency()
 
 
 class Uploader:
@@ -53,11 +54,10 @@ class Uploader:
         self,
         connection: Connection,
         on_progress: OnProgress | None = None,
-        residency: Residency | None = None,
+        residency: Residency | None = _ANYWHERE,
     ) -> None:
-        self._residency = None
-        if residency is not None and residency != Residency():
-            self._residency = RESIDENCY.to_pb(residency)
+        """`residency` is None for an operator's upload to its own region."""
+        self._residency = None if residency is None else RESIDENCY.to_pb(residency)
         self._connection = connection
         self._on_progress = on_progress
         self._done = 0

@@ -24,6 +24,11 @@ def model_lists(routes: Sequence[ServiceRoute]) -> dict[str, set[str]]:
             for route in routes
             if route.models or route.affinity is ServiceAffinity.PROMPT
         },
+        "v1-only.acl": {
+            f"{route.project}/{route.name}"
+            for route in routes
+            if route.models and not route.all_paths
+        },
         "models.list": {
             f"{route.project}/{MODEL_ENDPOINT} {model} {route.project}/{route.name}"
             for route in routes

@@ -273,4 +273,6 @@ def uri(data: bytes) -> str:
 
 
 def chunk(data: bytes) -> UploadBlobRequest:
-    return UploadBlobRequest(sha256=sha(data), size_bytes=len(data), offset=0, data=data)
+    return UploadBlobRequest(
+        residency={}, sha256=sha(data), size_bytes=len(data), offset=0, data=data
+    )

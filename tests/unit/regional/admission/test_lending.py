@@ -188,7 +188,6 @@ def test_project_is_limited_to_its_cap(pool: Region) -> None:
         ("{devices: 1}", 1, "1 devices"),
         ("{cpu: 0.2}", 2, "0.2 cpu"),
         ("{devices: 0}", 0, "0 devices"),
-        ("{}", 3, "no limit"),
     ],
 )
 def test_resource_that_a_cap_omits_is_unlimited(

@@ -8,7 +8,8 @@ from intertie.api.federation.v1.pool_pb2 import NodeClass, ResourceRequest, Summ
 from intertie.api.federation.v1.session_service_pb2 import AttachRequest, AttachResponse
 from intertie.api.federation.v1.task_service_pb2 import ReadTaskLogsRequest
 from intertie.errors import IntertieError
-from intertie.model.partners import OWN_FEDERATION
+from intertie.model.partners import OWN_FEDERATION, node_alias
+from regional.adapters.edge.rules import NodeNames
 from regional.adapters.edge.translator import Translator
 
 ID = "0a-01890000-0000-7000-8000-000000000001"
@@ -16,6 +17,19 @@ PLAIN = f"projects/lab-team/tasks/{ID}"
 QUALIFIED = f"projects/lab-team.east/tasks/{ID}"
 EAST = Translator("east")
 OWN = Translator(OWN_FEDERATION)
+
+
+def test_a_partner_knows_nodes_only_by_aliases() -> None:
+    east = Translator("east", NodeNames("eu", lambda: {"w1", "gpu.lab"}))
+    update = pb.RunUpdate(task=QUALIFIED, node="w1", message="w1: lost gpu.lab. Not w10 or a-w1")
+    update.attestation.reason = "new fans"
+    sent = east.outgoing(update)
+    other = node_alias("gpu.lab", "east", "eu")
+    assert sent.message == f"{sent.node}: lost {other}. Not w10 or a-w1"
+    assert "w1" not in sent.node
+    assert not sent.attestation.reason
+    request = pb.OfferRequest(queue=pb.QueueInfo(project="lab-team"), excluded=[sent.node])
+    assert east.incoming(request).excluded == ["w1"]
 
 
 def test_a_partners_names_are_qualified() -> None:

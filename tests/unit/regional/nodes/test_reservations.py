@@ -380,6 +380,17 @@ def test_second_reservation(
     assert _failure(_reserve(connected, in_ms, **{"name": "reservations/b", **fields})) is reason
 
 
+def test_maintenance_takes_a_reserved_node_from_its_holder(connected: Region) -> None:
+    _reserve(connected, projects=("vision",))
+    start = _start(connected)
+    (stop,) = sent(_reserve(connected, name="reservations/m"), StopRun)
+    assert stop.task == start.task
+    assert "n1 is in maintenance" in stop.reason
+    assert not sent(connected.assign(SPEC)[1], StartRun)
+    unavailable = {r.id: r.unavailable_nodes for r in connected.core.reservations.described()}
+    assert unavailable == {"r": ("n1",), "m": ()}
+
+
 def test_failed_node_stays_reserved_and_is_reported(connected: Region) -> None:
     _reserve(connected, projects=("other",))
     connected.detach("n1")

@@ -49,7 +49,7 @@ class ServiceTraffic(_message.Message):
     def __init__(self, requests: _Optional[int] = ..., errors: _Optional[int] = ..., p50_ms: _Optional[int] = ..., p95_ms: _Optional[int] = ..., spills: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class ServiceRoute(_message.Message):
-    __slots__ = ("project", "name", "protocol", "idempotent", "queue_timeout_ms", "request_timeout_ms", "key_sha256s", "peers", "sources", "residency", "models", "affinity", "key_limits", "public", "cors")
+    __slots__ = ("project", "name", "protocol", "idempotent", "queue_timeout_ms", "request_timeout_ms", "key_sha256s", "peers", "sources", "residency", "models", "affinity", "key_limits", "public", "cors", "all_paths")
     class KeyLimitsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -72,6 +72,7 @@ class ServiceRoute(_message.Message):
     KEY_LIMITS_FIELD_NUMBER: _ClassVar[int]
     PUBLIC_FIELD_NUMBER: _ClassVar[int]
     CORS_FIELD_NUMBER: _ClassVar[int]
+    ALL_PATHS_FIELD_NUMBER: _ClassVar[int]
     project: str
     name: str
     protocol: _task_spec_pb2.ServiceProtocol
@@ -87,7 +88,8 @@ class ServiceRoute(_message.Message):
     key_limits: _containers.ScalarMap[str, int]
     public: bool
     cors: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., protocol: _Optional[_Union[_task_spec_pb2.ServiceProtocol, str]] = ..., idempotent: bool = ..., queue_timeout_ms: _Optional[int] = ..., request_timeout_ms: _Optional[int] = ..., key_sha256s: _Optional[_Iterable[str]] = ..., peers: _Optional[_Iterable[str]] = ..., sources: _Optional[_Iterable[str]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., models: _Optional[_Iterable[str]] = ..., affinity: _Optional[_Union[_task_spec_pb2.ServiceAffinity, str]] = ..., key_limits: _Optional[_Mapping[str, int]] = ..., public: bool = ..., cors: _Optional[_Iterable[str]] = ...) -> None: ...
+    all_paths: bool
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., protocol: _Optional[_Union[_task_spec_pb2.ServiceProtocol, str]] = ..., idempotent: bool = ..., queue_timeout_ms: _Optional[int] = ..., request_timeout_ms: _Optional[int] = ..., key_sha256s: _Optional[_Iterable[str]] = ..., peers: _Optional[_Iterable[str]] = ..., sources: _Optional[_Iterable[str]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., models: _Optional[_Iterable[str]] = ..., affinity: _Optional[_Union[_task_spec_pb2.ServiceAffinity, str]] = ..., key_limits: _Optional[_Mapping[str, int]] = ..., public: bool = ..., cors: _Optional[_Iterable[str]] = ..., all_paths: bool = ...) -> None: ...
 
 class ServicePeer(_message.Message):
     __slots__ = ("region", "gateway", "jurisdiction")

@@ -651,7 +651,7 @@ class CheckCheckpointsRequest(_message.Message):
     def __init__(self, runs: _Optional[_Iterable[_Union[StoredRun, _Mapping]]] = ...) -> None: ...
 
 class StoredRun(_message.Message):
-    __slots__ = ("task", "run", "manifest", "drops_last_disk", "lost_item", "is_damaged", "repaired_item")
+    __slots__ = ("task", "run", "manifest", "drops_last_disk", "lost_item", "is_damaged", "repaired_item", "offered_item")
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
     MANIFEST_FIELD_NUMBER: _ClassVar[int]
@@ -659,6 +659,7 @@ class StoredRun(_message.Message):
     LOST_ITEM_FIELD_NUMBER: _ClassVar[int]
     IS_DAMAGED_FIELD_NUMBER: _ClassVar[int]
     REPAIRED_ITEM_FIELD_NUMBER: _ClassVar[int]
+    OFFERED_ITEM_FIELD_NUMBER: _ClassVar[int]
     task: str
     run: int
     manifest: str
@@ -666,23 +667,28 @@ class StoredRun(_message.Message):
     lost_item: str
     is_damaged: bool
     repaired_item: str
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., manifest: _Optional[str] = ..., drops_last_disk: bool = ..., lost_item: _Optional[str] = ..., is_damaged: bool = ..., repaired_item: _Optional[str] = ...) -> None: ...
+    offered_item: str
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., manifest: _Optional[str] = ..., drops_last_disk: bool = ..., lost_item: _Optional[str] = ..., is_damaged: bool = ..., repaired_item: _Optional[str] = ..., offered_item: _Optional[str] = ...) -> None: ...
 
 class StoredRunStatus(_message.Message):
-    __slots__ = ("is_live", "is_needed", "is_snapshot_needed", "is_superseded", "is_continued", "is_elsewhere")
+    __slots__ = ("is_live", "is_needed", "is_snapshot_needed", "is_superseded", "is_continued", "is_elsewhere", "is_handed_back", "is_handing_back")
     IS_LIVE_FIELD_NUMBER: _ClassVar[int]
     IS_NEEDED_FIELD_NUMBER: _ClassVar[int]
     IS_SNAPSHOT_NEEDED_FIELD_NUMBER: _ClassVar[int]
     IS_SUPERSEDED_FIELD_NUMBER: _ClassVar[int]
     IS_CONTINUED_FIELD_NUMBER: _ClassVar[int]
     IS_ELSEWHERE_FIELD_NUMBER: _ClassVar[int]
+    IS_HANDED_BACK_FIELD_NUMBER: _ClassVar[int]
+    IS_HANDING_BACK_FIELD_NUMBER: _ClassVar[int]
     is_live: bool
     is_needed: bool
     is_snapshot_needed: bool
     is_superseded: bool
     is_continued: bool
     is_elsewhere: bool
-    def __init__(self, is_live: bool = ..., is_needed: bool = ..., is_snapshot_needed: bool = ..., is_superseded: bool = ..., is_continued: bool = ..., is_elsewhere: bool = ...) -> None: ...
+    is_handed_back: bool
+    is_handing_back: bool
+    def __init__(self, is_live: bool = ..., is_needed: bool = ..., is_snapshot_needed: bool = ..., is_superseded: bool = ..., is_continued: bool = ..., is_elsewhere: bool = ..., is_handed_back: bool = ..., is_handing_back: bool = ...) -> None: ...
 
 class CheckCheckpointsResponse(_message.Message):
     __slots__ = ("statuses",)

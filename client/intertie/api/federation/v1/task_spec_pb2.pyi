@@ -614,7 +614,7 @@ class WorkspaceSpec(_message.Message):
     def __init__(self, idle_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., retention: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., jupyter: bool = ...) -> None: ...
 
 class ServiceSpec(_message.Message):
-    __slots__ = ("port", "protocol", "readiness", "replicas", "concurrency", "idempotent", "max_rtt", "queue_timeout", "request_timeout", "scale_down_after", "wait_cost", "models", "affinity", "public", "cors", "websockets")
+    __slots__ = ("port", "protocol", "readiness", "replicas", "concurrency", "idempotent", "max_rtt", "queue_timeout", "request_timeout", "scale_down_after", "wait_cost", "models", "affinity", "public", "cors", "websockets", "all_paths")
     PORT_FIELD_NUMBER: _ClassVar[int]
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     READINESS_FIELD_NUMBER: _ClassVar[int]
@@ -631,6 +631,7 @@ class ServiceSpec(_message.Message):
     PUBLIC_FIELD_NUMBER: _ClassVar[int]
     CORS_FIELD_NUMBER: _ClassVar[int]
     WEBSOCKETS_FIELD_NUMBER: _ClassVar[int]
+    ALL_PATHS_FIELD_NUMBER: _ClassVar[int]
     port: int
     protocol: ServiceProtocol
     readiness: Readiness
@@ -647,7 +648,8 @@ class ServiceSpec(_message.Message):
     public: bool
     cors: _containers.RepeatedScalarFieldContainer[str]
     websockets: int
-    def __init__(self, port: _Optional[int] = ..., protocol: _Optional[_Union[ServiceProtocol, str]] = ..., readiness: _Optional[_Union[Readiness, _Mapping]] = ..., replicas: _Optional[_Union[Replicas, _Mapping]] = ..., concurrency: _Optional[int] = ..., idempotent: bool = ..., max_rtt: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., queue_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., scale_down_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., wait_cost: _Optional[int] = ..., models: _Optional[_Iterable[str]] = ..., affinity: _Optional[_Union[ServiceAffinity, str]] = ..., public: bool = ..., cors: _Optional[_Iterable[str]] = ..., websockets: _Optional[int] = ...) -> None: ...
+    all_paths: bool
+    def __init__(self, port: _Optional[int] = ..., protocol: _Optional[_Union[ServiceProtocol, str]] = ..., readiness: _Optional[_Union[Readiness, _Mapping]] = ..., replicas: _Optional[_Union[Replicas, _Mapping]] = ..., concurrency: _Optional[int] = ..., idempotent: bool = ..., max_rtt: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., queue_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., scale_down_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., wait_cost: _Optional[int] = ..., models: _Optional[_Iterable[str]] = ..., affinity: _Optional[_Union[ServiceAffinity, str]] = ..., public: bool = ..., cors: _Optional[_Iterable[str]] = ..., websockets: _Optional[int] = ..., all_paths: bool = ...) -> None: ...
 
 class Readiness(_message.Message):
     __slots__ = ("path", "timeout")
