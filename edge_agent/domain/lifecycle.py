@@ -269,7 +269,10 @@ class RunLifecycle:
 
     def purge(self, run: NodeRun) -> None:
         """Delete an ended run from the journal, the supervisor and the disk."""
-        self._collecting.discard(run.key)
+        if run.phase is Phase.COLLECTING:  # The region has given its files up.
+            self._collecting.discard(run.key)
+            run = transition(run, Phase.ENDED)
+            self._store.put(run)
         self._store.erase(run)
         self._outbox.purge(run.key)
         self._step.emit(PurgeRun(run.key, run.n))

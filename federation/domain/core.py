@@ -780,10 +780,8 @@ class FederationCore:
                 self.copies.on_read(event)
             case events.PurgeTasks() | events.DeleteTasks():
                 self._remove_tasks(event)
-            case events.DataOffered():
-                self.copies.on_offer(event)
-            case events.DataLost():
-                self.copies.on_loss(event)
+            case events.DataLost() | events.DataOffered():
+                self.copies.on_report(event)
             case events.PurgeDecisions():
                 purge_decisions(event, self.effects)
             case events.ChangeSecrets():

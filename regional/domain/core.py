@@ -388,15 +388,9 @@ class RegionCore:
             self._stops,
             self._preparations,
         )
+        discarded = self.discarded_partners
         self._partnerships = Partnerships(
-            effects,
-            runs,
-            sessions,
-            residency,
-            lender,
-            self._restorer,
-            controller.stop,
-            self.discarded_partners,
+            effects, runs, sessions, residency, lender, self._restorer, controller.stop, discarded
         )
         self._operator = RunRequests(site.region, effects, runs, controller.stop, pool)
         running = RunningJobs(site.queue)

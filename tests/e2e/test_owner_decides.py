@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -56,7 +57,7 @@ async def lend(labs: TwoLabs, path: Path) -> None:
             assert done.returncode == 0, done.stderr
 
 
-async def submit(user: User, script: str, size_mib: int, **fields: object) -> Task:
+async def submit(user: User, script: str, size_mib: int, **fields: Any) -> Task:
     spec = user.spec(script, str(size_mib), **fields)
     return await user.create(changed(spec, resources=changed(spec.resources, disk=512 << 20)))
 

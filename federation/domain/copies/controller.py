@@ -198,22 +198,19 @@ class CopyController:
         self.catalog.on_read(page)
         self._may_read = True
 
-    def on_loss(self, loss: DataLost) -> None:
-        """Apply a region's report, and reply whether the task was found."""
-        if (task := self._in_memory(loss.task)) is not None:
-            record_loss(self.catalog, self.regions, task, loss, self._effects.now.utc_ms)
-        self._effects.reply(loss.correlation_id, task is not None)
-
-    def on_offer(self, offer: DataOffered) -> None:
-        """Answer a lender that needs the space of an item."""
-        state = OfferState.REFUSED
-        if (task := self._in_memory(offer.task)) is not None:
-            state = self._offered.on_offer(task, offer, self._effects.now.utc_ms)
-        self._effects.reply(offer.correlation_id, state)
-
-    def _in_memory(self, read: Task) -> Task | None:
-        task = self.catalog.get(read.id)
-        return self.catalog.load(read) if task is None and read.is_final else task
+    def on_report(self, report: DataLost | DataOffered) -> None:
+        """Apply what a region says about one of its items, and reply."""
+        task = self.catalog.get(report.task.id)
+        if task is None and report.task.is_final:
+            task = self.catalog.load(report.task)
+        now_ms = self._effects.now.utc_ms
+        if isinstance(report, DataOffered):
+            state = self._offered.on_offer(task, report, now_ms) if task else OfferState.REFUSED
+            self._effects.reply(report.correlation_id, state)
+            return
+        if task is not None:
+            record_loss(self.catalog, self.regions, task, report, now_ms)
+        self._effects.reply(report.correlation_id, task is not None)
 
     def on_run_end(self, region: str, update: RunUpdate) -> None:
         """Check that a region still knows the newest snapshot of a run that has ended."""

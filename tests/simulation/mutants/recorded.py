@@ -26,7 +26,7 @@ class Detection:
 
 
 DETECTIONS: Mapping[str, Detection] = {
-    "wait_for_a_guests_upload": Detection("I29"),
+    "wait_for_a_guests_upload": Detection("I29", "owner_needs_the_disk_of_an_upload"),
     "copy_to_excluded_region": Detection("I30"),
     "miss_freed_resources": Detection("L10"),
     "miss_returned_reclaim": Detection("L10"),

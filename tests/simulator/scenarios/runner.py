@@ -10,7 +10,7 @@
     submit a output=model              Submit a task with an output. `input=a` reads it.
     submit a prepare=8s prefer=suzhou  Submit a task whose preparation takes this long.
     submit a estimate=30s              Submit a task that states its duration.
-    submit b native=suzhou             Submit a native task to a region.
+    submit b native=suzhou             Submit a native task to a region. Also: disk_gib.
     submit a cut=output                Submit a task that ends with a truncated output.
     cancel a                           Cancel a task.
     retry a                            Retry a task manually. Also: accept=outputs.
@@ -186,7 +186,7 @@ class ScenarioRunner:
             resources=Resources(
                 cpu=int(options.get("cpu", "500")),
                 memory=1 << 27,
-                disk=1 << 20,
+                disk=int(options.get("disk_gib", "0")) << 30 or 1 << 20,
                 accelerators=Accelerators(count=int(options.get("devices", "0"))),
             ),
             gang=Gang(nodes=int(options["gang"]), shared=()) if "gang" in options else None,

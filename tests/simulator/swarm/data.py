@@ -110,8 +110,14 @@ def _full_store(rng: random.Random, plan: Plan) -> Plan:
 
 
 def _owner_needs_the_disk(rng: random.Random, plan: Plan) -> Plan:
-    """Let a native task ask for a whole disk, while the guests of its region cannot save."""
-    region = rng.choice(plan.regions).id
+    """Let a native task ask for a whole disk, while the guests of its region cannot save.
+
+    Half of these regions have no other fault, so that the owner's start is due.
+    """
+    chosen = rng.choice(plan.regions)
+    region = chosen.id
+    spared = {region, *(node.id for node in chosen.nodes)} if rng.random() < 0.5 else set()
+    faults = (each for each in plan.faults if spared.isdisjoint((each.target, each.other)))
     at_ms = rng.randint(5_000, 15_000)
     fault = Fault(kind="stuck_saves", at_ms=2_000, for_ms=at_ms + STUCK_MS, target=region)
     resources = Resources(cpu=300, memory=256 * MIB, disk=100 * GIB)
@@ -119,7 +125,7 @@ def _owner_needs_the_disk(rng: random.Random, plan: Plan) -> Plan:
     request = ClientRequest(kind="native", at_ms=at_ms, region=region, spec=spec)
     return replace(
         plan,
-        faults=(*plan.faults, fault),
+        faults=(*faults, fault),
         requests=(*plan.requests, request),
         safety_ms=max(plan.safety_ms, fault.at_ms + fault.for_ms),
     )

@@ -112,6 +112,12 @@ def create(
     if duration:
         until_ms = (new.since_ms or now_ms) + parse_millis(duration, "--for")
         new = changed(new, until_ms=until_ms)
+    created = _create_with_consent(ctx, new, yes=yes)
+    NODE_RESERVATIONS.print_one(created, output)
+    _notify_of_overlaps(ctx, created)
+
+
+def _create_with_consent(ctx: typer.Context, new: NodeReservation, *, yes: bool) -> NodeReservation:
     interrupted = call_api(open_pool(ctx), lambda client: client.plan_reservation(new))
     if _warn_of_unknown_holders(ctx, [new]):
         confirm("Reserve the nodes for these names?", yes=yes)
@@ -119,11 +125,13 @@ def create(
         print_notice(_describe_interruption(run))
     if interrupted:
         confirm(f"Interrupt {'these runs' if len(interrupted) > 1 else 'this run'}?", yes=yes)
-    created = call_api(
+    return call_api(
         open_pool(ctx),
         lambda client: client.create_reservation(new, may_interrupt=yes or bool(interrupted)),
     )
-    NODE_RESERVATIONS.print_one(created, output)
+
+
+def _notify_of_overlaps(ctx: typer.Context, created: NodeReservation) -> None:
     for other in call_api(open_pool(ctx), lambda client: client.list_reservations()):
         if other.name != created.name and (shared := other.overlap(created)):
             held, maintenance = (other, created) if created.is_maintenance else (created, other)
