@@ -18,6 +18,7 @@ from intertie.identity.spiffe import Role
 from intertie.model.copies import PAYLOAD_COPY
 from intertie.model.gateway import CAPABILITY_TTL_MS, Capability, Scope
 from intertie.model.names import TaskName
+from intertie.model.restore import CONFIRM_COMMAND
 from intertie.model.states import RegionState
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.layers.authorization import denied, denied_to_run
@@ -89,7 +90,16 @@ class Capabilities:
             await self._check_project(parse_project(request.name), capability, caller)
         if caller.project and capability.scope is not Scope.TASK:  # That scope only reads.
             self._tasks.check_trusted(caller.project, request.region)
+            self._check_not_paused(capability.scope)
         return self.access(capability)
+
+    def _check_not_paused(self, scope: Scope) -> None:
+        """A restore may have brought back the trust in a region, so no data goes there yet."""
+        is_paused = self._tasks.core.generations.current.is_paused
+        if is_paused and scope in (Scope.UPLOAD, Scope.SECRETS):
+            message = "The federation was restored from a backup, so no region gets uploads yet."
+            remedy = f"An administrator must run: {CONFIRM_COMMAND}"
+            raise error(Reason.WRONG_STATE, message, remedy=remedy)
 
     def access(self, capability: Capability) -> gateway_pb2.GatewayAccess:
         """Sign an authorized capability. Raises NOT_FOUND if its region has no gateway."""

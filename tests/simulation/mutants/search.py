@@ -6,6 +6,7 @@ from tests.simulation.mutants import (
     catalog,
     home_leases,
     isolation,
+    owner,
     partners,
     projects,
     queue_moves,
@@ -36,7 +37,7 @@ def detect(mutant: Mutant, seed: int) -> Violation | None:
         generate = generate_faulty_plan
     elif mutant in queue_moves.MUTANTS:
         generate = generate_lying_plan
-    elif mutant in (*catalog.MUTANTS, *reservations.MUTANTS):
+    elif mutant in (*catalog.MUTANTS, *owner.MUTANTS, *reservations.MUTANTS):
         generate = plan_of
     elif mutant in partners.MUTANTS:
         generate = partner_plan_of

@@ -123,10 +123,13 @@ def _owner_needs_the_disk(rng: random.Random, plan: Plan) -> Plan:
     resources = Resources(cpu=300, memory=256 * MIB, disk=100 * GIB)
     spec = TaskSpec(run=RunSpec(command=("true",)), resources=resources)
     request = ClientRequest(kind="native", at_ms=at_ms, region=region, spec=spec)
+    large = changed(resources, disk=60 * GIB)
+    guest = changed(spec, resources=large, placement=Placement(prefer=(region,)))
+    guests = [ClientRequest(kind="submit", at_ms=2_500, spec=guest)] * len(chosen.nodes)
     return replace(
         plan,
         faults=(*faults, fault),
-        requests=(*plan.requests, request),
+        requests=(*plan.requests, *guests, request),
         safety_ms=max(plan.safety_ms, fault.at_ms + fault.for_ms),
     )
 

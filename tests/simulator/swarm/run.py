@@ -21,6 +21,7 @@ from tests.simulator.checkers.data.copies import CopyChecker
 from tests.simulator.checkers.liveness import LivenessChecker
 from tests.simulator.checkers.partners import FormerPartnerChecker
 from tests.simulator.checkers.pool.capacity import CapacityChecker
+from tests.simulator.checkers.pool.owner_starts import OwnerStartChecker
 from tests.simulator.checkers.pool.priority import PriorityChecker
 from tests.simulator.checkers.pool.reclaims import ReclaimChecker
 from tests.simulator.checkers.pool.usage import UsageChecker
@@ -43,6 +44,7 @@ _NEED_TRUE_REPORTS = (BudgetChecker, CapacityChecker, LivenessChecker, UsageChec
 _OF_THE_POOL = (
     CapacityChecker,
     FormerPartnerChecker,
+    OwnerStartChecker,
     PreemptionChecker,
     PriorityChecker,
     ReclaimChecker,
