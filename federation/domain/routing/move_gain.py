@@ -10,10 +10,15 @@ from federation.domain.routing.leaving import MIN_GAIN, PAYBACK, SAVINGS, should
 from federation.domain.routing.move_time import move_steps, steps_ms
 from federation.domain.routing.off_peak import SAFETY_FACTOR, SAFETY_MS
 from federation.domain.routing.quote import quote_class
-from federation.domain.routing.ranking import MEASURES
+from federation.domain.routing.ranking import MEASURES, SATURATED_SLOWDOWN
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.score import Scorer
-from federation.domain.routing.variants import QuotaFit, VariantOption, best_variant
+from federation.domain.routing.variants import (
+    QuotaFit,
+    VariantOption,
+    best_variant,
+    estimate_variant,
+)
 from federation.domain.tasks.deadlines import remaining_ms
 from intertie.base.values import Value, changed
 from intertie.model.decision import OfferPart
@@ -34,7 +39,8 @@ _MAX_STARTUP_MS = HOUR_MS // 2
 class MoveGain(Value, frozen=True, kw_only=True):
     """A possible move. `net` is the share gained after its cost, and `needed_ms` the time left.
 
-    `obstacle` says why the task must not make it, or is empty.
+    `obstacle` says why the task must not make it, or is empty. With `is_saturated`, it gains even
+    on saturated nodes.
     """
 
     region: str
@@ -43,6 +49,7 @@ class MoveGain(Value, frozen=True, kw_only=True):
     needed_ms: int
     text: str
     obstacle: str
+    is_saturated: bool
 
 
 class GainEstimator:
@@ -77,7 +84,9 @@ class GainEstimator:
         done_ms = done * self._work_ms + ran_ms
         self.left_ms = self._work_ms - done_ms
         """The expected remaining run time in the current region."""
-        if scheduling_class.work.is_guess or done_ms > 2 * self._work_ms:
+        _, here = estimate_variant(scheduling_class, self._run.variant, members[task.region], facts)
+        overdue_ms = self._work_ms * (1 if here.is_speed_guessed else 2)
+        if scheduling_class.work.is_guess or done_ms > overdue_ms:
             self.left_ms = done_ms  # It is as likely as not to last as long again.
         if timeout_ms := scheduling_class.total_timeout_ms:
             self.left_ms = min(self.left_ms, timeout_ms - done_ms)
@@ -129,11 +138,19 @@ class GainEstimator:
             if not should_leave(task, *first, objective):
                 return None
         stay, other = self._parts(region, option.variant, horizon_ms)
-        other = changed(other, score=changed(other.score, transfer_ms=round(move_ms)))
+        # A summary does not count saturated nodes as free, so only an offer can tell.
+        has_saturated = any(each.saturated for each in self._members[region].classes)
+        is_saturated = has_saturated and not option.free and objective not in SAVINGS
+        run_ms = round(other.score.run_ms * (SATURATED_SLOWDOWN if is_saturated else 1))
+        other = changed(
+            other, score=changed(other.score, transfer_ms=round(move_ms), run_ms=run_ms)
+        )
         if not should_leave(task, stay, other, objective):
             return None
         needed_ms = round(move_ms + other.score.run_ms * self.left_ms / horizon_ms)
         obstacle = self._obstacle(region, option, needed_ms)
+        if not (obstacle or option.free or is_saturated):
+            obstacle = "nothing is free there"
         measure = MEASURES.get(objective, MEASURES[Objective.COST])
         here, there = measure(stay), measure(other)
         cost = self._egress_nanos() + self._waiting_per_hour * move_ms / HOUR_MS
@@ -151,7 +168,7 @@ class GainEstimator:
             net = 1 - other.score.finish_ms / stay.score.finish_ms
             text = f"ends it in about {_minutes(other.score.finish_ms)} instead of "
             text += f"{_minutes(stay.score.finish_ms)}, with {_minutes(move_ms)} for the move"
-            cost += there * move_ms / other.score.run_ms
+            cost += there * (move_ms / run_ms + (SATURATED_SLOWDOWN - 1) * is_saturated)
             if there + cost > here and objective is not Objective.TIME:
                 obstacle = "the whole job would cost more, which only `objective: time` allows"
         return MoveGain(
@@ -161,6 +178,7 @@ class GainEstimator:
             needed_ms=needed_ms,
             text=f"{region} {text}",
             obstacle=obstacle,
+            is_saturated=is_saturated,
         )
 
     def _move_ms(self, region: str, option: VariantOption) -> float:
@@ -191,7 +209,7 @@ class GainEstimator:
         needs_more = self._devices(option.variant) > self._devices(self._run.variant)
         if needs_more and option.quota is not QuotaFit.NOW:
             return "the project's device quota is too small"
-        return "" if option.free else "nothing is free there"
+        return ""
 
     def _devices(self, variant: int) -> int:
         request = self._class.requests[max(variant, 0)]

@@ -20,7 +20,6 @@ from federation.domain.routing.leaving import MIN_GAIN, SAVINGS, max_share
 from federation.domain.routing.move_gain import MAX_UNSAVED_MS, GainEstimator, MoveGain
 from federation.domain.routing.offers import MAX_UNITS, offer_request
 from federation.domain.routing.quote import quote_class
-from federation.domain.routing.ranking import SATURATED_SLOWDOWN
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass, may_move
 from federation.domain.routing.score import Scorer
@@ -278,10 +277,9 @@ class RunningMoves:
             for task_id, (region, other) in self._on_the_way.items()
             if region == gain.region and task_id != task.id
         )
-        # Saturated nodes slow a run down, which only a much faster device makes up for.
-        is_much_faster = (1 - gain.net) * SATURATED_SLOWDOWN < max_share(task)
-        is_too_slow = offer.saturated and (spec_of(task).objective in SAVINGS or not is_much_faster)
-        if is_too_slow or min(offer.units_now, offer.units, MAX_UNITS) <= taken:
+        if (offer.saturated and not gain.is_saturated) or min(
+            offer.units_now, offer.units, MAX_UNITS
+        ) <= taken:
             review.status = f"{gain.text}, but it cannot start there now"
             return
         spec = with_variant(spec_of(task), gain.variant)

@@ -345,6 +345,8 @@ def test_what_keeps_it_on_the_slower_device(
 def test_a_saturated_device_must_be_much_faster(fast: str, moves: bool) -> None:
     harness = federation(west=fast, east="A100-PCIE-40GB")
     task = start_in_east(harness, changed(job(10), **SAVES))
+    nodes = changed(make_gpu_class(), model=fast, saturated=1, free_blocks={})
+    harness.send_summary("west", classes=(nodes,))
     assert bool(compute(harness, task, 5, saturated="memory bandwidth")) == moves
 
 
