@@ -84,7 +84,7 @@ def week() -> None:
 def regret() -> None:
     """Plot how much later than in the best region a job ends, under each rule."""
     require_release("the names of the other figures")
-    seed = 2  # The router was tuned with seed 1.
+    seed = 2
     ours = list(decisions.figures(decisions.score_all(seed, decisions.SITUATIONS)))
     old = decisions.release_figures(seed, decisions.SITUATIONS, ours)
     values = {each.metric: each.value for each in (*ours, *old)}
