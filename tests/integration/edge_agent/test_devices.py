@@ -39,10 +39,12 @@ async def test_only_a_gang_that_asks_gets_the_imex_channel(
     monkeypatch.setenv(ROOT_VARIABLE, str(host.root))
     monkeypatch.setenv("LD_LIBRARY_PATH", str(fake_nvml.build(site.root).parent))
     monkeypatch.setenv("FAKE_NVML_STATE", str(host.root / "nvml"))
-    await site.agent(sandbox__imex_for_all=is_for_all).up()
+    site.agent(sandbox__imex_for_all=is_for_all).spawn()
     await site.region.attached("n1")
     script = f"test -c /dev/{channel} && echo channel; echo $NCCL_MNNVL_ENABLE"
     for asks in (False, True):
         command = site.command(script, shell=True, devices=(0,), asks_for_nvlink=asks)
         site.region.send("n1", command)
+        ended = await site.region.ended(command)
+        assert ended.exit_code == 0, ended.message
         assert (await site.output(command)).strip() == (b"channel" if asks or is_for_all else b"0")
