@@ -303,7 +303,14 @@ class RegionCore:
         )
         self._budgets = BudgetTimers(timing.notice_ms)
         self._lingering = LingeringRuns(
-            timing, effects, runs, pool, self.queue, controller, self._completion
+            timing,
+            effects,
+            runs,
+            pool,
+            self.queue,
+            controller,
+            self._completion,
+            lambda run: self.lender.is_upload_reclaimed(run),
         )
         self.discarded_partners = self._lingering.discarded
         self._slow_saves = SlowSaveWarnings(timing, pool, sessions, controller)

@@ -28,6 +28,11 @@ echo "resumed with $(cat * | wc -c)."
 trap 'head -c "$1"M /dev/urandom > model; exit 1' TERM
 echo small > step; echo ready; sleep 600 & wait
 """
+FAILS_ONCE = """
+cd "$INTERTIE_CHECKPOINT_DIR"
+[ -e model ] && sha256sum < model && exit 0
+head -c "$1"M /dev/urandom > model; sha256sum < model; exit 1
+"""
 RESULT = 'cd "$INTERTIE_OUTPUT_DIR"; head -c "$1"M /dev/urandom > model; sha256sum < model'
 
 
@@ -132,3 +137,25 @@ async def test_a_partners_results_are_handed_back_for_the_owners(
         done = labs.borrower.cli("task", "outputs", guest.id, "--download", tmp_path / "out")
         assert done.returncode == 0, done.stderr
         assert (tmp_path / "out/model").stat().st_size == 36 << 20
+
+
+async def test_a_failed_task_resumes_from_a_checkpoint_that_was_handed_back(
+    labs: TwoLabs, tmp_path: Path
+) -> None:
+    await lend(labs, tmp_path)
+    async with connect(labs.lender) as owner, connect(labs.borrower) as user, labs.pool() as pool:
+        saving = {"checkpoint": CheckpointSpec(interval=600_000), "placement": ONLY_LENT}
+        guest = await user.wait(await submit(user, FAILS_ONCE, 34, **saving))
+        assert guest.state is TaskState.FAILED
+        digest = (await user.logs(guest)).split()[0]
+        own = await owner.wait_until(
+            await submit(owner, RESULT, 69), lambda t: t.is_final, "its end", 60
+        )
+        assert own.state is TaskState.SUCCEEDED
+        assert (await pool.list_partners())[0].stored_bytes < 1 << 20
+
+        assert labs.lender.cli("task", "delete", own.id, "--yes").returncode == 0
+        assert labs.borrower.cli("task", "retry", guest.id).returncode == 0
+        ended = await user.wait_until(guest, lambda t: t.is_final, "its retry", 90)
+        assert ended.state is TaskState.SUCCEEDED
+        assert (await user.logs(ended)).split()[-2] == digest

@@ -57,13 +57,16 @@ class CheckpointCopies:
         # The newest snapshot goes first, because it also replaces those of other leaving regions.
         leaving = [e.region for e in locations if e.region in self.regions.connected_leaving()]
         lefts = (self.departures.checkpoint_left(task, region) for region in leaving)
-        if left := next(filter(None, lefts), None):
+        lender = self.attempts.state(task).offered.get(item.key)
+        offered = (e for e in locations if e.region == lender and self.regions.is_connected(lender))
+        if left := next(filter(None, lefts), None) or next(offered, None):
             source = left
             wanted = 1
             locations = successors(task, left)
-        is_handover = source.region in self.regions.leaving
+        is_handover = source.region in self.regions.leaving or source.region == lender
         have = {each.region for each in locations if each.position >= source.position}
-        have = {region for region in have if self.attempts.counts(task, region)}
+        counts = self.attempts.is_safe if source.region == lender else self.attempts.counts
+        have = {region for region in have if counts(task, region)}
         if task.is_final and not is_handover:
             # A newer snapshot is unreachable, and counts only for a grace period. An ended task
             # leaves memory before that period ends, so it gets the copy of the older one now.
@@ -125,8 +128,6 @@ class CheckpointCopies:
 
     def _wanted_copies(self, task: Task, item: StoredItem) -> int:
         """Return how many regions should have the checkpoint now, apart from a handover."""
-        if item.key in self.attempts.state(task).offered:
-            return 2  # The lender, and the region that takes it back.
         if task.members is not None or (task.is_final and not item.lacks_copy):
             return 0
         wait_ms = item.retry_ms - self.effects.now.utc_ms
@@ -190,7 +191,8 @@ class CheckpointCopies:
     def _is_surplus(self, task: Task, copy: CheckpointCopy) -> bool:
         assert copy.checkpoint is not None, "the copy is complete"
         primary = task.checkpoint_origin
-        is_leaving = primary is not None and primary.region in self.regions.leaving
+        givers = (*self.regions.leaving, *self.attempts.state(task).offered.values())
+        is_leaving = primary is not None and primary.region in givers
         if copy.origin == primary or (copy.is_proven and is_leaving):
             return False
         position = copy.checkpoint.token, copy.checkpoint.step

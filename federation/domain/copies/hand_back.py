@@ -37,7 +37,8 @@ class OfferedItems:
         if item is None or location is None or not self.regions.only_lends(region):
             return OfferState.REFUSED
         is_checkpoint = item.kind is ItemKind.CHECKPOINT
-        if is_checkpoint and (task.region == region or not is_current_snapshot(task, offer)):
+        runs_there = task.live_run is not None and task.region == region
+        if is_checkpoint and (runs_there or not is_current_snapshot(task, offer)):
             return OfferState.REFUSED
         state = self.attempts.state(task)
         if not self._is_kept_elsewhere(item, region):
@@ -54,7 +55,6 @@ class OfferedItems:
         return OfferState.DONE
 
     def _is_kept_elsewhere(self, item: StoredItem, region: str) -> bool:
-        """A plain copy of results may be dropped when its region is full, so it does not count."""
-        holders = item.intact_regions if item.kind is ItemKind.CHECKPOINT else item.intact_primaries
-        others = (each for each in holders if each != region)
+        """A plain copy may be dropped when its region is full, so it does not count."""
+        others = (each for each in item.intact_primaries if each != region)
         return any(self.regions.stays(each) and self.regions.is_connected(each) for each in others)

@@ -136,6 +136,8 @@ class CopyRegions:
         return not self._router.refusal(task.project, region, placement)
 
     def _placement_of_copies(self, project: str, placement: Placement) -> Placement:
+        if placement.only_nodes and (home := self._router.home_of(project)):
+            return changed(placement, only=(home,))
         departing = (each for each in placement.only if not self.stays(each))
         is_returned = any(map(self.only_lends, departing))
         return self.with_home(project, placement) if is_returned else placement

@@ -289,6 +289,14 @@ class Lender:
             if after != reclaim:
                 self._save_reclaim(after)
 
+    def is_upload_reclaimed(self, run: RegionRank) -> bool:
+        """Return whether a reclaim would have stopped a guest, had its program not ended before."""
+        if not (run.borrows and any(run.node in each.uploads for each in self.reclaims.values())):
+            return False
+        staying = [each for each in self._guest_runs() if each.stop is None]
+        guests = [self._as_guest(each) for each in (*staying, run)]
+        return bool(select_victims(guests, self.lent()))
+
     def _uploads_on(self, node_ids: Iterable[str]) -> dict[str, int]:
         """Return `Reclaim.uploads` for some nodes."""
         uploads: dict[str, int] = {}

@@ -100,7 +100,7 @@ def partner_offer_request(request: OfferRequest) -> OfferRequest:
 
 def reason_for(project: str, operator_text: str) -> str:
     """Return what a project may read of an operator's words. They are not meant for partners."""
-    return "the region's operator has decided so" if federation_of(project) else operator_text
+    return "a decision of the region's operator" if federation_of(project) else operator_text
 
 
 def partner_classes(classes: tuple[NodeClass, ...]) -> tuple[NodeClass, ...]:

@@ -11,6 +11,7 @@ The run then ends as it was stopped, never as a success, and its node deletes th
 are not stored, so a restart of the region starts the notice again.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
@@ -51,6 +52,7 @@ class LingeringRuns:
     queue: RunQueue
     controller: RunController
     completion: RunCompletion
+    is_reclaimed: Callable[[RegionRank], bool]
 
     def __post_init__(self) -> None:
         self.deadline: int | None = None
@@ -111,7 +113,7 @@ class LingeringRuns:
         )
 
     def _is_taken_back(self, run: RegionRank) -> bool:
-        if run.stop is not None and run.stop.cause is Party.OWNER:
+        if (run.stop is not None and run.stop.cause is Party.OWNER) or self.is_reclaimed(run):
             return True
         if (node := self.pool.nodes.get(run.node)) is not None and node.load.is_paused:
             return True

@@ -133,7 +133,10 @@ def _copies(task: Task) -> str:
         for ref, region in held
     ]
     is_in_s3 = task.spec and task.spec.checkpoint and task.spec.checkpoint.uri
-    return ", ".join(texts) or ("none" if task.checkpoint and not is_in_s3 else "")
+    if texts or not task.checkpoint or is_in_s3:
+        return ", ".join(texts)
+    problems = (item.problem for item in task.items if item.kind is ItemKind.CHECKPOINT)
+    return "; ".join(["none", *filter(None, problems)])
 
 
 def _result_copies(task: Task) -> str:

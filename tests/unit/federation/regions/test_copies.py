@@ -542,6 +542,17 @@ def test_data_that_is_pinned_to_a_lender_goes_home_when_it_leaves(
     assert (scene.shown.runs[0].stored_at == "us") is leaves
 
 
+@pytest.mark.parametrize(("nodes", "expected"), [((), ["asia"]), (("w1",), [])])
+def test_data_of_a_task_that_names_nodes_stays_at_home(
+    nodes: tuple[str, ...], expected: list[str]
+) -> None:
+    harness = Scene("asia").harness
+    harness.connect("us", lending=LendingTerms(home_projects=(PROJECT,)))
+    harness.handle(SetProjectHome(correlation_id=2, id=PROJECT, home="us"))
+    spec = make_spec(placement=Placement(never=("eu",), only_nodes=nodes))
+    assert harness.core.copies.regions.eligible(PROJECT, spec, "us") == expected
+
+
 def test_task_that_is_deleted_during_the_handover_stays_deleted() -> None:
     scene = Scene("us")
     scene.end(Outcome.SUCCEEDED, outputs=(OUTPUT,))

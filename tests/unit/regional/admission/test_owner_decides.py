@@ -114,6 +114,15 @@ def test_an_upload_goes_on_beside_an_owner_who_has_enough_disk(pool: Region) -> 
     assert pool.run(guest.task).is_live
 
 
+@pytest.mark.parametrize(("devices", "is_ended"), [(4, True), (1, False)])
+def test_a_reclaim_ends_the_refused_upload_of_a_finished_guest_that_it_would_have_stopped(
+    pool: Region, devices: int, is_ended: bool
+) -> None:
+    uploading_guest(pool, FULL)
+    reclaim(pool, devices, deadline_ms=20_000)
+    assert bool(sent(wait(pool, 60_000), AckRun)) is is_ended
+
+
 @pytest.mark.parametrize("is_blocked", [True, False])
 def test_a_reclaimed_guest_keeps_only_an_upload_that_advances(
     pool: Region, is_blocked: bool
