@@ -13,6 +13,7 @@ from federation.domain.copies.catalog import DataCatalog
 from federation.domain.copies.departures import Departures
 from federation.domain.copies.items import find_item, first_regions, with_item
 from federation.domain.copies.losses import without_lost_snapshots
+from federation.domain.copies.queues import DAY_MS
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import (
     SnapshotLocation,
@@ -253,6 +254,8 @@ class CheckpointCopies:
             item = item.with_location(destination, LocationState.COPY)  # It replaces a loss there.
             if all(each.has_data for each in item.locations):
                 item = changed(item, problem="", failures=0, retry_ms=0)
+            if state.offered.get(item.key) == source.region:  # It must not get the next copy.
+                item = changed(item, retry_ms=self.effects.now.utc_ms + DAY_MS)
             # The source may have reported a loss during the transfer.
             after = without_lost_snapshots(with_item(after, item), self.regions)
         is_first = old is None or old.checkpoint is None or old.is_abandoned

@@ -33,12 +33,17 @@ class OfferedItems:
     def on_offer(self, task: Task, offer: DataOffered, now_ms: int) -> OfferState:
         """Give up the lender's location if another region keeps the item, or else ask one to."""
         region, item = offer.region, reported_item(task, offer)
-        location = item.location(region) if item is not None else None
-        if item is None or location is None or not self.regions.only_lends(region):
+        if item is None or not self.regions.only_lends(region):
             return OfferState.REFUSED
         is_checkpoint = item.kind is ItemKind.CHECKPOINT
-        runs_there = task.live_run is not None and task.region == region
-        if is_checkpoint and (runs_there or not is_current_snapshot(task, offer)):
+        if is_checkpoint and task.live_run is not None and task.region == region:
+            return OfferState.REFUSED
+        location = item.location(region)
+        if location is None:  # The handover of an ended task's checkpoint replaces its location.
+            is_replaced = is_checkpoint and offer.manifest == item.sha256
+            is_done = is_replaced and self._is_kept_elsewhere(item, region)
+            return OfferState.DONE if is_done else OfferState.REFUSED
+        if is_checkpoint and not is_current_snapshot(task, offer):
             return OfferState.REFUSED
         state = self.attempts.state(task)
         if not self._is_kept_elsewhere(item, region):

@@ -22,7 +22,7 @@ from intertie.base.values import changed
 from intertie.model.decision import OfferPart
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.spec import Objective
-from intertie.model.task import Plan
+from intertie.model.task import Plan, Verdict
 from intertie.model.units import format_estimate, format_millis
 
 _MUCH_SLOWER = 2
@@ -48,11 +48,10 @@ def with_scores(
     unknown = feasible.keys() - {part.region for part in ranked}
     stand_ins = [(r, assumed_offer(feasible[r].variant, UNKNOWN_WAIT_MS)) for r in sorted(unknown)]
     plan = with_parts(plan, [*ranked, *(scorer.rank([each])[0] for each in stand_ins)])
-    wanted = feasible.keys() & set(scheduling_class.prefer)
-    if waits_for_best(scheduling_class):
-        wanted = best_regions(scheduling_class, (members[region] for region in feasible), facts)
-    if wanted and waited_ms < scheduling_class.spill_after_ms:
-        others = [part for part in ranked if part.region not in wanted and not part.wait_ms]
+    if wanted := awaited_regions(scheduling_class, plan.verdicts, members, facts, waited_ms):
+        idle = [part.region for part in ranked if not part.wait_ms]
+        idle += [region for region in sorted(unknown) if feasible[region].units_now]
+        others = [region for region in idle if region not in wanted]
         ranked = [part for part in ranked if part.region in wanted]
         if others and all(part.wait_ms for part in ranked):
             limit = format_millis(scheduling_class.spill_after_ms)
@@ -61,7 +60,7 @@ def with_scores(
                 chosen=ranked[0].region if ranked else "",
                 conclusion=f"It waits up to {limit} for {', '.join(sorted(wanted))}, because "
                 "`placement.spill_after` asks for that.",
-                remedy=f"{others[0].region} could start it now. To start now, remove "
+                remedy=f"{others[0]} could start it now. To start now, remove "
                 "`placement.spill_after`.",
             )
     if not ranked:
@@ -71,11 +70,27 @@ def with_scores(
         plan,
         chosen=first_choice(ranked).region,
         conclusion=conclusion(ranked, scheduling_class.objective),
-        warnings=(*plan.warnings, *_slow_device_advice(ranked, members)),
+        warnings=(*plan.warnings, *slow_device_advice(ranked, members)),
     )
 
 
-def _slow_device_advice(
+def awaited_regions(
+    scheduling_class: SchedulingClass,
+    verdicts: Sequence[Verdict],
+    members: Mapping[str, FleetMember],
+    facts: RoutingInputs,
+    waited_ms: int,
+) -> set[str]:
+    """Return the only regions that are asked until `spill_after` has passed, if there are such."""
+    if waited_ms >= scheduling_class.spill_after_ms:
+        return set()
+    feasible = [v.region for v in verdicts if v.feasible]
+    if waits_for_best(scheduling_class):
+        return set(best_regions(scheduling_class, (members[each] for each in feasible), facts))
+    return set(feasible) & set(scheduling_class.prefer)
+
+
+def slow_device_advice(
     ranked: Sequence[OfferPart], members: Mapping[str, FleetMember]
 ) -> list[str]:
     """Say how to ask for a fast device, if a task takes a much slower one so as not to wait."""
@@ -84,6 +99,8 @@ def _slow_device_advice(
     slowdown = chosen.score.run_ms / max(1, fast.score.run_ms)
     is_passed_over = chosen.score.is_run_assumed and fast.score.wait_ms > max_wait_ms(fast, chosen)
     if slowdown < _MUCH_SLOWER or not is_passed_over or chosen.variant != fast.variant:
+        return []
+    if fast.region not in members:
         return []
     models = sorted({node.model for node in members[fast.region].classes if node.model})
     return [

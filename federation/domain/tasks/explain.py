@@ -7,12 +7,19 @@ from federation.domain.regions.fleet import Fleet
 from federation.domain.regions.registry import RegionRegistry, membership_error
 from federation.domain.regions.unreachable import reschedule_at_ns
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
-from federation.domain.routing.conclusion import past_conclusion, with_parts, with_scores
+from federation.domain.routing.conclusion import (
+    awaited_regions,
+    past_conclusion,
+    slow_device_advice,
+    with_parts,
+    with_scores,
+)
 from federation.domain.routing.decisions import changed_inputs, replay_differences
 from federation.domain.routing.duration import describe_length
 from federation.domain.routing.lending import run_time_warnings
 from federation.domain.routing.move_time import with_move_pause
 from federation.domain.routing.moves import Moves, expected_wait_ms, waits_in_region
+from federation.domain.routing.ranking import first_choice
 from federation.domain.routing.reclaims import has_lost_too_much
 from federation.domain.routing.remedies import price_warnings, remedy_for
 from federation.domain.routing.router import Router
@@ -213,7 +220,7 @@ class Explainer:
             is_unexplained = task.runs and CheckReason.UNAVAILABLE_NODES not in reasons
             if is_unexplained and wait and wait.reason is WaitReason.NO_MATCHING_REGION:
                 remedy = f"{_RAN_BEFORE} {remedy}"
-            verdicts = tuple(changed(v, units_now=0) for v in verdicts)
+            verdicts = self._without_free_units(task, verdicts, now)
         is_waiting = task.state is TaskState.PENDING or waits_in_region(task)
         plan = Plan(
             verdicts=verdicts,
@@ -233,6 +240,19 @@ class Explainer:
         )
         plan = self._with_scores(plan, task, scheduling_class, now)
         return with_move_pause(plan, scheduling_class, self._fleet.members, self._router.facts(now))
+
+    def _without_free_units(
+        self, task: Task, verdicts: tuple[Verdict, ...], now: Now
+    ) -> tuple[Verdict, ...]:
+        """Show the regions that were asked in vain as full, whatever their summaries say."""
+        awaited: set[str] = set()
+        if (queue := self._queue.class_queue_of(task.id)) is not None:
+            facts, waited_ms = self._router.facts(now), self._moves.waited_ms(queue)
+            members = self._fleet.members
+            awaited = awaited_regions(queue.scheduling_class, verdicts, members, facts, waited_ms)
+        return tuple(
+            v if awaited and v.region not in awaited else changed(v, units_now=0) for v in verdicts
+        )
 
     def _with_scores(
         self, plan: Plan, task: Task, scheduling_class: SchedulingClass, now: Now
@@ -273,6 +293,9 @@ class Explainer:
         length = f"{format_estimate(decision.work_ms)} was expected when it was placed"
         if parts[0].score.is_run_assumed:
             length = "unknown when it was placed, so the run times are guesses"
+        if task.state in _ACTIVE and first_choice(parts).region == region:
+            advice = slow_device_advice(parts, self._fleet.members)
+            plan = changed(plan, warnings=tuple(dict.fromkeys((*plan.warnings, *advice))))
         return changed(with_parts(plan, parts), conclusion=sentence, length=length)
 
     def explain_decision(self, task: Task, decision: Decision) -> Plan:

@@ -72,7 +72,7 @@ def with_mismatch_credit(run: RegionRank) -> RegionRank:
 
 def with_abandoned_credit(run: RegionRank) -> RegionRank:
     """Credit the staging of an ended rank that has left for a better region before its start."""
-    if run.placement.started_ms:
+    if run.placement.started_ms or not has_allowance(run):
         return run
     billing = run.billing
     credit_ms = min(run.placement.overhead_ms, billing.lost_ms - billing.hardware_ms, MAX_CREDIT_MS)

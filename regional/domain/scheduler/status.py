@@ -172,8 +172,7 @@ class QueueReporter:
         if share < largest_share and not (reservation and reservation.is_preempting):
             sentences.append("It may start earlier by preempting a project that is above its share")
         if state.queue.is_sorted_by_length(job) and state.queue.expected_ms(job) >= MINUTE_MS:
-            length = _format_minutes(state.queue.expected_ms(job))
-            sentences.append(f"It is expected to run for {length}, and shorter tasks may go first")
+            sentences.append("Shorter tasks may go first")
         pilots = self.outlook(job.resources, job.project, job)
         is_holder = bool(booked_nodes(state.node_reservations, job, state.now_ms))
         quota = state.quota if job.is_guest and not is_holder else None

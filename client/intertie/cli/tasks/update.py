@@ -21,7 +21,8 @@ def update(
             "--set",
             metavar="KEY=VALUE",
             help="Change run.timeout, tolerance.deadline, budget.total, budget.per_hour, priority, "
-            "max_parallel or, while the task waits, a field of resources. Repeatable.",
+            "max_parallel or, while the task waits, a field of resources, estimate or placement. "
+            "Repeatable.",
         ),
     ],
     reason: TaskReason = "",

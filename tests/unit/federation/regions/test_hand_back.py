@@ -3,7 +3,7 @@
 import pytest
 
 from federation.domain.events import DataOffered, OfferState, SetProjectHome
-from intertie.model.copies import ReleaseCopy
+from intertie.model.copies import CopyRequest, ReleaseCopy
 from intertie.model.pool import LendingTerms
 from intertie.model.spec import CheckpointSpec, Placement
 from intertie.model.states import FailureClass, Outcome
@@ -51,3 +51,5 @@ def test_checkpoint_of_a_task_that_does_not_run_goes_home(
     assert "us" not in [
         region for region, _ in messages(scene.harness.effects[before:], ReleaseCopy)
     ]
+    sent = messages(scene.harness.effects[before:], CopyRequest)
+    assert "eu" not in [region for region, request in sent if not request.proof_for]

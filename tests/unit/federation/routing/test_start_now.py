@@ -8,6 +8,7 @@ from federation.domain.routing.history import counts_against
 from federation.domain.routing.prices import Prices
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
+from intertie.model.decision import Decision
 from intertie.model.federation_session import CancelRun, OfferRequest
 from intertie.model.meters import DEVICE_METER
 from intertie.model.money import Money
@@ -112,6 +113,16 @@ def test_a_much_slower_device_comes_with_advice(hours: int, slow: str, advises: 
     assert sum("resources.accelerators.model" in each for each in plan.warnings) == advises
 
 
+def test_the_advice_stays_when_the_task_is_placed_before_its_user_asks() -> None:
+    harness = federation(west=H100, east=K80)
+    submitted = harness.submit(job())
+    play(harness, 2, west=waits(100 * 60))
+    task, explainer = harness.task(submitted), harness.core.explainer
+    (decision,) = (row for row in harness.rows.values() if isinstance(row, Decision))
+    plan = explainer.with_decision(explainer.explain(task, harness.clock.now()), task, decision)
+    assert sum("resources.accelerators.model" in each for each in plan.warnings) == 1
+
+
 @pytest.mark.parametrize("hours", [0, 100])
 @pytest.mark.parametrize("spill_s", [10, 3_600])
 def test_spill_after_means_what_it_says(hours: int, spill_s: int) -> None:
@@ -123,6 +134,17 @@ def test_spill_after_means_what_it_says(hours: int, spill_s: int) -> None:
     assert present(harness.wait_of(task)).detail.startswith("west cannot start it now; it tries")
     play(harness, 3, west=waits(660))
     assert harness.task(task).region == "east"
+
+
+@pytest.mark.parametrize("west", [FULL, waits(660)])
+def test_explain_says_that_a_free_region_is_passed_over_on_request(west: OfferFields) -> None:
+    harness = federation(west=H100, east=A100)
+    task = harness.submit(job(placement=Placement(prefer=("west",), spill_after=2 * HOUR_MS)))
+    play(harness, 5, west=west)
+    plan = harness.core.explainer.explain(harness.task(task), harness.clock.now())
+    assert plan.conclusion.startswith("It waits up to 2h for west")
+    assert plan.remedy.startswith("east could start it now")
+    assert [v.region for v in plan.verdicts if v.units_now] == ["east"]
 
 
 def test_a_run_spills_from_the_preferred_queue_and_does_not_wait_again() -> None:

@@ -1,4 +1,4 @@
-"""A run that is withdrawn from a slow copy pays nothing, and one that has started stays."""
+"""A run that is withdrawn from a slow copy pays for no device, and one that has started stays."""
 
 import pytest
 
@@ -22,8 +22,8 @@ from tests.unit.regional.runs.test_overhead import billed_s, end_unstarted, wait
 COPYING = StagingProgress(ProgressStep.DOWNLOADING, "data[0]", 1, 10**9, 10**6)
 
 
-def stage(region: Region, progress: StagingProgress) -> StartRun:
-    (start,) = sent(region.assign(gpu_spec(1))[1], StartRun)
+def stage(region: Region, progress: StagingProgress, run: int = 1) -> StartRun:
+    (start,) = sent(region.assign(gpu_spec(1), epoch=Epoch(1, run))[1], StartRun)
     update = AgentRunUpdate(task=start.task, token=start.token, state=RunState.STAGING)
     region.from_node("n1", changed(update, progress=progress))
     return start
@@ -34,7 +34,7 @@ def withdraw(region: Region, start: StartRun) -> list[StopRun]:
     return sent(region.from_federation(changed(cancel, if_queued=True, or_fetching=True)), StopRun)
 
 
-def test_all_of_its_billed_time_is_credited_by_every_tariff() -> None:
+def test_only_its_devices_are_credited_by_every_tariff() -> None:
     region = region_with("n1")
     start = stage(region, COPYING)
     wait(region, 900)
@@ -42,9 +42,19 @@ def test_all_of_its_billed_time_is_credited_by_every_tariff() -> None:
     end_unstarted(region, start, stopped="1")
     assert billed_s(region) > 0
     assert credited_ms(region) == 840_000
-    rates = {DEVICE_METER: Money("EUR", 1)}
+    rates = {DEVICE_METER: Money("EUR", 1), "cpu.held_core_ms": Money("EUR", 1)}
     without_credits = PriceList("p1", "EUR", 2, rates)
-    assert credits_of(region.records("run_end")[0], GRANT, without_credits)
+    (credit,) = credits_of(region.records("run_end")[0], GRANT, without_credits)
+    assert credit.sku.meter == DEVICE_METER
+
+
+def test_retries_do_not_renew_the_credit() -> None:
+    region = region_with("n1")
+    start = stage(region, COPYING, run=20)
+    wait(region, 900)
+    assert withdraw(region, start)
+    end_unstarted(region, start, stopped="1")
+    assert "abandoned_ms" not in region.records("run_end")[0]
 
 
 @pytest.mark.parametrize("has_started", [True, False])

@@ -413,8 +413,8 @@ def test_run_times_survive_a_restart_and_order_the_queue() -> None:
     running = start(pool, job(8))
     long, short = (pool.assign(job(8, name=name))[0] for name in ("train", "eval"))
     wait(pool, 5_000)
-    assert "It is expected to run for 2h" in present(pool.run(long).wait).detail
-    assert "to run for 2m, and shorter tasks may go first" in present(pool.run(short).wait).detail
+    assert "Shorter tasks may go first" in present(pool.run(long).wait).detail
+    assert present(pool.run(short).wait).detail.startswith("Next in line")
     assert tasks(pool.report_ended("n1", running), StartRun) == [short]
 
 
