@@ -12,7 +12,7 @@ from intertie.api.federation.v1.task_service_pb2 import StoredRun
 from intertie.model.partners import federation_of
 from regional.adapters.data_review import CheckRuns
 from regional.adapters.loss_reports import stored_items
-from regional.storage.task_data import RESULTS, TaskData
+from regional.storage.task_data import READER, RESULTS, TaskData
 from serverlib.blobs.references import BATCH, Reference, StorageClass
 from serverlib.blobs.space import StoreSpace
 
@@ -75,4 +75,8 @@ class HandBack:
         for each in references:
             if stored_items(each, each.trees):
                 await self.drop(each)
+        for lease in await self.data.owned(item.task, READER):
+            # The lease of the region that has taken a snapshot would keep its blobs.
+            if lease.trees and set(lease.trees) <= set(reference.trees):
+                await self.drop(lease)
         await self.data.references.collect(reference.project)

@@ -155,6 +155,7 @@ async def test_a_failed_task_resumes_from_a_checkpoint_that_was_handed_back(
         assert (await pool.list_partners())[0].stored_bytes < 1 << 20
 
         assert labs.lender.cli("task", "delete", own.id, "--yes").returncode == 0
+        owner.names.clear()
         assert labs.borrower.cli("task", "retry", guest.id).returncode == 0
         ended = await user.wait_until(guest, lambda t: t.is_final, "its retry", 90)
         assert ended.state is TaskState.SUCCEEDED

@@ -199,6 +199,9 @@ async def test_restored_tasks_wait_for_regions_that_joined_after_the_backup(
     await client.close()
     await restore(replica.config, "the disk died")
     replica = await harness.start()
+    regions = RegionServiceStub(harness.channel(replica.address, "admin/root"))
+    pause = await regions.GetRestorePause(region_pb.GetRestorePauseRequest())
+    await regions.ConfirmRestore(region_pb.ConfirmRestoreRequest(pause=pause))
     task = await harness.tasks(replica.address).GetTask(pb.GetTaskRequest(name=created.name))
     assert task.wait.detail.endswith("it may have run since at back, late")
 

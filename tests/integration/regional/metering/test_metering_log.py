@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from intertie.api.metering.v1.metering_service_pb2 import AddLogCheckpointResponse
+from intertie.api.regional.v1 import pool_service_pb2 as pool_pb
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.log.witness import SIZE_TYPE, TEXT_TYPE
 from intertie.billing.metering.records import parse_record
@@ -144,6 +145,8 @@ async def test_restored_region_recovers_its_log_from_the_mirror(
     await eventually(
         lambda: publisher_of(application).cosigned_size == len(before), what="the recovery"
     )
+    pause = await harness.pool().GetRestorePause(pool_pb.GetRestorePauseRequest())
+    await harness.pool().ConfirmRestore(pool_pb.ConfirmRestoreRequest(pause=pause))
     third = await _finish_one(harness, spec, agent)
     await eventually(lambda: _has_end(harness, third), what="the third leaf")
     mirror = harness.witness.mirror[harness.origin]
