@@ -127,7 +127,8 @@ class AmdPlugin(DevicePlugin):
             remedy="check the amdgpu driver with `dmesg`, then run `udevadm trigger` as root",
             # /opt/rocm is a link to a versioned directory, which the loader's cache can also name.
             toolkit_paths=("/opt/rocm", "/opt/amdgpu", *matching(self.root, "/opt/rocm-*")),
-            sandbox_env={"ROCR_VISIBLE_DEVICES": POSITION},
+            # A sandbox has no other GPU to hide, and verl refuses both variables together.
+            sandbox_env={"ROCR_VISIBLE_DEVICES": ""},
         )
 
     def sample(self, devices: Sequence[Device]) -> Iterator[DeviceSample]:

@@ -40,12 +40,15 @@ _INSTALL_INFO = "/etc/ascend_install.info"
 # The mounts of Ascend Docker Runtime, and the addresses of the NPUs' own NICs, which HCCL reads.
 _DRIVER_PATHS = (
     _INSTALL_INFO,
+    "/etc/hccl_rootinfo.json",
     "/etc/hccn.conf",
     "/usr/local/bin/npu-smi",
     "/usr/local/sbin/npu-smi",
     "/usr/local/dcmi",
     "/var/queue_schedule",
 )
+_UB_DRIVER_LIST = "/etc/ascend-docker-runtime.d/ub_driver.list"
+"""The files of the 950's UnifiedBus driver. Each line is a path or a pattern."""
 _LIBRARY_DIRECTORIES = ("driver/lib64/common", "driver/lib64/driver", "driver/lib64")
 _TOOLKIT_PATTERNS = ("ascend-toolkit", "cann*", "nnal")
 _HCCS_DIRECT, _HCCS_SWITCHED = 56, 392
@@ -174,6 +177,9 @@ class AscendPlugin(DevicePlugin):
         if "910" in device.model:
             files += _910_FILES
         prefix = self._install_prefix()
+        listed = re.findall(r"(?m)^/\S+", read_attribute(host_path(self.root, _UB_DRIVER_LIST)))
+        bus_files = matching(self.root, *listed)
+        bus_directories = (str(Path(path).parent) for path in bus_files if ".so" in Path(path).name)
         return Exposure(
             env={
                 "ASCEND_RT_VISIBLE_DEVICES": str(device.index),
@@ -182,9 +188,12 @@ class AscendPlugin(DevicePlugin):
             files=tuple(files),
             remedy="check the Ascend driver with `npu-smi info` and `dmesg`, or reboot",
             optional_files=_OPTIONAL_FILES,
-            driver_paths=(f"{prefix}/driver", *_DRIVER_PATHS),
+            driver_paths=(f"{prefix}/driver", *_DRIVER_PATHS, *bus_files),
             toolkit_paths=matching(self.root, *(f"{prefix}/{name}" for name in _TOOLKIT_PATTERNS)),
-            library_directories=tuple(f"{prefix}/{name}" for name in _LIBRARY_DIRECTORIES),
+            library_directories=(
+                *(f"{prefix}/{name}" for name in _LIBRARY_DIRECTORIES),
+                *bus_directories,
+            ),
             toolkit_env=self._cann_variables,
             sandbox_env={"ASCEND_RT_VISIBLE_DEVICES": POSITION},
         )

@@ -31,6 +31,11 @@ _WITHHELD = re.compile(r"/dev/dri/card\d+|/tmp/nvidia-mps")
 """Control of the display, and a server that would join the contexts of several tenants."""
 _OPTIONAL = re.compile(r"/dev/dri/.*|/dev/nvidia-modeset|.*/socket")
 """Computation needs none of these, and they exist only while some other software runs."""
+_WITHOUT_FORWARD_COMPATIBILITY = re.compile(
+    r"\b(GeForce|TITAN|Quadro|RTX|T\d{3,4}|GB10)\b(?!.*Server)"
+)
+"""With an image's newer driver libraries, CUDA fails on these models with error 804."""
+_COMPATIBILITY_HOOK = "enable-cuda-compat"
 _REMEDY = "run nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml"
 HOOK_TIMEOUT_S = scaled(120)
 """For a hook without a timeout of its own. It may have to read all libraries of a large image."""
@@ -151,7 +156,7 @@ def _needs_host_libraries(device: Device) -> bool:
 
 
 def _described_edits(
-    devices: Iterable[Device], specs: Sequence[CdiSpec], hook_timeout_s: int
+    devices: Sequence[Device], specs: Sequence[CdiSpec], hook_timeout_s: int
 ) -> tuple[ContainerEdits, ...]:
     edits: list[ContainerEdits] = []
     for device in devices:
@@ -163,7 +168,14 @@ def _described_edits(
             )
             raise OSError(errno.ENOENT, message)
         edits += found
+    if any(_WITHOUT_FORWARD_COMPATIBILITY.search(device.model) for device in devices):
+        edits = [_without_compatibility_hook(each) for each in edits]
     return tuple(_usable(each, hook_timeout_s) for each in dict.fromkeys(edits))
+
+
+def _without_compatibility_hook(edits: ContainerEdits) -> ContainerEdits:
+    hooks = tuple(hook for hook in edits.hooks if _COMPATIBILITY_HOOK not in hook.args)
+    return replace(edits, hooks=hooks)
 
 
 def _usable(edits: ContainerEdits, hook_timeout_s: int) -> ContainerEdits:

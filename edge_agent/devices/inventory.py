@@ -170,7 +170,8 @@ class NodeDevices:
             renumbered = each.sandbox_env if sandboxed else {}
             values |= {name: [value] for name, value in each.common_env.items()}
             for name, value in {**each.env, **renumbered}.items():
-                values.setdefault(name, []).append(value.replace(POSITION, str(position)))
+                if value:
+                    values.setdefault(name, []).append(value.replace(POSITION, str(position)))
         hidden = dict(_HIDDEN)
         if "HIP_VISIBLE_DEVICES" in values:  # ROCm programs also read CUDA's variable.
             del hidden["CUDA_VISIBLE_DEVICES"]

@@ -78,7 +78,7 @@ class Exposure(Value, frozen=True, kw_only=True):
         library_directories: The directories of `driver_paths` for an image's `LD_LIBRARY_PATH`.
         toolkit_env: The variables of `toolkit_paths`, for a task without an image.
         sandbox_env: Replaces variables if the task sees only `files`. Some runtimes then number
-            the devices from 0.
+            the devices from 0. An empty value removes the variable.
         aliases: Other names for the device in the agent's own visibility variable.
     """
 

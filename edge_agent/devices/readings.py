@@ -9,6 +9,7 @@ from intertie.model.devices import DeviceEvent, DeviceSample, Severity
 from intertie.model.pool import Device
 
 OVERHEATING_C = 95
+"""Unless the device has a higher limit, as one that reports its hottest point does."""
 GROWTH_WINDOW_MS = 600_000
 GROWTH_LIMIT = 100
 """This many corrected errors within the window mean that memory or a link is failing."""
@@ -115,7 +116,7 @@ class ConditionDetector:
         ):
             if (added := growth.update(count, sample.at_ms)) >= GROWTH_LIMIT:
                 yield code, f"{added} {what} within {GROWTH_WINDOW_MS // 60_000} minutes"
-        if (sample.temperature_c or 0) >= OVERHEATING_C:
+        if (sample.temperature_c or 0) >= max(OVERHEATING_C, sample.temperature_limit_c or 0):
             yield "overheating", f"the device is overheating: {sample.temperature_c:g} C"
         # Drivers routinely reduce the clocks of a warm device. That only affects its health score.
         self._throttled = self._throttled + 1 if "hardware" in (sample.throttling or ()) else 0

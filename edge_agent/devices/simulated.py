@@ -72,7 +72,7 @@ class SimulatedPlugin(DevicePlugin):
                 "INTERTIE_SIMULATED_MEMORY": str(device.memory),
             },
             common_env={"CUDA_DEVICE_ORDER": "PCI_BUS_ID"} if device.vendor == "nvidia" else {},
-            sandbox_env={first: POSITION},
+            sandbox_env={first: "" if device.vendor == "amd" else POSITION},
         )
 
     def sample(self, devices: Sequence[Device]) -> Iterator[DeviceSample]:

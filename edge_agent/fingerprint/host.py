@@ -105,7 +105,8 @@ def probe_memory(root: Path = ROOT) -> Probe[Memory]:
 
 def _memory(root: Path) -> Memory:
     fields = kib_fields(text(root / "proc/meminfo"))
-    total, available = fields["MemTotal"] // 1024, fields["MemAvailable"] // 1024
+    total = fields["MemTotal"] // 1024 - _gpu_memory_mib(root)
+    available = min(fields["MemAvailable"] // 1024, total)
     limit_bytes = memory_limit_bytes(root)
     limit = None if limit_bytes is None or limit_bytes // MIB >= total else limit_bytes // MIB
     return Memory(
@@ -114,6 +115,16 @@ def _memory(root: Path) -> Memory:
         limit_mib=limit,
         swap_mib=fields.get("SwapTotal", 0) // 1024,
     )
+
+
+def _gpu_memory_mib(root: Path) -> int:
+    """Return the memory that GPUs have added to the host's as NUMA nodes, as on a GH200."""
+    statuses = map(text, root.glob("proc/driver/nvidia/gpus/*/numa_status"))
+    numbers = {number for each in statuses for number in re.findall(r"Node: (\d+)", each)}
+    directory = root / "sys/devices/system/node"
+    present = (int(number) for number in numbers if (directory / f"node{number}").is_dir())
+    nodes = (_numa_node(directory, number) for number in present)
+    return sum(node.memory_mib for node in nodes if not node.cpus)
 
 
 def probe_disk(path: Path) -> Probe[Disk]:

@@ -32,7 +32,7 @@ VARIABLES = {
     "nvidia": "CUDA_VISIBLE_DEVICES",
     "huawei": "ASCEND_RT_VISIBLE_DEVICES",
     "cambricon": "MLU_VISIBLE_DEVICES",
-    "amd": "ROCR_VISIBLE_DEVICES",
+    "amd": "HIP_VISIBLE_DEVICES",
 }
 RATES = {"cu.held_ms": "0.0036", "accelerator.held_device_ms": "3.60"}
 PRICES = PriceList("prices-1", "EUR", 6, {m: Money.parse("EUR", r) for m, r in RATES.items()})

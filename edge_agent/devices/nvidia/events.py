@@ -43,7 +43,7 @@ def watch_xids(
     def from_nvml() -> Iterator[DeviceEvent]:
         with suppress(NvmlDeviceError):  # Sampling reports a lost GPU.
             for _ in range(MAX_EVENTS_PER_POLL):
-                if (event := query(pynvml.nvmlEventSetWait_v2, events, 0)) is None:
+                if (event := query("nvmlEventSetWait_v2", events, 0)) is None:
                     return
                 if log is None or event.eventData not in SEVERITY_IN_TEXT:
                     uuid = by_handle.get(_address(event.device))
@@ -54,11 +54,11 @@ def watch_xids(
             yield from unless_repeated(by_address.get(address), xid, text)
 
     sources: list[EventSource] = []
-    if (events := query(pynvml.nvmlEventSetCreate)) is not None:
+    if (events := query("nvmlEventSetCreate")) is not None:
         for handle in handles.values():
             with suppress(NvmlDeviceError):
                 kind = pynvml.nvmlEventTypeXidCriticalError
-                query(pynvml.nvmlDeviceRegisterEvents, handle, kind, events)
+                query("nvmlDeviceRegisterEvents", handle, kind, events)
         sources.append(from_nvml)
     if log is not None:
         sources.append(from_kernel_log)

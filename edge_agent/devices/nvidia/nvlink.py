@@ -12,18 +12,25 @@ from intertie.model.pool import Device
 _SWITCH = "switch"
 
 
+def active_links(handle: Handle) -> list[int]:
+    """Return the numbers of a GPU's links that are up."""
+    active = []
+    for link in range(pynvml.NVML_NVLINK_MAX_LINKS):
+        state = query("nvmlDeviceGetNvLinkState", handle, link)
+        if state is None:
+            break  # Past the last link, NVML returns "invalid argument" or "not supported".
+        if state == pynvml.NVML_FEATURE_ENABLED:
+            active.append(link)
+    return active
+
+
 def link_bandwidths(handle: Handle) -> Counter[str]:
     """Return a GPU's GB/s to each peer, by the peer's bus ID. All switches count as one peer."""
     peers: Counter[str] = Counter()
-    for link in range(pynvml.NVML_NVLINK_MAX_LINKS):
-        state = query(pynvml.nvmlDeviceGetNvLinkState, handle, link)
-        if state is None:
-            break  # Past the last link, NVML returns "invalid argument" or "not supported".
-        if state != pynvml.NVML_FEATURE_ENABLED:
-            continue
-        kind = query(pynvml.nvmlDeviceGetNvLinkRemoteDeviceType, handle, link)
-        remote = query(pynvml.nvmlDeviceGetNvLinkRemotePciInfo, handle, link)
-        version = query(pynvml.nvmlDeviceGetNvLinkVersion, handle, link) or 0
+    for link in active_links(handle):
+        kind = query("nvmlDeviceGetNvLinkRemoteDeviceType", handle, link)
+        remote = query("nvmlDeviceGetNvLinkRemotePciInfo", handle, link)
+        version = query("nvmlDeviceGetNvLinkVersion", handle, link) or 0
         speed = _link_speed(version)
         if kind == pynvml.NVML_NVLINK_DEVICE_TYPE_SWITCH:
             peers[_SWITCH] += speed

@@ -50,10 +50,17 @@ def require(function: Handle, *arguments: Handle) -> Handle:
         raise NvmlDeviceError(f"{function.__name__}: {error}", error.value) from None
 
 
-def query(function: Handle, *arguments: Handle) -> Handle:
-    """Make a call, and return None if only this call fails. Otherwise raises like `require`."""
+def query(name: str, *arguments: Handle) -> Handle:
+    """Make an optional call, and return None if only it fails. Otherwise raises like `require`.
+
+    It is looked up by name, because releases of nvidia-ml-py add and remove calls.
+    """
+    if not hasattr(pynvml, name):
+        return None
     try:
-        return require(function, *arguments)
+        return require(getattr(pynvml, name), *arguments)
+    except UnicodeDecodeError:  # Some drivers for WSL return a name that is not text.
+        return None
     except NvmlDeviceError as error:
         if error.is_lost or error.needs_reset:
             raise

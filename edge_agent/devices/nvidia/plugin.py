@@ -110,8 +110,8 @@ class NvidiaPlugin(DevicePlugin):
         # CUDA counts neither a lost GPU nor one in MIG mode, so a number could select another GPU.
         if not problems and all(parts is None for parts in instances.values()):
             self._cuda_numbers = {gpus[at].uuid: str(n) for n, at in enumerate(sorted(gpus))}
-        software = {"driver": query(pynvml.nvmlSystemGetDriverVersion) or "unknown"}
-        if cuda := query(pynvml.nvmlSystemGetCudaDriverVersion_v2):  # 12040 means 12.4
+        software = {"driver": query("nvmlSystemGetDriverVersion") or "unknown"}
+        if cuda := query("nvmlSystemGetCudaDriverVersion_v2"):  # 12040 means 12.4
             software["cuda"] = f"{cuda // 1000}.{cuda % 1000 // 10}"
         return Inventory(devices=tuple(devices), software=software, problems=problems)
 
@@ -191,15 +191,15 @@ class NvidiaPlugin(DevicePlugin):
         handle = require(pynvml.nvmlDeviceGetHandleByIndex, index)
         uuid = require(pynvml.nvmlDeviceGetUUID, handle)
         self._handles[uuid] = handle
-        pci = query(pynvml.nvmlDeviceGetPciInfo, handle)
+        pci = query("nvmlDeviceGetPciInfo", handle)
         self._addresses[uuid] = pci.busId.lower() if pci else f"unknown-{index:02}"
-        minor = query(pynvml.nvmlDeviceGetMinorNumber, handle)  # It can differ from the index.
+        minor = query("nvmlDeviceGetMinorNumber", handle)  # It can differ from the index.
         self._indexes[uuid] = index
         self._minors[uuid] = index if minor is None else minor
         sample = sample_nvidia(uuid, handle, handle)
-        model = require(pynvml.nvmlDeviceGetName, handle)
+        model = query("nvmlDeviceGetName", handle) or "NVIDIA GPU"
         unavailable = why_unavailable(handle, is_whole=False)
-        capability = query(pynvml.nvmlDeviceGetCudaComputeCapability, handle)
+        capability = query("nvmlDeviceGetCudaComputeCapability", handle)
         memory, is_unified = self._read_memory(handle)
         return Device(
             index=index,
@@ -218,7 +218,7 @@ class NvidiaPlugin(DevicePlugin):
 
     def _is_exclusive(self, handle: Handle) -> bool:
         """Return whether the compute mode admits one process, or WSL hides each one's memory."""
-        mode = query(pynvml.nvmlDeviceGetComputeMode, handle)
+        mode = query("nvmlDeviceGetComputeMode", handle)
         return bool(mode) or host_path(self.root, _WSL_FILE).exists()
 
     def _read_memory(self, handle: Handle) -> tuple[int, bool]:
@@ -234,13 +234,13 @@ class NvidiaPlugin(DevicePlugin):
 
     def _read_instances(self, gpu: Device, handle: Handle) -> list[Device] | None:
         """Return the MIG instances of a GPU, or None if it is not in MIG mode."""
-        mode = query(pynvml.nvmlDeviceGetMigMode, handle)
+        mode = query("nvmlDeviceGetMigMode", handle)
         if mode is None or mode[0] != pynvml.NVML_DEVICE_MIG_ENABLE:
             return None
         instances = {}
         slots = require(pynvml.nvmlDeviceGetMaxMigDeviceCount, handle)
         for slot in range(slots):
-            if (mig := query(pynvml.nvmlDeviceGetMigDeviceHandleByIndex, handle, slot)) is None:
+            if (mig := query("nvmlDeviceGetMigDeviceHandleByIndex", handle, slot)) is None:
                 continue
             uuid = require(pynvml.nvmlDeviceGetUUID, mig)
             self._handles[uuid] = mig

@@ -288,6 +288,12 @@ def _crun(spec: ContainerSpec, arguments: Sequence[str], streams: Mapping[int, i
         if arguments[0] == "exec" and messages[-1].startswith(("chdir", "open executable")):
             message = f"the task's user cannot use its program or directory: {messages[-1]}"
             raise StageError("exec", errno.EACCES, message)
+        if "mount `proc`" in messages[-1] and (covered := rootfs.covered_proc_paths()):
+            message = (
+                f"cannot mount /proc, because the agent's container hides {covered[0]}: "
+                "run the agent as root in a privileged container"
+            )
+            raise OSError(errno.EPERM, message)
         raise OSError(errno.EIO, f"crun {arguments[0]}: {messages[-1]}")
     with open(pid_file, "rb") as file:
         return int(file.read())

@@ -4,6 +4,7 @@ import itertools
 import os
 import stat
 from collections.abc import Iterable
+from contextlib import suppress
 
 from edge_agent.supervisor.container.id_ranges import ImageIdMap, has_range
 from edge_agent.supervisor.container.layers import Layers, status_of
@@ -12,6 +13,8 @@ from edge_agent.supervisor.machine import linux, project_quota
 from edge_agent.supervisor.machine.walk import chown_tree, for_each
 
 HYBRID_CGROUPS = "/sys/fs/cgroup/unified"
+_BINFMT = "/proc/sys/fs/binfmt_misc"
+"""Its directory is always empty, so a mount on it hides nothing."""
 _WHOLE_FILES = "metacopy=off,redirect_dir=off"
 _ALIASES = itertools.count()
 
@@ -33,6 +36,8 @@ def build(spec: ContainerSpec, owner: int) -> None:
     """Mount the root at `rootfs` in `spec.mount_dir`. `owner` is its user on the host."""
     linux.mount("tmpfs", spec.mount_dir, "size=16m,mode=755")
     os.chdir(spec.mount_dir)
+    if owner and covered_proc_paths():
+        _mount_whole_proc()
     if spec.image is None:
         os.mkdir("rootfs")
         _add_files(spec, "rootfs")
@@ -45,6 +50,22 @@ def build(spec: ContainerSpec, owner: int) -> None:
     groups = ImageIdMap(gids if has_range(spec.config) else gids[:1], status.st_gid)
     _fill_layer(spec, owner, users, groups)
     mount_layers("rootfs", spec.image, spec.writable_layer, spec.state_dir, users, groups)
+
+
+def covered_proc_paths() -> list[str]:
+    """Return the mounts that hide a part of /proc, as NVIDIA's container runtime makes them.
+
+    Linux lets a user namespace mount a procfs only if it can already see a whole one.
+    """
+    return [path for path in linux.mounts() if path.startswith("/proc/") and path != _BINFMT]
+
+
+def _mount_whole_proc() -> None:
+    """Mount a procfs that only root can reach. Without the right to do so, crun says why."""
+    os.mkdir("private", 0o700)
+    os.mkdir("private/proc")
+    with suppress(PermissionError):
+        linux.mount("proc", "private/proc", "")
 
 
 def mount_layers(

@@ -32,7 +32,7 @@ async def test_inventory(host: Host, nvml: Path) -> None:
         replace(GPUS[4], mig=(1, 1), mig_devices=instances),
         replace(GPUS[5], mig=(1, 1)),
         replace(GPUS[6], lost_after=5),
-        replace(GPUS[7], errors={"nvmlDeviceGetName": NO_PERMISSION}),
+        replace(GPUS[7], errors={"nvmlDeviceGetUUID": NO_PERMISSION}),
         replace(GPUS[8], errors={"nvmlDeviceGetPowerUsage": NO_PERMISSION}),
     ]
     write_state(nvml, gpus)
@@ -131,6 +131,36 @@ async def test_wsl_has_one_device_file(host: Host, nvml: Path) -> None:
 async def test_driver_version_mismatch_has_a_remedy(nvml: Path) -> None:
     write_state(nvml, GPUS, errors={"nvmlInitWithFlags": VERSION_MISMATCH})
     assert "reload the driver" in (await discover_devices())[0].status
+
+
+@pytest.mark.parametrize(
+    "removed",
+    [
+        ("nvmlDeviceGetTemperature", "nvmlDeviceGetCurrentClocksThrottleReasons"),
+        ("nvmlDeviceGetTemperatureV", "nvmlDeviceGetCurrentClocksEventReasons"),
+        ("nvmlDeviceGetGpuFabricInfo", "c_nvmlGpuFabricInfo_t", "nvmlDeviceGetName"),
+        ("nvmlDeviceGetFanSpeed", "nvmlDeviceGetFieldValues", "nvmlDeviceGetNvLinkState"),
+    ],
+)
+def test_calls_that_nvidia_ml_py_lacks_remove_no_gpu(nvml: Path, removed: tuple[str, ...]) -> None:
+    write_state(nvml, [replace(GPUS[0], temperature_c=61, throttle_reasons=0x4)])
+    program = (
+        f"import pynvml\nfor name in {removed}: delattr(pynvml, name)\n"
+        "from edge_agent.devices.nvidia.plugin import NvidiaPlugin\n"
+        "plugin = NvidiaPlugin()\n"
+        "(sample,) = plugin.sample(plugin.discover().devices)\n"
+        "print(sample.uuid, sample.temperature_c, *sample.throttling)"
+    )
+    assert subprocess.check_output([sys.executable, "-c", program]) == b"GPU-0 61 power\n"
+
+
+async def test_counters_of_blackwell_are_summed_over_its_links(
+    nvml: Path, start_monitor: StartMonitor
+) -> None:
+    links = [FakeLink("00000000:C0:00.0", peer=2)] * 3
+    write_state(nvml, [replace(GPUS[0], links=links, fields={202: 10, 204: 20, 208: 1, 215: 2})])
+    sample = (await start_monitor()).samples()[0]
+    assert (sample.link_tx_bytes, sample.link_rx_bytes, sample.link_errors) == (30, 60, 9)
 
 
 async def test_readings_and_errors(host: Host, nvml: Path, start_monitor: StartMonitor) -> None:

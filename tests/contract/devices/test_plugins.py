@@ -28,7 +28,7 @@ class Vendor:
     model: str
     variable: str
     outside: str
-    inside: str
+    inside: str | None
     files: list[str]
     lose: Callable[[], None]
     utilization: float | None = 37
@@ -78,7 +78,7 @@ def amd(host: Host, request: pytest.FixtureRequest) -> Vendor:
     def lose() -> None:
         host.remove("sys/class/kfd/kfd/topology/nodes/2")
 
-    return Vendor("amd", "MI300X", "ROCR_VISIBLE_DEVICES", uuid, "0", files, lose, None)
+    return Vendor("amd", "MI300X", "ROCR_VISIBLE_DEVICES", uuid, None, files, lose, None)
 
 
 def fpga(host: Host, request: pytest.FixtureRequest) -> Vendor:
@@ -124,7 +124,7 @@ async def test_plugin_discovers_exposes_samples_and_reports_a_lost_device(
     assert model_matches([vendor.model], devices[0].model)
     assert monitor.devices.files([1]) == vendor.files
     assert monitor.devices.variables([1], sandboxed=False)[vendor.variable] == vendor.outside
-    assert monitor.devices.variables([1], sandboxed=True)[vendor.variable] == vendor.inside
+    assert monitor.devices.variables([1], sandboxed=True).get(vendor.variable) == vendor.inside
     assert monitor.devices.variables([], sandboxed=False)[vendor.variable] == ""
     assert monitor.samples()[1].utilization_percent == vendor.utilization
     assert not monitor.events()
@@ -224,6 +224,19 @@ async def test_ascend_task_gets_the_driver_and_files_that_appear_late(
     env = with_defaults({"PYTHONPATH": "/own"}, node.toolkit_variables([0, 1]))
     assert env == {"OPP": "/opp", "PYTHONPATH": "/own:/tbe", "PATH": os.defpath}
     assert not node.driver_paths([])
+
+
+async def test_ascend_task_gets_the_listed_files_of_the_bus_driver(
+    host: Host, request: pytest.FixtureRequest
+) -> None:
+    ascend(host, request)
+    files = ["/etc/hccl_rootinfo.json", "/usr/bin/urma_admin", "/usr/lib64/liburma.so.0"]
+    listed = "# tools\n/usr/bin/urma_admin\r\n/usr/lib64/liburma*\n/usr/lib64/libabsent.so\n"
+    host.write({path[1:]: "" for path in (*files, "/usr/lib64/libc.so.6")})
+    host.write({"etc/ascend-docker-runtime.d/ub_driver.list": listed})
+    node = NodeDevices(await discover_devices())
+    assert node.driver_paths([0]) == files
+    assert node.library_directories([0]) == ["/usr/lib64"]
 
 
 async def test_rocm_is_a_toolkit_under_both_of_its_names(

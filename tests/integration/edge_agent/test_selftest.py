@@ -72,6 +72,29 @@ def add_amd_and_ascend(host: Host) -> None:
     host.ascend_files(0)
 
 
+# As NVIDIA's container runtime does with /proc/driver/nvidia.
+IN_NVIDIA_CONTAINER = (
+    "unshare",
+    "-m",
+    "sh",
+    "-ec",
+    'mount -t tmpfs t /proc/driver; exec "$@"',
+    "-",
+)
+
+
+def test_root_has_a_sandbox_in_a_privileged_nvidia_container(host: Host) -> None:
+    parts = selftest(host, prefix=IN_NVIDIA_CONTAINER)["parts"]
+
+    assert (parts["sandbox"], parts["images"]) == ("", "")
+
+
+def test_another_user_in_an_nvidia_container_learns_why_there_is_no_sandbox(host: Host) -> None:
+    parts = selftest(host, prefix=(*IN_NVIDIA_CONTAINER, *unprivileged.COMMAND))["parts"]
+
+    assert "the agent's container hides /proc/driver: run the agent as root" in parts["sandbox"]
+
+
 def test_tasks_of_a_root_agent_open_devices_of_a_group(host: Host) -> None:
     add_amd_and_ascend(host)
 

@@ -317,6 +317,15 @@ nvmlReturn_t nvmlDeviceGetTemperature(nvmlDevice_t device, int sensor, unsigned 
     return sensor == 0 ? device_uint(device, __func__, "temperature", out) : INVALID_ARGUMENT;
 }
 
+typedef struct {
+    unsigned int version, sensorType, temperature;
+} nvmlTemperature_t;
+
+nvmlReturn_t nvmlDeviceGetTemperatureV(nvmlDevice_t device, nvmlTemperature_t *out)
+{
+    return nvmlDeviceGetTemperature(device, (int)out->sensorType, &out->temperature);
+}
+
 nvmlReturn_t nvmlDeviceGetUtilizationRates(nvmlDevice_t device, nvmlUtilization_t *out)
 {
     unsigned long long numbers[2];
@@ -334,6 +343,11 @@ nvmlReturn_t nvmlDeviceGetMinorNumber(nvmlDevice_t device, unsigned int *out)
 nvmlReturn_t nvmlDeviceGetCurrentClocksThrottleReasons(nvmlDevice_t device, unsigned long long *out)
 {
     return device_numbers(device, __func__, "throttle_reasons", out, 1);
+}
+
+nvmlReturn_t nvmlDeviceGetCurrentClocksEventReasons(nvmlDevice_t device, unsigned long long *out)
+{
+    return nvmlDeviceGetCurrentClocksThrottleReasons(device, out);
 }
 
 /* ---- pcie = sent-KB/s received-KB/s replays ---- */

@@ -61,6 +61,8 @@ def test_conditions_follow_the_readings() -> None:
     assert codes(ecc_corrected=5_120) == codes() == ["ecc-growth"]
     assert codes(ecc_corrected=5_121, at_ms=GROWTH_WINDOW_MS + 1) == []
     assert codes(ecc_uncorrected=1, temperature_c=99) == ["ecc-uncorrected", "overheating"]
+    assert codes(temperature_c=99, temperature_limit_c=110) == []
+    assert codes(temperature_c=88, temperature_limit_c=87) == []
     assert [codes(throttling=("power",)) for _ in range(3)] == [[], [], []]
     assert [codes(throttling=("thermal",)) for _ in range(3)] == [[], [], []]
     assert [codes(throttling=("hardware",)) for _ in range(3)] == [[], [], ["throttling"]]

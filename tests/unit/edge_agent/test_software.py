@@ -1,5 +1,6 @@
 """Image references, variable expansion, CDI files and the inputs of a Python build."""
 
+import json
 from pathlib import Path
 from typing import Any
 
@@ -218,3 +219,30 @@ def test_without_a_usable_cdi_file_an_image_gets_only_the_drivers_libraries(
     (directory,) = library_directories([edits])
     names = {mount.container_path.removeprefix(f"{directory}/") for mount in edits.mounts}
     assert names == {"libcuda.so", "libcuda.so.1", "libnvidia-ml.so.1"}
+
+
+@pytest.mark.parametrize(
+    ("model", "is_compatible"),
+    [
+        ("NVIDIA GeForce RTX 4090", False),
+        ("NVIDIA RTX A6000", False),
+        ("NVIDIA T400 4GB", False),
+        ("NVIDIA GB10", False),
+        ("Tesla T4", True),
+        ("NVIDIA H100 80GB HBM3", True),
+        ("NVIDIA RTX PRO 6000 Blackwell Server Edition", True),
+    ],
+)
+def test_only_data_center_gpus_get_the_newer_driver_libraries_of_an_image(
+    tmp_path: Path, model: str, is_compatible: bool
+) -> None:
+    names = ["create-symlinks", "enable-cuda-compat", "update-ldcache"]  # Of toolkit 1.18.
+    hooks = [{"hookName": "createContainer", "path": "/bin/true", "args": ["h", n]} for n in names]
+    devices = [{"name": "0", "containerEdits": {}}]
+    spec = {"kind": "nvidia.com/gpu", "devices": devices, "containerEdits": {"hooks": hooks}}
+    (tmp_path / "nvidia.json").write_text(json.dumps(spec))
+    gpu = Device(index=0, uuid="GPU-a", vendor="nvidia", model=model)
+    passed = [
+        hook.args[1] for edits in device_edits([gpu], [str(tmp_path)]) for hook in edits.hooks
+    ]
+    assert passed == (names if is_compatible else ["create-symlinks", "update-ldcache"])

@@ -104,6 +104,18 @@ def test_unlimited_memory_is_fully_usable(fake_root: FakeRoot) -> None:
     assert memory.usable_mib == 8192
 
 
+def test_memory_that_a_gpu_has_added_is_not_the_hosts(fake_root: FakeRoot) -> None:
+    files = {"proc/meminfo": MEMINFO}
+    for node, cpus in enumerate(("0-71", "", "")):  # The last is a CXL memory expander.
+        directory = f"sys/devices/system/node/node{node}"
+        files[f"{directory}/cpulist"] = f"{cpus}\n"
+        files[f"{directory}/meminfo"] = f"Node {node} MemTotal:  2097152 kB\n"
+        files[f"{directory}/distance"] = "10 80 80\n"
+    files["proc/driver/nvidia/gpus/0009:01:00.0/numa_status"] = "Node: 1\nStatus: online\n"
+    files["proc/driver/nvidia/gpus/0019:01:00.0/numa_status"] = "Node: -1\nStatus: disabled\n"
+    assert value_of(probe_memory(fake_root(NO_GROUPS | files))).usable_mib == 8192 - 2048
+
+
 def test_malformed_meminfo_fails_probe(fake_root: FakeRoot) -> None:
     probe = missing(probe_memory(fake_root(NO_GROUPS | {"proc/meminfo": "nonsense\n"})))
     assert probe.absence is Absence.FAILED
