@@ -38,7 +38,7 @@ from intertie.tree.sources import BlobContent
 VARIABLES = (
     *("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"),
     *("AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"),
-    "AWS_S3_ADDRESSING_STYLE",
+    *("AWS_S3_ADDRESSING_STYLE", "AWS_REQUEST_PAYER"),
     *("HF_TOKEN", "HF_ENDPOINT", "MODELSCOPE_API_TOKEN", "MODELSCOPE_ENDPOINT"),
 )
 """The task's variables that the helper gets. Others, such as LD_PRELOAD, could take it over."""

@@ -121,6 +121,11 @@ class DevicePlugin(ABC):
     def expose(self, device: Device) -> Exposure:
         """Return what a task needs to use a device. Raises PluginError if no task can use it."""
 
+    def allocation(self, devices: Sequence[Device]) -> Mapping[str, str]:
+        """Return the variables, if any, in which a container's runtime selects among `devices`."""
+        del devices
+        return {}
+
     def create_files(self, device: Device) -> None:
         """Create a device's missing files, if its driver makes them only on demand.
 

@@ -84,6 +84,7 @@ def run_discovery(name: str) -> Discovery:
     if not len(indexes) == len(exposures) == len(devices):
         raise PluginError(f"each device needs its own UUID and index below {INDEXES_PER_PLUGIN}")
     limits = {key: os.environ[key] for key in plugin.visibility_variables if key in os.environ}
+    limits |= plugin.allocation(devices)
     visible = select_visible(devices, exposures, list(limits.values()))
     reasons = "".join(f", limited by {key}={value}" for key, value in limits.items())
     reasons += "".join(f", without device {key}: {why}" for key, why in inventory.ignored.items())

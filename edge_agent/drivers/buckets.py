@@ -15,7 +15,7 @@ from edge_agent.sandbox.site import proxy_user
 from edge_agent.supervisor.container.spec import MountServer
 from intertie.base.programs import SYSTEM_PATH, program, python_variables
 from intertie.model.agent_session import StartRun
-from intertie.tree.s3 import endpoint_of, is_virtual_hosted
+from intertie.tree.s3 import endpoint_of, is_requester_paying, is_virtual_hosted
 
 _HOME = "/dev/shm"  # noqa: S108 - a private mount
 _START = """
@@ -101,5 +101,6 @@ def _s3_variables(bucket: BucketMount, given: Mapping[str, str]) -> dict[str, st
         "RCLONE_S3_ENDPOINT": endpoint,
         "RCLONE_S3_FORCE_PATH_STYLE": "false" if is_virtual_hosted(given) else "true",
         "RCLONE_S3_REGION": bucket.region,
+        "RCLONE_S3_REQUESTER_PAYS": "true" if is_requester_paying(given) else "false",
         "RCLONE_S3_LIST_VERSION": "2",
     }

@@ -167,5 +167,6 @@ class PilotAgent(Application):
             raise error(
                 Reason.CONFIG_INVALID,
                 f"The pilot was allocated {allocated} accelerators, but it sees {visible}.",
-                remedy="Check the driver, and that the job gets CUDA_VISIBLE_DEVICES or the like.",
+                remedy="Check the driver, and that the job gets CUDA_VISIBLE_DEVICES or the like. "
+                "A privileged pod needs UUIDs in NVIDIA_VISIBLE_DEVICES, or all GPUs of its node.",
             )

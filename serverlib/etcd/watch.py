@@ -100,7 +100,9 @@ async def follow(
                 newest = max(listing.entries, key=lambda e: e.mod_revision, default=None)
                 cursor = WatchCursor(head, newest)
                 yield Resync(listing.revision, listing.entries, is_older)
-            stream = _batches(member, prefix, cursor.head.revision + 1, limits)
+            # Newer servers answer no progress request until the first revision of a watch exists.
+            # The cursor drops the events that this repeats.
+            stream = _batches(member, prefix, cursor.head.revision, limits)
             async with contextlib.aclosing(stream):
                 async for batch in stream:
                     backoff.reset()

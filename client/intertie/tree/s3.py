@@ -26,6 +26,7 @@ MANIFEST_MARKER = ".manifest"
 _LOCATION = re.compile(r"[\w-]{1,64}/\d+-\d+\.\d+/\d{1,6}")
 ADDRESSING_STYLE = "AWS_S3_ADDRESSING_STYLE"
 """Has the values of `addressing_style` in the AWS configuration: auto, virtual or path."""
+REQUEST_PAYER = "AWS_REQUEST_PAYER"
 _VIRTUAL_HOSTED_DOMAINS = (
     ".aliyuncs.com",  # Alibaba OSS
     *(".myhuaweicloud.com", ".myhuaweicloud.eu"),  # Huawei OBS
@@ -60,6 +61,14 @@ def is_virtual_hosted(env: Mapping[str, str]) -> bool:
     return f".{host}".removesuffix(".").endswith(_VIRTUAL_HOSTED_DOMAINS)
 
 
+def is_requester_paying(env: Mapping[str, str]) -> bool:
+    """Return whether the key's owner agrees to pay for requests. Raises INVALID_FIELD."""
+    payer = env.get(REQUEST_PAYER, "")
+    if payer not in ("", "requester"):
+        raise error(Reason.INVALID_FIELD, f"{REQUEST_PAYER} must be requester, or not be set.")
+    return bool(payer)
+
+
 def bucket_endpoint(bucket: str, env: Mapping[str, str]) -> str:
     """Return the URL of the host that serves a bucket, or "" at Amazon. Raises INVALID_FIELD."""
     endpoint = endpoint_of(env).removesuffix("/")
@@ -78,7 +87,10 @@ def bucket_endpoint(bucket: str, env: Mapping[str, str]) -> str:
 
 def address_config(bucket: str, env: Mapping[str, str]) -> "S3Config":
     """Return the settings with which obstore finds a bucket. Raises INVALID_FIELD."""
-    config: S3Config = {"virtual_hosted_style_request": is_virtual_hosted(env)}
+    config: S3Config = {
+        "virtual_hosted_style_request": is_virtual_hosted(env),
+        "disable_bulk_delete": True,  # Some servers refuse it, and we delete one key at a time.
+    }
     if endpoint := bucket_endpoint(bucket, env):
         config["endpoint"] = endpoint
         # obstore would prefer this variable of the process, which lacks the bucket.
@@ -105,6 +117,7 @@ def open_bucket(bucket: str, env: Mapping[str, str]) -> "S3Store":
         raise error(Reason.INVALID_FIELD, f"set both {' and '.join(names)}, or neither.")
     config = address_config(bucket, env)
     config["region"] = region or "us-east-1"
+    config["request_payer"] = is_requester_paying(env)
     config["skip_signature"] = not env.get(names[0])
     return S3Store(
         bucket,

@@ -6,6 +6,8 @@
 # Required: an image built from the Containerfile, such as registry.example.net/intertie:0.8.
 image: ""
 imagePullSecrets: []
+# For pilots and agents, such as `nvidia` if that runtime is not the nodes' default.
+runtimeClassName: ""
 # The DNS domain of the cluster.
 clusterDomain: cluster.local
 

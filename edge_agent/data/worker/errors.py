@@ -16,6 +16,8 @@ _HUB_REMEDIES = {
     "RevisionNotFound": "The repository has no such branch, tag or commit.",
 }
 """By `X-Error-Code`, or by the exception of huggingface_hub. A missing repository can give 401."""
+_STALE_TOKEN_CODES = ("ExpiredToken", "InvalidToken", "TokenRefreshRequired")
+"""Amazon S3 sends these, and `RequestTimeout`, with the status 400."""
 
 
 def changed_error(what: str = "the source changed during the download") -> IntertieError:
@@ -52,6 +54,11 @@ def status_error(status: int, detail: str, retry_after_ms: int = 0) -> IntertieE
         return error(Reason.UNREACHABLE, message, remedy=remedy, retry_after_ms=retry_after_ms)
     if "InvalidObjectState" in detail:
         return error(Reason.INVALID_FIELD, message, remedy="Restore the archived objects first.")
+    if any(code in detail for code in _STALE_TOKEN_CODES):
+        remedy = "Store new credentials, with their AWS_SESSION_TOKEN, in run.secrets."
+        return error(Reason.PERMISSION_DENIED, message, remedy=remedy)
+    if "RequestTimeout" in detail:
+        return error(Reason.UNREACHABLE, message)
     if status in (401, 403):
         remedy = "Check the credentials in run.secrets (docs/tasks/datasets.md)."
         return error(Reason.PERMISSION_DENIED, message, remedy=remedy)

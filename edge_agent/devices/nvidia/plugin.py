@@ -3,7 +3,7 @@
 import os
 import re
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import count
 from pathlib import Path
 
@@ -53,6 +53,9 @@ _WSL_FILE = "/dev/dxg"
 """Under WSL 2, this one file replaces all others."""
 _MIG_MINORS = "/proc/driver/nvidia-caps/mig-minors"
 """Has a line such as `gpu0/gi1/access 12` for each capability (NVIDIA MIG User Guide)."""
+_ALLOCATION = "NVIDIA_VISIBLE_DEVICES"
+_MOUNTED_ALLOCATION = "/var/run/nvidia-container-devices"
+"""With the device plug-in's strategy `volume-mounts`, it has one file for each GPU."""
 _RESET_REQUIRED = DeviceEvent(
     code="reset-required", severity=Severity.FATAL, message="the GPU needs a reset"
 )
@@ -136,6 +139,19 @@ class NvidiaPlugin(DevicePlugin):
             optional_files=_OPTIONAL_FILES,
             fabric_files=self._shared_imex_channel(),
         )
+
+    def allocation(self, devices: Sequence[Device]) -> Mapping[str, str]:
+        """Return the GPUs that NVIDIA's device plug-in gave a pod. A privileged one sees all.
+
+        Only UUIDs count, because an unprivileged container numbers its GPUs from 0.
+        """
+        value = os.environ.get(_ALLOCATION, "")
+        if value == _MOUNTED_ALLOCATION:
+            value = ",".join(path.name for path in host_path(self.root, value).glob("*-*"))
+        if not value.startswith(("GPU-", "MIG-")):
+            return {}
+        present = {uuid for device in devices for uuid in (device.uuid, device.parent)}
+        return {_ALLOCATION: ",".join(uuid for uuid in value.split(",") if uuid in present)}
 
     def create_files(self, device: Device) -> None:
         """Run `nvidia-modprobe`. CUDA would do so, but setuid does not work in a sandbox."""

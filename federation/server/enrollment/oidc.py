@@ -74,6 +74,7 @@ class IdTokenVerifier:
             raise _refused(f"it was issued over {MAX_AGE_S // 60} minutes ago")
         if claims.get("nonce", nonce) != nonce:
             raise _refused("its nonce belongs to another login")
+        _check_groups_are_listed(claims, settings.groups_claim)
         login = login_of(claims)
         slug = re.sub(r"[^a-z0-9]+", "-", login.partition("@")[0].lower())[:40].strip("-")
         return OidcUser(
@@ -138,6 +139,19 @@ def roles_of(claims: dict[str, Any], settings: OidcSection) -> tuple[str, ...]:
     roles = dict.fromkeys(role.replace(_MANAGER, "project/") for role in _granted(claims, settings))
     privilege = {"billing-reader": 1, "billing": 2, "admin": 3}
     return tuple(sorted(roles, key=lambda role: privilege.get(role, 0)))
+
+
+def _check_groups_are_listed(claims: dict[str, Any], name: str) -> None:
+    """Refuse a token that only refers to its groups (OpenID Connect Core, section 5.6.2)."""
+    is_elsewhere = name in claims.get("_claim_names", ()) or claims.get("hasgroups")
+    if is_elsewhere and not claims.get(name):
+        raise error(
+            Reason.PERMISSION_DENIED,
+            f"The provider left the claim {name!r} out of the ID token, as Microsoft Entra ID does "
+            "for a user with over 200 groups.",
+            remedy="Ask its administrator to send only the groups assigned to the application, or "
+            "to use app roles with oidc.groups_claim = 'roles'.",
+        )
 
 
 def _granted(claims: dict[str, Any], settings: OidcSection) -> list[str]:

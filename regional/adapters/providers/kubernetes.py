@@ -33,6 +33,7 @@ PILOT_LABEL = "intertie.io/pilot"
 QUEUE_LABEL = "kueue.x-k8s.io/queue-name"
 _KEEP_FINISHED_S = 3600
 _LOG_BYTES = 256 << 20
+_SHM = "/dev/shm"  # noqa: S108 - a mount point
 _UNPRIVILEGED = {
     "runAsNonRoot": True,
     "allowPrivilegeEscalation": False,
@@ -178,7 +179,8 @@ def job_manifest(section: KubernetesSection, scope: str, request: PilotRequest) 
         "volumes": [{"name": "scratch", "emptyDir": {}}],
         "containers": [_merge(_container(section, request), section.container)],
     }
-    pod = _avoiding(_merge(pod, section.pod), request.excluded_hosts)
+    pod = _with_shared_memory(_merge(pod, section.pod), request.memory)
+    pod = _avoiding(pod, request.excluded_hosts)
     queue = {QUEUE_LABEL: section.queue} if section.queue else {}
     return {
         "metadata": {"name": request.name, "labels": labels | queue},
@@ -188,6 +190,20 @@ def job_manifest(section: KubernetesSection, scope: str, request: PilotRequest) 
             "template": {"metadata": {"labels": labels}, "spec": pod},
         },
     }
+
+
+def _with_shared_memory(pod: Manifest, size: int) -> Manifest:
+    """Replace the 64 MiB of /dev/shm, too few for data loaders and NCCL, unless the operator has.
+
+    What the tasks write there counts as the pod's memory.
+    """
+    agent, *others = pod["containers"]
+    if any(mount.get("mountPath") == _SHM for mount in agent["volumeMounts"]):
+        return pod
+    name = "intertie-shm"
+    agent = _merge(agent, {"volumeMounts": [{"name": name, "mountPath": _SHM}]})
+    volume = {"name": name, "emptyDir": {"medium": "Memory", "sizeLimit": str(size)}}
+    return _merge(pod, {"volumes": [volume]}) | {"containers": [agent, *others]}
 
 
 def _avoiding(pod: Manifest, hosts: Sequence[str]) -> Manifest:

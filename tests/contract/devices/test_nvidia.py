@@ -121,6 +121,23 @@ async def test_tasks_get_only_an_imex_channel_that_is_for_everyone(
     assert not [path for path in devices.files([0]) if "imex" in path]
 
 
+@pytest.mark.parametrize(
+    ("value", "expected"),
+    [
+        ("GPU-2,GPU-lost,GPU-0", [0, 2]),
+        ("/var/run/nvidia-container-devices", [1]),
+        *((value, [0, 1, 2]) for value in ("all", "void", "5")),
+    ],
+)
+async def test_privileged_pod_offers_only_the_gpus_that_it_was_given(
+    host: Host, nvml: Path, monkeypatch: pytest.MonkeyPatch, value: str, expected: list[int]
+) -> None:
+    write_state(nvml, GPUS[:3])
+    host.write({"var/run/nvidia-container-devices/GPU-1": ""})
+    monkeypatch.setenv("NVIDIA_VISIBLE_DEVICES", value)
+    assert [device.index for device in (await discover_devices())[0].inventory.devices] == expected
+
+
 async def test_wsl_has_one_device_file(host: Host, nvml: Path) -> None:
     write_state(nvml, GPUS[:1])
     host.remove("dev")

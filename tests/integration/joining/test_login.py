@@ -122,6 +122,7 @@ def test_invalid_id_tokens_are_refused(harness: JoinHarness, provider: Provider)
         "not signed by a key of": jwt.encode(claims, new_key(), "ES256"),
         "is not valid": "garbage",
         "grant no role": provider.token(groups=["unmapped"]),
+        "over 200 groups": provider.token(groups=None, _claim_names={"groups": "src1"}),
     }
     for message, token in tokens.items():
         assert message in present(harness, token)

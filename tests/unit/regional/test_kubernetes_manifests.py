@@ -39,7 +39,7 @@ def test_the_job_has_the_queue_the_devices_and_the_operators_fields_but_no_token
     (container,) = pod["containers"]
     assert job["metadata"]["labels"]["kueue.x-k8s.io/queue-name"] == "idle"
     assert container["resources"]["limits"]["amd.com/gpu"] == "2"
-    assert [volume["name"] for volume in pod["volumes"]] == ["scratch", "data"]
+    assert [volume["name"] for volume in pod["volumes"]] == ["scratch", "data", "intertie-shm"]
     assert container["securityContext"].items() >= {("runAsUser", 1234), ("runAsNonRoot", True)}
     assert TOKEN not in str(job)
 
@@ -60,6 +60,19 @@ def test_the_job_has_the_queue_the_devices_and_the_operators_fields_but_no_token
 def test_pilots_per_node(changes: dict[str, Any], taints: list[object], expected: int) -> None:
     node = {"spec": {"taints": taints}, "status": {"allocatable": ALLOCATABLE}}
     assert pilots_per_node(section(**changes), node) == expected
+
+
+def test_shared_memory_can_hold_the_pods_memory_unless_the_operator_mounts_it() -> None:
+    def pod(**changes: Any) -> Any:
+        return job_manifest(section(**changes), "scope", request())["spec"]["template"]["spec"]
+
+    assert pod()["volumes"][-1]["emptyDir"] == {
+        "medium": "Memory",
+        "sizeLimit": str(request().memory),
+    }
+    assert pod()["containers"][0]["volumeMounts"][-1]["mountPath"] == "/dev/shm"
+    own = {"name": "own", "mountPath": "/dev/shm"}
+    assert pod(container={"volumeMounts": [own]})["containers"][0]["volumeMounts"][1:] == [own]
 
 
 def test_a_pending_pilot_says_why() -> None:

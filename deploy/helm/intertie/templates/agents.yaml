@@ -15,10 +15,14 @@ spec:
   template:
     {{- include "intertie.pod" (list $ . "agent") | nindent 4 }}
       automountServiceAccountToken: false
+      {{- with $.Values.runtimeClassName }}
+      runtimeClassName: {{ quote . }}
+      {{- end }}
       # The longest drain. The agent exits as soon as its tasks have saved their work.
       terminationGracePeriodSeconds: 900
       securityContext: {runAsUser: 0, runAsGroup: 0}
       volumes:
+        - {name: shm, emptyDir: {medium: Memory}}
         - name: data
           hostPath: {path: {{ quote .hostPath }}, type: DirectoryOrCreate}
         - name: token
@@ -55,9 +59,13 @@ spec:
           securityContext: {privileged: true}
           {{- include "intertie.server" . | nindent 10 }}
           env:
+            # NVIDIA's runtime adds the driver's libraries only to a container that asks for GPUs.
+            - {name: NVIDIA_VISIBLE_DEVICES, value: all}
+            - {name: NVIDIA_DRIVER_CAPABILITIES, value: "compute,utility,video"}
             {{- include "intertie.settings" (list "AGENT" dict .) | indent 12 }}
           ports:
             - {name: metrics, containerPort: 9464}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: shm, mountPath: /dev/shm}
 {{- end }}{{- end }}

@@ -9,6 +9,7 @@
   "namespace" (default $.Release.Namespace $.Values.pilots.namespace)
   "priority_class" (printf "%s-%s-pilots" $.Release.Namespace $.Release.Name)
   "pod" (dict "imagePullSecrets" $.Values.imagePullSecrets) }}
+{{- with $.Values.runtimeClassName }}{{ $_ := set $provider.pod "runtimeClassName" . }}{{ end }}
 {{- $_ := set $defaults "providers" (dict "kubernetes" (mergeOverwrite $provider $.Values.pilots.config)) }}
 {{- end }}
 {{- if not .lending }}{{ fail "region.lending is required: for example {share: 1} lends everything" }}{{ end }}

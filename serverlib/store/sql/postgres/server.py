@@ -44,7 +44,8 @@ _SETTINGS = {
     "tcp_keepalives_count": "3",
     "jit": "off",
 }
-
+_SET_ALL = "; ".join(f"SET {name} = '{value}'" for name, value in _SETTINGS.items())
+"""Not startup parameters, which PgBouncer refuses."""
 
 log = logger(__name__)
 
@@ -73,11 +74,11 @@ class PostgresServer:
             self._url,
             timeout=CONNECT_S,
             command_timeout=COMMAND_S,
-            server_settings={**_SETTINGS, "application_name": application_name()},
+            server_settings={"application_name": application_name()},
             target_session_attrs=primary,
         )
         try:
-            await connection.execute(_DURABLE)
+            await connection.execute(f"{_SET_ALL}; {_DURABLE}")
         except BaseException:
             connection.terminate()
             raise
