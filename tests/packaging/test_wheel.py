@@ -1,6 +1,8 @@
 """The two wheels have the right files, and work when they are installed outside the checkout."""
 
 import subprocess
+import sys
+import tempfile
 import tomllib
 import zipfile
 from pathlib import Path
@@ -159,6 +161,22 @@ def test_the_client_alone_runs_a_task_and_a_function_without_linux(
         run(CLI, "bill", "verify", "--trust=logs/trust.policy", "logs")
     finally:
         cluster.end()
+
+
+def test_both_parts_from_a_git_url_run_a_first_task(tmp_path: Path) -> None:
+    installed = Installed(tmp_path / "venv")
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", installed.directory], check=True)
+    url = f"git+{ROOT.as_uri()}"
+    installed.install(f"{url}#subdirectory=client", url)
+    with tempfile.TemporaryDirectory(prefix="it-") as home:
+        Path(home).chmod(0o755)
+        intertie = ("env", f"HOME={home}", installed.directory / "bin" / "intertie")
+        try:
+            installed.run(*intertie, "dev", "up")
+            output = installed.run(*intertie, "submit", "--follow", "--", "expr", "6", "*", "7")
+        finally:
+            installed.run(*intertie, "dev", "down")
+    assert "42" in output.split()
 
 
 def test_every_server_module_imports_without_the_development_tools(server: Installed) -> None:

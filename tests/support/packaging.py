@@ -19,7 +19,7 @@ class Installed:
         """The interpreter of the environment."""
         return self.directory / "bin" / "python"
 
-    def install(self, *wheels: Path) -> None:
+    def install(self, *wheels: Path | str) -> None:
         """Install wheels with the newest dependencies that they allow."""
         pip = (sys.executable, "-m", "pip", "--python", self.python)
         # Compiling all files would take longer than compiling those that the tests import.

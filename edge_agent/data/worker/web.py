@@ -105,12 +105,19 @@ class HubFile:
 
     def __init__(self, client: "httpx.Client", url: str, headers: Mapping[str, str]) -> None:
         self._client = client
+        self._url = url
+        self._headers = headers
         self._origin = WebFile(client, url, headers, decodes=True)
         self._target: WebFile | None = None
 
     def locate(self) -> None:
         """Ask the hub where the file is. Raises IntertieError if it may not be read."""
-        response = self._origin.probe()  # Without a range, to which a signed URL could be bound.
+        # Without a range, to which a signed URL could be bound.
+        with self._client.stream("GET", self._url, headers=self._headers) as response:
+            # A CDN sends a very large file only in ranges: over 50 GB for Hugging Face.
+            needs_ranges = response.history and response.status_code == 400
+            if response.status_code >= 300 and not needs_ranges:
+                raise response_error(response)
         if response.history:
             headers = response.request.headers  # They have the token only if the host is the hub.
             self._target = WebFile(self._client, str(response.url), headers, decodes=True)

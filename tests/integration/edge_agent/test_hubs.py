@@ -90,6 +90,23 @@ def test_ranges_go_to_the_cdn_without_the_token(
     assert "secret" not in "".join(seen)
 
 
+def test_a_file_that_the_cdn_sends_only_in_ranges(
+    hub: Hub, servers: Servers, tmp_path: Path
+) -> None:
+    cdn = hub.cdn = servers[1]
+    respond = cdn.respond
+
+    def refuse_whole_file(request: BaseHTTPRequestHandler) -> None:
+        if "Range" in request.headers:
+            respond(request)
+        else:
+            answer(request, 400, {})
+
+    cdn.respond = refuse_whole_file
+    hub.commit("team/large", {"weights": FILES["weights"]})
+    assert fetch("hf://team/large", tmp_path) == {"weights": FILES["weights"]}
+
+
 def test_a_hub_without_a_cdn_sends_a_file_in_one_response(hub: Hub, tmp_path: Path) -> None:
     assert fetch("hf://team/model", tmp_path) == FILES
     assert len(hub.take_downloads()) == len(FILES) + 2

@@ -29,7 +29,7 @@ def test_agents_and_pilots_get_the_runtime_class(runtime: str | None) -> None:
         {each["name"]: each.get("value") for each in pod["containers"][0]["env"]}
         for pod in (agent, region)
     )
-    pilot = json.loads(region_env["INTERTIE_REGION_PROVIDERS"])["kubernetes"]["pod"]
+    pilot = json.loads(region_env["INTERTIE_REGIONAL_PROVIDERS"])["kubernetes"]["pod"]
 
     assert agent.get("runtimeClassName") == pilot.get("runtimeClassName") == runtime
     assert "runtimeClassName" not in region
