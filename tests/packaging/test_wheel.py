@@ -170,7 +170,9 @@ def test_both_parts_from_a_git_url_run_a_first_task(tmp_path: Path) -> None:
     installed.install(f"{url}#subdirectory=client", url)
     with tempfile.TemporaryDirectory(prefix="it-") as home:
         Path(home).chmod(0o755)
-        intertie = ("env", f"HOME={home}", installed.directory / "bin" / "intertie")
+        (work := Path(home, "work")).mkdir()
+        variables = (f"INTERTIE_DEV_STATE={home}/dev", f"INTERTIE_CONFIG={home}/dev/context.toml")
+        intertie = ("env", "-C", work, *variables, installed.directory / "bin" / "intertie")
         try:
             installed.run(*intertie, "dev", "up")
             output = installed.run(*intertie, "submit", "--follow", "--", "expr", "6", "*", "7")
