@@ -45,7 +45,16 @@ def mutated(mutant: Mutant) -> Iterator[None]:
 def _apply_cut(cut: Cut) -> Iterator[None]:
     owner, name = _owner(cut.where)
     original = inspect.getattr_static(owner, name)
-    setattr(owner, name, _rewrite(original, cut))
+    rewritten = _rewrite(original, cut)
+    if inspect.ismodule(owner) and inspect.isfunction(original):
+        # Other modules may have imported the function by its name.
+        owner, name, original, rewritten = (
+            original,
+            "__code__",
+            original.__code__,
+            rewritten.__code__,
+        )
+    setattr(owner, name, rewritten)
     try:
         yield
     finally:
