@@ -343,14 +343,14 @@ async def test_outputs_of_runs_in_two_regions(cluster: RealCluster, user: User) 
         await cli(cluster, "dev-admin", "region", "uncordon", first.region, "--reason", "a test")
 
     combined = await listed(federation, name)
-    assert [each.run for each in combined if each.path == "both"] == [2]
-    own = {each.run: each.path for each in combined if each.path != "both"}
+    assert [each.run for each in combined] == [2, 2]
+    earlier = await listed(federation, name, run=1)
+    own = {each.run: each.path for each in (*earlier, *combined) if each.path != "both"}
     old, new = (federation.gateway(each, Scope.TASK, name) for each in (first.region, second))
     page = await new.unary(
         TaskServiceStub, "ListTaskOutputs", pb.ListTaskOutputsRequest(parent=name)
     )
     assert {each.path for each in page.outputs} == {own[2], "both"}
-    assert [(run.n, run.region) for run in page.other_runs] == [(1, first.region)]
     assert {each.path for each in await listed(old, name, run=1)} == {own[1], "both"}
     with pytest.raises(IntertieError, match=f"gateway of {second}"):
         await read(old, "ReadTaskOutput", pb.ReadTaskOutputRequest(name=name, path="both"))

@@ -71,8 +71,12 @@ def with_mismatch_credit(run: RegionRank) -> RegionRank:
 
 
 def with_abandoned_credit(run: RegionRank) -> RegionRank:
-    """Credit the staging of an ended rank that has left for a better region before its start."""
-    if run.placement.started_ms or not has_allowance(run):
+    """Credit the staging of an ended rank that has left for a better region before its start.
+
+    A build runs the tenant's code during the copy, so a run that has one gets nothing.
+    """
+    spec = run.variant_spec.run
+    if run.placement.started_ms or spec.build or spec.python or not has_allowance(run):
         return run
     billing = run.billing
     credit_ms = min(run.placement.overhead_ms, billing.lost_ms - billing.hardware_ms, MAX_CREDIT_MS)

@@ -122,7 +122,7 @@ async def test_a_user_submits_a_pipeline(
     await text.fill(PIPELINE.replace("64MiB", "64 apples"))
     async with page.expect_request("**/tasks/submit") as check:
         await submit.click()
-    assert "prepare.sh" not in ((await check.value).post_data or "prepare.sh")
+    assert "filename=" not in ((await check.value).post_data or "filename=")
     await expect(page.locator("#preview")).to_contain_text("resources.memory line 4")
     await expect(text).to_have_value(re.compile("apples"))
     await browser.check("submit-error")

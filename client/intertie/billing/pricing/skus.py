@@ -50,8 +50,8 @@ def credits_of(run_end: Mapping[str, Any], grant: Grant, prices: PriceList) -> l
 
     Lost time is credited at the prices that applied just before the loss. Egress, storage and time
     that was never billed (`unbilled_ms`) are not credited, nor is the part of a reclaim that
-    exceeds the region's limit (`uncredited_ms`). After a driver mismatch or an abandoned copy,
-    only the devices are credited, because a build may have computed on the CPUs.
+    exceeds the region's limit (`uncredited_ms`). After a driver mismatch, only the devices are
+    credited, because a build has computed on the CPUs.
     """
     found = []
     end_ms, unbilled_ms = (
@@ -69,8 +69,7 @@ def credits_of(run_end: Mapping[str, Any], grant: Grant, prices: PriceList) -> l
         start_ms = end_ms - min(max(0, lost_ms - unbilled_ms), _MAX_CREDIT_MS)
         unbilled_ms = max(0, unbilled_ms - lost_ms)
         for since_ms, until_ms, period in prices.schedule.split(start_ms, end_ms):
-            is_staging = reason in ("mismatch", "abandoned")
-            for meter in (DEVICE_METER, CU_METER) if is_staging else TIME_METERS:
+            for meter in (DEVICE_METER, CU_METER) if reason == "mismatch" else TIME_METERS:
                 rate = grant.resources.get(meter, 0) // grant.nodes
                 if meter in (DEVICE_METER, CU_METER):
                     rate = rate * min(run_end.get("share", WHOLE), WHOLE) // WHOLE

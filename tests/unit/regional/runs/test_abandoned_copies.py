@@ -1,4 +1,4 @@
-"""A run that is withdrawn from a slow copy pays for no device, and one that has started stays."""
+"""A run that is withdrawn from a slow copy pays nothing, and one that has started stays."""
 
 import pytest
 
@@ -10,10 +10,10 @@ from intertie.model.federation_session import CancelRun, RunClosed, RunUpdate
 from intertie.model.meters import DEVICE_METER
 from intertie.model.money import Money
 from intertie.model.run_conditions import ProgressStep, StagingProgress
-from intertie.model.spec import Tolerance
+from intertie.model.spec import BuildSpec, Tolerance
 from intertie.model.states import RunState
 from intertie.model.token import Epoch
-from tests.support.regional import Region, gpu_spec, sent
+from tests.support.regional import CAPABILITY, Region, gpu_spec, gpus, sent
 from tests.unit.billing.test_tariffs import GRANT
 from tests.unit.regional.runs.test_driver_mismatch import region_with
 from tests.unit.regional.runs.test_free_time import credited_ms
@@ -22,8 +22,10 @@ from tests.unit.regional.runs.test_overhead import billed_s, end_unstarted, wait
 COPYING = StagingProgress(ProgressStep.DOWNLOADING, "data[0]", 1, 10**9, 10**6)
 
 
-def stage(region: Region, progress: StagingProgress, run: int = 1) -> StartRun:
-    (start,) = sent(region.assign(gpu_spec(1), epoch=Epoch(1, run))[1], StartRun)
+def stage(region: Region, progress: StagingProgress, run: int = 1, build: str = "") -> StartRun:
+    spec = gpu_spec(1)
+    spec = changed(spec, run=changed(spec.run, build=BuildSpec(script=build) if build else None))
+    (start,) = sent(region.assign(spec, epoch=Epoch(1, run))[1], StartRun)
     update = AgentRunUpdate(task=start.task, token=start.token, state=RunState.STAGING)
     region.from_node("n1", changed(update, progress=progress))
     return start
@@ -34,7 +36,7 @@ def withdraw(region: Region, start: StartRun) -> list[StopRun]:
     return sent(region.from_federation(changed(cancel, if_queued=True, or_fetching=True)), StopRun)
 
 
-def test_only_its_devices_are_credited_by_every_tariff() -> None:
+def test_all_of_its_billed_time_is_credited_by_every_tariff() -> None:
     region = region_with("n1")
     start = stage(region, COPYING)
     wait(region, 900)
@@ -42,15 +44,18 @@ def test_only_its_devices_are_credited_by_every_tariff() -> None:
     end_unstarted(region, start, stopped="1")
     assert billed_s(region) > 0
     assert credited_ms(region) == 840_000
-    rates = {DEVICE_METER: Money("EUR", 1), "cpu.held_core_ms": Money("EUR", 1)}
+    rates = {DEVICE_METER: Money("EUR", 1)}
     without_credits = PriceList("p1", "EUR", 2, rates)
     (credit,) = credits_of(region.records("run_end")[0], GRANT, without_credits)
     assert credit.sku.meter == DEVICE_METER
 
 
-def test_retries_do_not_renew_the_credit() -> None:
-    region = region_with("n1")
-    start = stage(region, COPYING, run=20)
+@pytest.mark.parametrize(("run", "build"), [(20, ""), (1, "make")])
+def test_a_late_run_or_one_that_builds_gets_no_credit(run: int, build: str) -> None:
+    region = region_with()
+    node = changed(CAPABILITY, devices=gpus(1), sandbox_tags={"build_layers": "true"})
+    region.attach("n1", capability=node)
+    start = stage(region, COPYING, run, build)
     wait(region, 900)
     assert withdraw(region, start)
     end_unstarted(region, start, stopped="1")
