@@ -9,7 +9,8 @@ from intertie.model.spec import CheckpointSpec, Placement
 from intertie.model.states import FailureClass, Outcome
 from intertie.model.stored_items import ItemKind
 from serverlib.runtime.effects import Reply
-from tests.unit.federation.regions.test_copies import PROJECT, Scene, messages, present
+from tests.support.federation import PROJECT, messages, present
+from tests.unit.federation.regions.test_copies import Scene
 
 
 def offer(scene: Scene) -> object:
