@@ -43,8 +43,14 @@ def evict_guest_that_cannot_save(sites: Consortium) -> None:
     try:
         owner = f"--nodes 2 {gpus} {AT_HEIR} --disk 64MiB --wait --timeout {OWNER_WAIT}"
         sites.users["chen"].run(f"intertie submit --name owner {owner} -- true", START_TIMEOUT_S)
+        # The owner needs no disk, so it starts while the guest still tries to upload.
+        eventually_sync(
+            lambda: ann.json("intertie task show hoarder")["runs"][0].get("outcome"),
+            START_TIMEOUT_S,
+            every_s=3,
+            what="the end of the guest's run",
+        )
         task = ann.json("intertie task show hoarder")
-        assert task["runs"][0].get("outcome"), f"the guest was not stopped: {task}"
         assert task["state"] != "TASK_STATE_SUCCEEDED", "the guest succeeded without its save"
     finally:
         ann.attempt("intertie task cancel hoarder")

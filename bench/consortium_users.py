@@ -148,7 +148,9 @@ class StockJob(TrialJob):
         steps = self._steps_of_last_run()
         if not steps or 0 in steps:
             return "its last run did not resume"
-        return json.dumps(read_files(outputs))
+        files = read_files(outputs).items()
+        # The local run has no such directory, and a program may keep any state there.
+        return json.dumps({k: v for k, v in files if not k.startswith("_checkpoint/")})
 
     def evict_once(self, sites: Consortium, task: dict[str, Any]) -> None:
         """Have the operator evict the job after a save, because the faults may miss it."""
