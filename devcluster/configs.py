@@ -15,6 +15,7 @@ from devcluster.layout import PROJECT, TRUST_DOMAIN, Description, DevRegion, Lay
 from devcluster.plan import ClusterPlan, PricesPlan
 from devcluster.processes import interpreter
 from edge_agent.devices.inventory import NodeDevices
+from intertie.base.text_input import decode_text
 from intertie.errors import Reason, error
 from intertie.identity.files import write_private
 from intertie.model.units import parse_bytes
@@ -357,7 +358,7 @@ def write(layout: Layout, name: str, tables: Mapping[str, Table]) -> None:
 
 def _read(path: Path) -> dict[str, Any]:
     try:
-        return tomllib.loads(path.read_text(encoding="utf-8"))
+        return tomllib.loads(decode_text(path.read_bytes(), str(path)))
     except (UnicodeDecodeError, tomllib.TOMLDecodeError) as exc:
         remedy = "Fix the file, or delete it to get the generated settings again."
         raise error(Reason.CONFIG_INVALID, f"{path}: {exc}.", remedy=remedy) from None

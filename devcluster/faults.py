@@ -13,7 +13,7 @@ from intertie.base.clock import SystemIds
 from intertie.base.values import changed, fields
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.devices import DeviceSample
-from intertie.model.units import parse_bytes
+from intertie.model.units import parse_byte_count
 from intertie.rules.capability import simulated
 from intertie.rules.capability.simulated import Faults
 
@@ -97,7 +97,7 @@ def _reading(text: str) -> tuple[str, str]:
         raise _invalid(f"`set` needs READING=VALUE, not {text!r}.", _one_of(_READINGS))
     try:
         is_size = name == "foreign_memory" or value.endswith("B")
-        return name, str(parse_bytes(value, name) if is_size else float(value))
+        return name, str(parse_byte_count(value, name) if is_size else float(value))
     except ValueError:
         raise _invalid(f"{name}: {value!r} is not a number.", f"Write {name}=90.") from None
 

@@ -26,20 +26,30 @@ source = "where the figure comes from"
 """
 
 import re
-import tomllib
 from collections.abc import Mapping
+from decimal import Decimal
 from itertools import combinations
 from pathlib import Path
 from typing import Annotated, Self
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationError, model_validator
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    ValidationError,
+    model_validator,
+)
 
 from intertie.billing.pricing.prices import DEFAULT_CREDIT_PERCENT, PriceList
 from intertie.errors import IntertieError, Reason, error
 from intertie.formats.policy_file import load_policy
+from intertie.formats.toml_file import parse_toml, toml_place
 from intertie.model.grid import MAX_G_PER_KWH, MAX_PUE
 from intertie.model.jurisdiction import covers, path_error
-from intertie.model.money import Money
+from intertie.model.lookalikes import with_lookalike_hint
+from intertie.model.money import Money, parse_price
 from serverlib.config import RegionId
 
 RESERVED = frozenset(
@@ -60,17 +70,17 @@ def _path(text: str) -> str:
     return text
 
 
-def _price(text: str) -> str:
+def _price(value: object) -> str:
+    """Accept a number of TOML too. A float with up to 15 digits prints as it was typed."""
+    text = f"{Decimal(repr(value)):f}" if isinstance(value, float) else str(value)
     try:
-        amount = Money.parse(CURRENCY, text)
+        nanos = parse_price(text, "price", CURRENCY)
     except IntertieError as exc:
-        raise ValueError(exc.message) from None
-    if amount.total_nanos < 0:
-        raise ValueError(f"{text} is negative")
-    return text
+        raise ValueError(exc.fields[0].description) from None
+    return text if text[-1].isdigit() else Money.of_nanos(CURRENCY, nanos).text(2).split()[0]
 
 
-Price = Annotated[str, AfterValidator(_price)]
+Price = Annotated[str, BeforeValidator(_price)]
 
 
 class _Strict(BaseModel):
@@ -192,15 +202,18 @@ def read_plan(path: Path) -> ClusterPlan:
         IntertieError: CONFIG_INVALID with the field name, or an error from `load_policy`.
     """
     try:
-        plan = ClusterPlan.model_validate(tomllib.loads(path.read_text(encoding="utf-8")))
-    except FileNotFoundError:
-        raise _invalid(path, "no such file") from None
-    except (UnicodeDecodeError, tomllib.TOMLDecodeError) as exc:
-        raise _invalid(path, str(exc)) from None
+        text, values = parse_toml(path.read_bytes(), str(path))
+        plan = ClusterPlan.model_validate(values)
+    except OSError as exc:
+        raise _invalid(str(path), str(exc.strerror).lower()) from None
     except ValidationError as exc:
         first = exc.errors()[0]
         field = ".".join(str(part) for part in first["loc"])
-        raise _invalid(path, f"{field}: {first['msg']}" if field else first["msg"]) from None
+        problem = first["msg"].removeprefix("Value error, ")
+        if isinstance(first["input"], str):
+            problem = with_lookalike_hint(problem, first["input"])
+        place = toml_place(str(path), text, first["loc"])
+        raise _invalid(place, f"{field}: {problem}" if field else problem) from None
     if plan.policy is None:
         return plan
     policy_path = path.parent / plan.policy
@@ -208,9 +221,9 @@ def read_plan(path: Path) -> ClusterPlan:
     return plan.model_copy(update={"policy": policy_path})
 
 
-def _invalid(path: Path, why: str) -> IntertieError:
+def _invalid(place: str, why: str) -> IntertieError:
     return error(
         Reason.CONFIG_INVALID,
-        f"{path}: {why}.",
+        f"{place}: {why}.",
         remedy="Fix the file. examples/regions.toml is an example.",
     )

@@ -39,6 +39,7 @@ from intertie.rules.capability.topology import DOMAIN_NAME
 from intertie.rules.logscan.rules import load_rules
 from serverlib.config import (
     NESTED,
+    ByteCount,
     Bytes,
     EgressRuleText,
     Endpoint,
@@ -169,7 +170,7 @@ class TimingSection(Section):
 class TaskSection(Section):
     """Limits that apply to every task in addition to its spec."""
 
-    log_bytes: Bytes = Field(
+    log_bytes: ByteCount = Field(
         default=256 << 20,
         ge=65_536,
         le=MAX_LOG_BYTES,

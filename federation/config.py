@@ -28,6 +28,7 @@ from serverlib.config import (
     DEFAULT_MAX_OUTAGE_MS,
     RECONNECT_MS,
     Address,
+    ByteCount,
     Bytes,
     ConsoleSection,
     EtcdSection,
@@ -185,7 +186,7 @@ class QuotasSection(Section):
         ge=0,
         description="Maximum number of waiting tasks.",
     )
-    spec_bytes: Bytes = Field(
+    spec_bytes: ByteCount = Field(
         default=DEFAULT_QUOTAS.spec_bytes or 0, description="Maximum size of all unfinished specs."
     )
     stored_bytes: Bytes = Field(

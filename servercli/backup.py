@@ -13,6 +13,7 @@ from typing import Annotated
 import typer
 
 from intertie.base.clock import SystemClock
+from intertie.base.text_input import read_text
 from intertie.cli.options import Format, Output, Systemd, reject_options
 from intertie.cli.printing import Column, View, print_notice, print_result, should_show_progress
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -296,7 +297,7 @@ def _add_context(directory: Path, manifest: BackupManifest) -> list[str]:
     if user := owner_of_path(directory):
         # Each command of root would read and renew the identity in that directory.
         return [f"added no context for root, because the user with ID {user[0]} has {identity}"]
-    config = tomllib.loads((directory / CONFIG).read_text(encoding="utf-8"))
+    config = tomllib.loads(read_text(directory / CONFIG))
     endpoints = config.get("enrollment", {}).get("endpoints")
     if not (identity.exists() and endpoints):
         return []

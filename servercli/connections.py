@@ -8,10 +8,11 @@ import msgspec
 import typer
 
 from intertie.base.clock import SystemClock
-from intertie.cli.options import Format, Output, parse_time
+from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View, print_notice
 from intertie.errors import Reason, error, invalid
 from intertie.formats.text import format_time
+from intertie.formats.times import parse_time
 from servercli.server_files import ConfigFile
 from serverlib.telemetry.connection_log import (
     DIRECTORY,

@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from intertie.base.clock import SystemClock, SystemIds
+from intertie.base.text_input import read_text
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_notice, print_result
 from intertie.errors import invalid
@@ -77,5 +78,5 @@ def _set_store(config: Path, url: str) -> None:
     from serverlib.store.durable import sync_directory
 
     config = config.resolve()
-    write_private(config, edit_toml(config.read_text(encoding="utf-8"), {"store": url}).encode())
+    write_private(config, edit_toml(read_text(config), {"store": url}).encode())
     sync_directory(config.parent)

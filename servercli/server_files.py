@@ -1,6 +1,5 @@
 """Helpers for the commands that work on the files and the store of a federation or region."""
 
-import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -9,7 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from intertie.base.interfaces import StoreUnavailableError
-from intertie.errors import Reason, error, invalid
+from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.formats.toml_file import parse_toml
 
 if TYPE_CHECKING:
     from serverlib.config import ServiceSettings
@@ -36,8 +36,8 @@ def load_server(file: Path) -> "ServiceSettings":
     from serverlib.config import load
 
     values = {}
-    with suppress(OSError, ValueError):  # `load` explains these.
-        values = tomllib.loads(read_as_owner(file).decode())
+    with suppress(OSError, IntertieError):  # `load` explains these.
+        values = parse_toml(read_as_owner(file), str(file))[1]
     if "node" in values:
         raise invalid("--config", f"{file} configures an agent, which has no store and no backup")
     if "region" in values:

@@ -36,11 +36,13 @@ from pydantic_settings import (
 
 from intertie.base.values import changed
 from intertie.errors import FieldViolation, IntertieError, Reason, error
+from intertie.formats.toml_file import parse_toml, toml_place
 from intertie.model.changes import MAX_REHEARSAL_MS
 from intertie.model.egress import parse_egress_rule
+from intertie.model.lookalikes import with_lookalike_hint
 from intertie.model.names import REGION, TRUST_DOMAIN
 from intertie.model.site_network import MIRROR_KINDS, NO_INDEX, PACKAGES, ProjectEgress, SiteNetwork
-from intertie.model.units import format_millis, parse_bytes, parse_millis
+from intertie.model.units import format_millis, parse_byte_count, parse_bytes, parse_millis
 from intertie.transport.proxy import parse_proxy
 
 NESTED = "__"
@@ -72,7 +74,8 @@ def _reader(parse: Any) -> BeforeValidator:  # noqa: ANN401 - any of the parsers
         try:
             return parse(value)
         except IntertieError as exc:
-            raise ValueError(exc.fields[0].description) from None
+            remedy = f". {exc.remedy.removesuffix('.')}" if exc.remedy else ""
+            raise ValueError(exc.fields[0].description + remedy) from None
 
     return BeforeValidator(read)
 
@@ -128,6 +131,8 @@ Millis = Annotated[int, _reader(parse_millis), PlainSerializer(format_millis, wh
 
 Bytes = Annotated[int, _reader(parse_bytes)]
 """A size such as `4MiB`, stored in bytes."""
+ByteCount = Annotated[int, _reader(parse_byte_count)]
+"""A size that may be small, in a setting whose name says that a plain number is bytes."""
 
 
 def millis(duration: str) -> int:
@@ -537,12 +542,12 @@ def load(
     _merge(merged, values)
     _merge(merged, _from_environment(settings, environment))
     for flag in flags:
-        _merge(merged, _from_flag(flag))
+        _merge(merged, _from_flag(settings, flag))
     ignored = [key for key in settings.removed if _delete(merged, key.split("."))]
     try:
         config = settings.model_validate(merged, by_name=True)
     except ValidationError as exc:
-        raise _validation_error(settings, exc, file) from None
+        raise _validation_error(settings, exc, file, text) from None
     config._input = ConfigInput(file, text, merged, ignored)  # noqa: SLF001 - only set here
     return config
 
@@ -550,7 +555,7 @@ def load(
 def with_overrides(config: S, values: Mapping[str, str]) -> S:
     """Return a copy with each `section.key` set as by a flag. Raises CONFIG_INVALID."""
     for name, text in values.items():
-        [(prefix, given)] = _from_flag(f"{name}={text}").items()
+        [(prefix, given)] = _from_flag(type(config), f"{name}={text}").items()
         section = getattr(config, prefix)
         try:
             parsed = type(section).model_validate(given)
@@ -571,15 +576,13 @@ def _from_environment(settings: type[Settings], environment: Mapping[str, str]) 
 
 def _read_toml(file: Path, read: Callable[[Path], bytes]) -> tuple[str, dict[str, Any]]:
     try:
-        text = read(file).decode()
-        return text, tomllib.loads(text)
+        return parse_toml(read(file), str(file))
     except OSError as exc:
         raise _invalid(f"{file} cannot be read: {exc.strerror}.", "Check the path.") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as exc:
-        raise _invalid(f"{file} is not valid TOML: {exc}.", "Fix that line.") from None
 
 
-def _from_flag(flag: str) -> dict[str, Any]:
+def _from_flag(settings: type[Settings], flag: str) -> dict[str, Any]:
+    """Parse a value as TOML. A text, or what is not TOML, is taken as it was typed."""
     key, equals, text = flag.partition("=")
     if not equals or not key:
         raise _invalid(f"{flag[:80]!r} is not KEY=VALUE.", "For example: timing.lease=20s.")
@@ -587,10 +590,19 @@ def _from_flag(flag: str) -> dict[str, Any]:
         value: Any = tomllib.loads(f"v = {text}")["v"]
     except tomllib.TOMLDecodeError:
         value = text
+    if not isinstance(value, str) and _is_text(settings, key.split(".")):
+        value = text
     for part in reversed(key.split(".")):
         value = {part: value}
     assert isinstance(value, dict), "a key has at least one part"
     return value
+
+
+def _is_text(model: Any, keys: Sequence[str]) -> bool:  # noqa: ANN401 - a field's type
+    if not keys:
+        return model in (str, Path, str | None, Path | None)
+    info = getattr(model, "model_fields", {}).get(keys[0])
+    return info is not None and _is_text(info.annotation, keys[1:])
 
 
 def _merge(into: dict[str, Any], overrides: Mapping[str, Any]) -> None:
@@ -636,7 +648,7 @@ def _keys(model: type[BaseModel], separator: str, prefix: str = "") -> Iterable[
 
 
 def _validation_error(
-    settings: type[Settings], exc: ValidationError, file: Path | None
+    settings: type[Settings], exc: ValidationError, file: Path | None, content: str
 ) -> IntertieError:
     known = list(_keys(settings, "."))
     fields: list[FieldViolation] = []
@@ -646,9 +658,12 @@ def _validation_error(
             fields.append(FieldViolation(key, f"is not a known setting{_nearest(key, known)}"))
         else:
             text = detail["msg"].removeprefix("Value error, ")
+            if isinstance(detail["input"], str):
+                text = with_lookalike_hint(text, detail["input"])
             fields.append(FieldViolation(key, text[:1].lower() + text[1:]))
     message = "; ".join(f"{f.field}: {f.description}" if f.field else f.description for f in fields)
-    where = f"{file}: " if file is not None else ""
+    first_key = exc.errors()[0]["loc"]
+    where = f"{toml_place(str(file), content, first_key)}: " if file is not None else ""
     return error(
         Reason.CONFIG_INVALID,
         f"{where}{message}.",

@@ -12,6 +12,7 @@ from typing import Annotated, Any, Self
 from pydantic import BeforeValidator, Field, SecretStr, model_validator
 from pydantic_settings import SettingsConfigDict
 
+from intertie.base.text_input import decode_text
 from intertie.errors import Reason, error
 from intertie.model.pilots import DEFAULT_DISK, MODEL_CACHE, PILOT_PREFIX
 from intertie.model.units import parse_milli
@@ -51,7 +52,7 @@ class PilotConfig(Settings):
     def read_token(self) -> str:
         """Return the join string. Raises OSError if its file cannot be read."""
         if self.token_file is not None:
-            return self.token_file.read_text(encoding="ascii")
+            return decode_text(self.token_file.read_bytes(), str(self.token_file))
         assert self.token is not None, "validation requires one of the two"
         return self.token.get_secret_value()
 

@@ -4,7 +4,6 @@ The agent runs this module as a helper under the run's limits, because the task 
 there is to parse and to hash. It reads a `PlanRequest` and prints a `PlanResult`, both as JSON.
 """
 
-import codecs
 import hashlib
 import os
 import shutil
@@ -16,6 +15,7 @@ from pathlib import Path
 import msgspec
 
 from edge_agent.software.build_plan import BuildPlan, plan_build
+from intertie.base.text_input import decode_text
 from intertie.base.values import Value
 from intertie.errors import IntertieError, invalid
 from intertie.model.spec import PythonSpec
@@ -102,10 +102,7 @@ def _read(work: Path, name: str) -> str:
     path = work / name
     if path.is_symlink() or path.stat().st_size > _MAX_INPUT_BYTES:
         raise invalid("run.python", f"{name} must be a regular file of at most 32 MiB")
-    data = path.read_bytes()
-    # `pip freeze > requirements.txt` writes UTF-16 in Windows PowerShell.
-    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return data.decode("utf-16" if is_wide else "utf-8-sig", errors="replace")
+    return decode_text(path.read_bytes(), name, "replace")
 
 
 def _digest(path: Path) -> str:

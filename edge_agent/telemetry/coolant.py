@@ -15,6 +15,7 @@ from edge_agent.devices.pci import read_attribute
 from edge_agent.domain.settings import TelemetrySettings
 from intertie.base.logs import logger
 from intertie.base.system_trust import system_tls_context
+from intertie.base.text_input import decode_text
 
 MAX_MISSED_POLLS = 3
 _TIMEOUT_S = 20
@@ -79,7 +80,7 @@ def _read_redfish(settings: TelemetrySettings) -> float:
 
     auth = None
     if settings.redfish_credentials_file:
-        text = Path(settings.redfish_credentials_file).read_text()
+        text = decode_text(Path(settings.redfish_credentials_file).read_bytes(), "", "replace")
         user, _, password = text.strip().partition(":")
         auth = (user, password)
     response = httpx.get(

@@ -12,13 +12,15 @@ import json
 from pathlib import Path
 
 from federation.domain.routing.latency import UNMEASURED, Estimated, KnownLatencies
-from intertie.errors import Reason, error
+from intertie.base.text_input import read_text
+from intertie.errors import IntertieError, Reason, error
 from intertie.model.names import REGION
 
 TYPE = "intertie.latencies/v1"
 MAX_MS = 60_000.0
 MAX_MBIT = 8_000_000.0
 MAX_PAIRS = 100_000
+MAX_FILE_BYTES = 64 << 20
 
 
 def read_latencies(file: Path | None) -> KnownLatencies:
@@ -26,12 +28,12 @@ def read_latencies(file: Path | None) -> KnownLatencies:
     if file is None:
         return UNMEASURED
     try:
-        declared = json.loads(file.read_text(encoding="utf-8"))
+        declared = json.loads(read_text(file, MAX_FILE_BYTES))
         if not isinstance(declared, dict) or declared.get("type") != TYPE:
             raise ValueError(f"type: must be {TYPE!r}")
         bandwidths = _parse_bandwidths(declared.get("bandwidths", []))
         return KnownLatencies(_parse_pairs(declared.get("pairs", [])), bandwidths)
-    except (OSError, ValueError) as exc:
+    except (IntertieError, RecursionError, ValueError) as exc:
         raise error(
             Reason.CONFIG_INVALID,
             f"latencies_file: {file}: {exc}",

@@ -12,6 +12,7 @@ from federation.domain.effects import GLOBAL_SHARD
 from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.tasks.billing.price_changes import SIGNED_TARIFF
 from intertie.base.interfaces import Put, ShardCommit, Store
+from intertie.base.text_input import read_bytes
 from intertie.billing.metering import canonical
 from intertie.billing.metering.dsse import StatementSigner, open_envelope
 from intertie.billing.pricing.ceiling import NO_CEILING, PriceCeiling
@@ -100,10 +101,10 @@ def _setting(region: str) -> str:
 
 def _read(setting: str, file: Path) -> PriceList:
     try:
-        return parse_tariff(file.read_bytes(), str(file))
-    except (OSError, ValueError, IntertieError) as exc:
+        return parse_tariff(read_bytes(file), str(file))
+    except (ValueError, IntertieError) as exc:
         raise error(
             Reason.CONFIG_INVALID,
-            f"{setting}: {file}: {exc}",
+            f"{setting}: {exc}",
             remedy="Check the file with `intertie bill tariff show`.",
         ) from None

@@ -9,6 +9,7 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.base.system_trust import system_tls_context
+from intertie.base.text_input import decode_text
 from intertie.model.grid import GridData
 from regional.adapters.grid_formats import parse_feed, with_history
 from regional.config import GridSection
@@ -87,7 +88,8 @@ class GridFeed:
 
         headers = {"accept": "application/json"}
         if (token_file := self._config.token_file) is not None:
-            headers["auth-token"] = (await asyncio.to_thread(token_file.read_text)).strip()
+            data = await asyncio.to_thread(token_file.read_bytes)
+            headers["auth-token"] = decode_text(data, str(token_file), "replace").strip()
         trust = await asyncio.to_thread(system_tls_context)
         content = b""
         try:

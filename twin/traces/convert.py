@@ -1,7 +1,6 @@
 """Turn a trace into the snapshot of one region. Its notes say what was skipped or assumed."""
 
 import math
-import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -9,13 +8,13 @@ from typing import Literal
 
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, invalid
-from intertie.formats.snapshot_file import read_file
+from intertie.formats.times import iso_time_ms
 from intertie.model import spec as model
 from intertie.model.pool import WHOLE
 from intertie.model.units import (
     DAY_MS,
     GIB,
-    parse_millis,
+    parse_delay,
 )
 from intertie.rules.capability.matching import model_matches
 from intertie.rules.residency.payload import without_payload
@@ -31,7 +30,9 @@ from twin.traces.nodes import (
     node_groups,
     parse_nodes,
 )
-from twin.traces.rows import STILL_RUNNING, TraceJob, TraceRow, csv_rows, parse_time
+from twin.traces.projects import project_ids
+from twin.traces.rows import STILL_RUNNING, TraceJob, TraceRow, read_trace
+from twin.traces.table import TraceTable
 
 TraceFormat = Literal["auto", "sacct", "philly", "openb"]
 _Request = tuple[model.Resources, int, int]
@@ -85,6 +86,7 @@ def import_trace(path: Path, options: ImportOptions) -> TwinSnapshot:
         notes.append(f"No job ends in the first {days}d. If some are missing, pass --since.")
     devices = sorted((group.capability.devices for group in nodes), key=len)
     sizes = {of_node[0].model: len(of_node) for of_node in devices if of_node}  # The largest wins.
+    projects = project_ids(job.project for job in inside)
     specs: dict[_Request, int] = {}
     names = Counter[str]()
     arrivals = []
@@ -93,7 +95,7 @@ def import_trace(path: Path, options: ImportOptions) -> TwinSnapshot:
         names[job.name] += 1
         arrival = Arrival(
             name=job.name if names[job.name] == 1 else f"{job.name}#{names[job.name]}",
-            project=re.sub("[^a-z0-9]+", "-", job.project.lower()) or "default",
+            project=projects[job.project],
             spec=specs.setdefault(_request(job, sizes, counts), len(specs)),
             submit_ms=job.submit_ms - start_ms,
             work_ms=job.work_ms - ran_ms,
@@ -198,28 +200,28 @@ def _reader(
     text: str, source: str, kind: str
 ) -> tuple[Iterator[TraceRow], Callable[[TraceRow], TraceJob | str], str]:
     """Return the rows, their parser, and the column by which they must be sorted, if any."""
-    header = text.lstrip().partition("\n")[0] if kind == "auto" else ""
     if kind in ("auto", "philly") and text.lstrip().startswith("["):
         return public.job_log_rows(text, source), public.job_log_job, ""
+    table = TraceTable(text, source, (*public.COLUMNS, *sacct.COLUMNS))
+    header = table.header if kind == "auto" else ()
     if kind == "philly" or "submit_s" in header:
-        return csv_rows(text, source), public.philly_job, "submit_s"
+        return table.rows(), public.philly_job, "submit_s"
     if kind == "openb" or "cpu_milli" in header:
-        return csv_rows(text, source), public.openb_job, "creation_time"
-    return sacct.sacct_rows(text, source), sacct.sacct_job, ""
+        return table.rows(), public.openb_job, "creation_time"
+    return sacct.sacct_rows(table), sacct.sacct_job, ""
 
 
 def _read_jobs(
     path: Path, flags: ImportOptions, counts: Counter[str], missing: list[str]
 ) -> tuple[list[TraceJob], int, bool]:
     """Return the jobs in the order of submission, the trace's end, and whether it is Slurm's."""
-    text = read_file(path).decode("utf-8-sig", "replace")
+    text = read_trace(path)
     rows, parse, sorted_by = _reader(text, str(path), flags.format)
     jobs: list[TraceJob] = []
     first_error = ""
     for row in rows:
         try:
-            if row.is_ragged:
-                raise invalid(row.where, "does not have as many columns as the header")
+            row.check_whole()
             job = parse(row)
             if isinstance(job, str):
                 counts[f"Rows skipped ({job})"] += 1
@@ -265,7 +267,7 @@ def _checked_export(
 
 def _parse_bound(text: str, flag: str, first_ms: int) -> int:
     """Parse a date, or a duration after `first_ms`, as UTC milliseconds."""
-    ms = parse_time(text) if "-" in text else first_ms + parse_millis(text, flag)
+    ms = iso_time_ms(text) if "-" in text else first_ms + parse_delay(text, flag)
     if ms is None:
         raise invalid(flag, f"{text!r} is not like 2026-03-02T08:00 or 7d")
     return ms

@@ -3,19 +3,19 @@
 import math
 import re
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import accumulate
 from pathlib import Path
 
 from intertie.base.values import Value
 from intertie.errors import invalid
-from intertie.formats.snapshot_file import read_file
 from intertie.model.features import declared_features
 from intertie.model.pool import Device, NodeCapability
 from intertie.rules.capability.simulated import nominal_devices
 from intertie.rules.scheduling.snapshot import NodeGroup
 from twin.traces import gres
-from twin.traces.rows import TraceJob, TraceRow, csv_rows
+from twin.traces.rows import TraceJob, TraceRow, read_trace
+from twin.traces.table import TraceTable
 
 AMPLE_CPU, AMPLE_BYTES = 4_096_000, 1 << 46
 """Millicores and bytes that never limit a job. They stand for an unknown size."""
@@ -24,6 +24,7 @@ NODES_REMEDY = (
     "sinfo --Node --format '%N|%c|%m|%G'"
 )
 _TYPICAL_NODE_SIZE = 8
+_COLUMNS = ("NodeList", "HostNames", "CPUs", "Memory", "GRES", "cpu_milli", "memory_mib", "gpu")
 _GROUP = re.compile(
     r"([1-9]\d{0,4})x([^=]+):([1-9]\d{0,2})"
     r"((?::(?:cpu|shard|mps)=[1-9]\d{0,6}|:mem=[1-9]\d{0,6}[MGT](?:i?B)?)*)"
@@ -48,17 +49,23 @@ def parse_nodes(text: str) -> Counter[TraceNode]:
         for count, model, size, options in (group.groups() for group in groups if group):
             kinds[_described_node(model, int(size), options)] += int(count)
     elif Path(text).exists():
-        content = read_file(Path(text)).decode("utf-8-sig", "replace")
-        if "|" in content.partition("\n")[0]:
+        table = TraceTable(read_trace(Path(text)), text, _COLUMNS)
+        if "cpu_milli" in table.header:
+            kinds.update(map(_openb_node, _whole_rows(table)))
+        elif table.header:
             # sinfo lists a node once for each of its partitions.
-            rows = csv_rows(content, text, "|")
+            rows = _whole_rows(table)
             by_name = {row.text("NodeList", "HostNames") or row.where: row for row in rows}
             kinds.update(map(_sinfo_node, by_name.values()))
-        else:
-            kinds.update(map(_openb_node, csv_rows(content, text)))
     if not kinds:
         raise invalid("--nodes", f"{text!r} does not describe nodes", remedy=NODES_REMEDY)
     return kinds
+
+
+def _whole_rows(table: TraceTable) -> Iterator[TraceRow]:
+    for row in table.rows():
+        row.check_whole()
+        yield row
 
 
 def node_groups(kinds: Counter[TraceNode], jobs: Sequence[TraceJob] = ()) -> tuple[NodeGroup, ...]:

@@ -7,6 +7,8 @@ from intertie.base.values import changed
 from intertie.errors import invalid
 from twin.traces.rows import NEVER_STARTED, STILL_RUNNING, TraceJob, TraceRow
 
+COLUMNS = ("submit_s", "duration_s", "num_gpus", "cpu_milli", "creation_time", "num_gpu")
+
 
 def philly_job(row: TraceRow) -> TraceJob:
     """Return the job of a CSV row. There are no start times, so it starts when it is submitted."""

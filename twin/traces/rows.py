@@ -1,16 +1,23 @@
 """What all trace formats share: a job, and a row whose errors name the line and the column."""
 
-import csv
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Mapping
 from contextlib import suppress
-from datetime import UTC, datetime
+from pathlib import Path
 
+from intertie.base.text_input import decode_text
 from intertie.base.values import Value
 from intertie.errors import IntertieError, invalid
+from intertie.formats.snapshot_file import read_file
+from intertie.formats.times import iso_time_ms
+from intertie.model.units import number_hint
 
 NEVER_STARTED = "never started"
 STILL_RUNNING = -1
 _MAX_NUMBER = 1e11
+_THOUSANDS = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
+_SHORTENED = re.compile(r"[0-9][.,][0-9]{1,5}E\+[0-9]+")
+"""How a spreadsheet saves a long number after it has dropped the last digits."""
 
 
 class TraceJob(Value, frozen=True):
@@ -38,11 +45,17 @@ class TraceRow(Value, frozen=True):
     where: str
     cells: Mapping[str, str]
     is_ragged: bool = False
+    has_decimal_comma: bool = False  # as a file with semicolons may have
 
     def error(self, column: str, problem: str = "") -> IntertieError:
         """Return an error that names this row and a column."""
         text = f"{self.text(column)[:60]!r} {problem}" if self.text(column) else "has no value"
         return invalid(f"{self.where}, column {column}", text)
+
+    def check_whole(self) -> None:
+        """Raise INVALID_FIELD for a ragged row."""
+        if self.is_ragged:
+            raise invalid(self.where, "does not have as many columns as the header")
 
     def text(self, *columns: str) -> str:
         """Return the first of these cells with a value, or "". `Unknown` counts as empty."""
@@ -51,36 +64,26 @@ class TraceRow(Value, frozen=True):
 
     def number(self, column: str, scale: int = 1, part: str | None = None) -> int:
         """Return a cell, or a part of it, as a number times `scale`. Raises INVALID_FIELD."""
+        text = self.text(column) if part is None else part
+        if self.has_decimal_comma and _THOUSANDS.fullmatch(text):
+            raise self.error(column, "may have a thousands separator; save the numbers without one")
+        if _SHORTENED.fullmatch(text):
+            raise self.error(column, "was rounded by a spreadsheet; import the original file")
         with suppress(ValueError):
-            if 0 <= (value := float(self.text(column) if part is None else part)) < _MAX_NUMBER:
+            if 0 <= (value := float(text)) < _MAX_NUMBER:
                 return round(value * scale)
-        raise self.error(column, "is negative, too large or not a number")
+        raise self.error(column, f"is negative, too large or not a number{number_hint(text)}")
 
     def time(self, column: str, not_before: int = 0) -> int:
         """Return a time in ISO 8601 or in seconds as UTC milliseconds. Raises INVALID_FIELD."""
         text = self.text(column)
-        ms = parse_time(text) if ":" in text else self.number(column, 1000)
+        ms = iso_time_ms(text) if ":" in text else self.number(column, 1000)
         if ms is None or ms < not_before:
             problem = "is not an ISO 8601 time" if ms is None else "is before submission or start"
             raise self.error(column, problem)
         return ms
 
 
-def parse_time(text: str) -> int | None:
-    """Parse ISO 8601, in UTC unless it has an offset. Return None if it is invalid."""
-    with suppress(ValueError):
-        at = datetime.fromisoformat(text)
-        return round(at.replace(tzinfo=at.tzinfo or UTC).timestamp() * 1000)
-    return None
-
-
-def csv_rows(text: str, source: str, delimiter: str = ",") -> Iterator[TraceRow]:
-    """Yield the rows below the header of a CSV file."""
-    header, *lines = (
-        next(csv.reader([line[:100_000]], delimiter=delimiter))
-        for line in text.splitlines() or [""]
-    )
-    for number, cells in enumerate(lines, 2):
-        if cells:
-            named = dict(zip(map(str.lower, header), cells, strict=False))
-            yield TraceRow(f"{source}, line {number}", named, len(cells) != len(header))
+def read_trace(path: Path) -> str:
+    """Return the text of a file. Names in another encoding stay different from each other."""
+    return decode_text(read_file(path), str(path), "backslashreplace")

@@ -1,6 +1,5 @@
 """Read the output of Slurm's `sacct`, parsable or in fixed-width columns (see sacct(1))."""
 
-import csv
 import re
 from collections.abc import Iterator, Mapping, Sequence
 
@@ -8,6 +7,7 @@ from intertie.base.values import changed
 from intertie.errors import invalid
 from twin.traces import gres
 from twin.traces.rows import NEVER_STARTED, STILL_RUNNING, TraceJob, TraceRow
+from twin.traces.table import TraceTable
 
 _REMEDY = (
     "Run: TZ=UTC sacct --allusers --allocations --parsable2 --starttime now-30days "
@@ -20,6 +20,7 @@ _MEMORY = re.compile(r"(?P<amount>\d+\.?\d*)(?P<unit>[KMGTP]?)(?P<per>[nc?]?)")
 _CPUS = ("AllocCPUS", "NCPUS", "ReqCPUS")
 _RESOURCES = ("AllocTRES", "ReqTRES", "AllocGRES", "ReqGRES", *_CPUS)
 _REQUIRED = (("JobID", "JobIDRaw"), ("Submit",), ("Start",), ("End", "Elapsed"), _RESOURCES)
+COLUMNS = tuple(name for names in _REQUIRED for name in names)
 _FREE_TEXT = re.compile(r"jobname|constraints|.*comment|submitline|workdir|nodelist|extra")
 """The columns that can contain the delimiter, which sacct does not escape."""
 _TIME = r"\d{4}-.*|\d{9,}|Unknown|None|"
@@ -29,40 +30,29 @@ _SHAPES = dict.fromkeys(("submit", "eligible", "start", "end"), _TIME) | {
     "alloctres": r".+=.+|",
 }
 """What the cells look like if a row is split correctly."""
+_DAYS = re.compile(r"[0-9]+[.,][0-9]+|[45][0-9]{4}")
+"""With a fraction, or a whole day from 2009 to 2064."""
 _TRES_ENTRY = re.compile(r"([a-z][\w/:.+-]*=)[\d.]+[KMGTP]?")
 
 
-def sacct_rows(text: str, source: str) -> Iterator[TraceRow]:
-    """Yield the rows. Raise INVALID_FIELD, with the command to run, if columns are missing."""
-    lines = text.splitlines() or [""]
-    # Fixed-width output has a line of dashes below the header, which marks the columns.
-    rule = lines[1] if len(lines) > 1 and re.fullmatch(r"-[- ]*", lines[1]) else ""
-    spans = [slice(*dashes.span()) for dashes in re.finditer("-+", rule)]
-    delimiter = next((each for each in "|,;\t" if each in lines[0]), "|")
-    table = [[line[span] for span in spans] or _split(line, delimiter) for line in lines]
-    header = [name.strip().lower() for name in table[0]]
-    missing = [names[0] for names in _REQUIRED if not any(n.lower() in header for n in names)]
+def sacct_rows(table: TraceTable) -> Iterator[TraceRow]:
+    """Return the rows. Raise INVALID_FIELD, with the command to run, if columns are missing."""
+    missing = [names[0] for names in _REQUIRED if not any(n.lower() in table.header for n in names)]
     if missing:
-        raise invalid(f"{source}, line 1", f"the header lacks {', '.join(missing)}", remedy=_REMEDY)
-    for number, (line, cells) in enumerate(zip(lines, table, strict=True), 1):
-        if line.strip() and line not in (lines[0], rule):
-            named = _by_column(header, cells)
-            yield TraceRow(f"{source}, line {number}", named, is_ragged=not named)
+        raise invalid(table.place, f"the header lacks {', '.join(missing)}", remedy=_REMEDY)
+    return table.rows(_name_cells)
 
 
-def _split(line: str, delimiter: str) -> list[str]:
-    """Split a line of `--parsable2` output, or of a copy that a spreadsheet has quoted."""
-    if delimiter == "|":
-        return line.split("|")
-    cells = [""]
-    for cell in next(csv.reader([line[:100_000]], delimiter=delimiter)):
-        # `--delimiter=,` also splits TRES lists. A repeated name begins the next list.
+def _name_cells(header: Sequence[str], cells: Sequence[str], delimiter: str) -> dict[str, str]:
+    """`--delimiter=,` also splits TRES lists. A repeated name begins the next list."""
+    joined = [""]
+    for cell in cells:
         entry = _TRES_ENTRY.fullmatch(cell) if delimiter == "," else None
-        if entry and _TRES_ENTRY.match(cells[-1]) and f",{entry[1]}" not in f",{cells[-1]}":
-            cells[-1] += f",{cell}"
+        if entry and _TRES_ENTRY.match(joined[-1]) and f",{entry[1]}" not in f",{joined[-1]}":
+            joined[-1] += f",{cell}"
         else:
-            cells.append(cell)
-    return cells[1:]
+            joined.append(cell)
+    return _by_column(header, joined[1:])
 
 
 def _by_column(header: Sequence[str], cells: Sequence[str]) -> dict[str, str]:
@@ -89,6 +79,7 @@ def sacct_job(row: TraceRow) -> TraceJob | str:
         raise row.error("JobID", _CUT_OFF)
     if not row.text("Start") and not row.text("State").startswith(("COMPLETED", "RUNNING")):
         return NEVER_STARTED
+    _refuse_spreadsheet_numbers(row)
     submit_ms = row.time("Submit")
     start_ms = row.time("Start", submit_ms)
     work_ms = row.time("End", start_ms) - start_ms if row.text("End") else STILL_RUNNING
@@ -99,8 +90,17 @@ def sacct_job(row: TraceRow) -> TraceJob | str:
     if row.text("Eligible") and submit_ms < row.time("Eligible") <= start_ms:
         submit_ms = row.time("Eligible")  # it was held, or waited for another job
     job = TraceJob(name, row.text("Account", "User"), submit_ms, start_ms, work_ms)
-    limit_ms = _duration(row, "Timelimit") if ":" in row.text("Timelimit") else 0
+    has_limit = row.text("Timelimit")[:1].isdigit()  # and not UNLIMITED or Partition_Limit
+    limit_ms = _duration(row, "Timelimit") if has_limit else 0
     return _with_resources(changed(job, limit_ms=limit_ms, display_name=row.text("JobName")), row)
+
+
+def _refuse_spreadsheet_numbers(row: TraceRow) -> None:
+    """A spreadsheet stores a time as days. Unix times, which sacct can print, have more digits."""
+    for column in ("Submit", "Eligible", "Start", "End", "Elapsed", "Timelimit"):
+        if _DAYS.fullmatch(row.text(column)):
+            problem = "is a spreadsheet's number of days; import the original output of sacct"
+            raise row.error(column, problem)
 
 
 def _with_resources(job: TraceJob, row: TraceRow) -> TraceJob:

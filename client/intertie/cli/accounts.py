@@ -1,7 +1,6 @@
 """`intertie bill account`: billing accounts and prepaid packages."""
 
 import re
-from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Annotated
 
@@ -13,8 +12,8 @@ from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View
 from intertie.cli.projects import Why
 from intertie.errors import invalid
-from intertie.formats.project_limits import parse_money
 from intertie.formats.text import format_money, format_time
+from intertie.formats.times import parse_time
 from intertie.identity.spiffe import Role
 from intertie.model.account import (
     COMPUTE_UNITS,
@@ -23,7 +22,8 @@ from intertie.model.account import (
     Package,
     format_amount,
 )
-from intertie.model.units import HOUR_MS, parse_millis
+from intertie.model.money import parse_money
+from intertie.model.units import HOUR_MS
 from intertie.sdk.protojson import json_of
 
 app = typer.Typer(no_args_is_help=True, help="Manage billing accounts and prepaid packages.")
@@ -170,7 +170,8 @@ def add_package(
     else:
         money = parse_money(amount, "AMOUNT", "'500 EUR' or '1000 CU-hours'")
         unit, size = money.currency, money.total_nanos
-    expires_ms = _parse_expiry(expires) if expires else 0
+    now_ms = SystemClock().now().utc_ms
+    expires_ms = parse_time(expires, "--expires", now_ms, is_future=True) if expires else 0
     package = Package(
         id=id_ or SystemIds().token_hex(6), unit=unit, amount=size, expires_ms=expires_ms
     )
@@ -178,11 +179,3 @@ def add_package(
         open_projects(ctx), lambda client: client.add_package(account, package, reason)
     )
     ACCOUNTS.print_one(status, output)
-
-
-def _parse_expiry(text: str) -> int:
-    try:
-        at = datetime.fromisoformat(text)
-    except ValueError:
-        return SystemClock().now().utc_ms + parse_millis(text, "--expires")
-    return max(1, int((at if at.tzinfo else at.replace(tzinfo=UTC)).timestamp() * 1000))

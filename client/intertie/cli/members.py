@@ -14,11 +14,11 @@ from intertie.cli.options import (
     Project,
     Yes,
     confirm,
-    parse_time,
     reject_options,
 )
 from intertie.cli.printing import Column, View, print_notice, print_result
 from intertie.formats.project_limits import format_user_limit
+from intertie.formats.times import parse_time
 from intertie.identity.join_string import Purpose
 from intertie.model.members import MemberRemoval, ProjectMember
 from intertie.model.project import ProjectSettings, UserLimit
@@ -104,7 +104,7 @@ def update(
         limit = UserLimit(
             user=name,
             device_millis=parse_milli(max_devices, "--max-devices"),
-            until_ms=max(1, parse_time(until, "--until", now_ms, is_future=True)) if until else 0,
+            until_ms=parse_time(until, "--until", now_ms, is_future=True) if until else 0,
         )
         line = f"device limit of {format_user_limit(limit)}"
     settings = ProjectSettings(user_limit=limit)

@@ -2,14 +2,13 @@
 
 import sys
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from intertie.errors import IntertieError, invalid
+from intertie.errors import invalid
 
 
 class Format(StrEnum):
@@ -127,25 +126,6 @@ def confirm(question: str, *, yes: bool) -> None:
     if not sys.stdin.isatty():
         raise invalid("--yes", "is required without a terminal", remedy=f"{question} Add --yes.")
     typer.confirm(question, abort=True, err=True)
-
-
-def parse_time(text: str, option: str, now_ms: int, *, is_future: bool = False) -> int:
-    """Parse a time in UTC, such as `2026-11-01`, or a duration before `now_ms`, such as `7d`.
-
-    With `is_future`, a duration counts forward.
-    """
-    from intertie.model.units import parse_millis
-
-    try:
-        at = datetime.fromisoformat(text)
-    except ValueError:
-        try:
-            duration_ms = parse_millis(text, option)
-            return now_ms + duration_ms if is_future else max(0, now_ms - duration_ms)
-        except IntertieError:
-            remedy = "Write a time in UTC, such as 2026-11-01T08:00, or a duration, such as 7d."
-            raise invalid(option, f"{text[:40]!r} is not a date", remedy=remedy) from None
-    return max(0, int((at if at.tzinfo else at.replace(tzinfo=UTC)).timestamp() * 1000))
 
 
 def is_given(ctx: typer.Context, parameter: str) -> bool:

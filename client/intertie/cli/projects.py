@@ -17,6 +17,7 @@ from intertie.formats.project_limits import format_user_limit, parse_limits
 from intertie.formats.text import format_money, format_time
 from intertie.identity.spiffe import Role
 from intertie.model.home_agreement import HomeAgreement
+from intertie.model.lists import parse_ids
 from intertie.model.project import MAX_WEIGHT, Project, ProjectSettings
 from intertie.model.spec import Priority
 from intertie.model.states import OnDisconnect
@@ -222,8 +223,8 @@ def _trusts(project: Project, region: Region) -> bool:
 def _names(option: str, text: str | None, no_limit: str) -> tuple[str, ...] | None:
     if text is None:
         return None
-    names = tuple(name.strip() for name in text.split(","))
-    if not all(names):
+    names = parse_ids(text, option)
+    if not names:
         raise invalid(option, "has an empty name", remedy=f"To lift the limit, use '{no_limit}'.")
     return () if text == no_limit else names
 

@@ -147,7 +147,7 @@ def create(
         if image:
             fields.append(f"run.image={image}")
         if name or not file:
-            fields.append(f"name={json.dumps(name or _default_name(client))}")
+            fields.append(f"name={name or _default_name(client)}")
         if allow_submit:
             fields.append("allow_submit=true")
         if jupyter:

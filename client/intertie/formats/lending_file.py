@@ -4,14 +4,17 @@ A file changes only the fields that it names, and of the caps only those of its 
 with a `revision`, as `lending_fields` writes it, is a whole policy.
 """
 
+from collections.abc import Collection
 from pathlib import Path
 
 from msgspec.structs import asdict
 
+from intertie.base.text_input import read_bytes
 from intertie.base.values import changed
 from intertie.errors import invalid
-from intertie.formats.specfile import load_named_fields
+from intertie.formats.converter import convert, fields_of, located_errors
 from intertie.formats.specwriter import plain_fields
+from intertie.formats.strictyaml import parse
 from intertie.model.lending import FULL_SHARE, UNLIMITED, Lending, ProjectCap, Quantity
 from intertie.model.spec import Bytes, Milli
 from intertie.model.units import format_milli
@@ -43,8 +46,13 @@ def load_lending(
     `longest_run` binds the home projects too, unless they have their own value.
     Raises NOT_FOUND, or INVALID_FIELD naming the field.
     """
-    file, names = load_named_fields(path, _LendingFile)
-    base = current or Lending(home_projects=home_projects)
+    root = parse(read_bytes(path), str(path))
+    with located_errors(root, str(path)):
+        base = current or Lending(home_projects=home_projects)
+        return _applied(convert(_LendingFile, root), fields_of(root), base)
+
+
+def _applied(file: _LendingFile, names: Collection[str], base: Lending) -> Lending:
     if "revision" in names:
         base = Lending(home_projects=base.home_projects, banned_users=base.banned_users)
     values = {name: getattr(file, name) for name in names}
@@ -59,7 +67,7 @@ def load_lending(
             f"{format_milli(policy.share)} is not between 0 and 1",
             remedy="0.75 lends three quarters of the pool.",
         )
-    check_policy(policy)
+    check_policy(policy, prefix="")
     return policy
 
 

@@ -3,16 +3,16 @@
 Errors include the line and field path. `intertie.rules.residency` evaluates the rules.
 """
 
-from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
 import yaml
 
+from intertie.base.text_input import read_bytes
 from intertie.base.values import Value
-from intertie.errors import CallerError, Reason, error, invalid
-from intertie.formats.specfile import load_value, with_line_numbers
-from intertie.formats.strictyaml import MAX_BYTES, YamlNode, parse
+from intertie.errors import Reason, error, invalid
+from intertie.formats.converter import load_value, located_errors
+from intertie.formats.strictyaml import YamlNode, parse, to_python
 from intertie.formats.taskschema import DRAFT
 from intertie.model.spec import DataItem, Residency, TransferBasis
 from intertie.model.tags import suggestion
@@ -35,14 +35,7 @@ def load_policy(path: Path) -> Policy:
     Raises:
         IntertieError: NOT_FOUND if the file cannot be read; see also `parse_policy`.
     """
-    try:
-        with path.open("rb") as file:
-            data = file.read(MAX_BYTES + 1)
-    except OSError as exc:
-        raise error(
-            Reason.NOT_FOUND, f"{path}: {exc.strerror}.", remedy="Check the path."
-        ) from None
-    return parse_policy(data, str(path))
+    return parse_policy(read_bytes(path), str(path))
 
 
 def parse_policy(data: bytes, source: str = "policy.yaml") -> Policy:
@@ -52,10 +45,8 @@ def parse_policy(data: bytes, source: str = "policy.yaml") -> Policy:
         CallerError: The policy is invalid. Lists every error with its line and field path.
     """
     root = parse(data, source)
-    try:
-        return read_policy(_plain(root))
-    except CallerError as exc:
-        raise with_line_numbers(exc, root, source) from None
+    with located_errors(root, source):
+        return read_policy(to_python(root, _as_typed))
 
 
 def dump_policy(policy: Policy) -> str:
@@ -65,16 +56,9 @@ def dump_policy(policy: Policy) -> str:
     return yaml.safe_dump(fields, sort_keys=False, allow_unicode=True, width=100)
 
 
-def _plain(node: YamlNode) -> Any:  # noqa: ANN401 - plain data of any form
-    match node.value:
-        case dict():
-            return {name: _plain(inner) for name, inner in node.value.items()}
-        case list():
-            return [_plain(inner) for inner in node.value]
-        case Decimal():
-            return str(node.value)
-        case _:
-            return node.value
+def _as_typed(node: YamlNode) -> str | None:
+    """Every value of a policy is a text, also `reference: 2016`."""
+    return None if node.value is None else node.typed
 
 
 # --- cases ---------------------------------------------------------------------------------------

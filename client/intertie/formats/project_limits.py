@@ -2,12 +2,16 @@
 
 from collections.abc import Mapping
 
-from intertie.errors import invalid
 from intertie.formats.text import format_time
-from intertie.model.money import TEXT as MONEY_TEXT
-from intertie.model.money import Money
+from intertie.model.money import parse_money
 from intertie.model.project import ProjectSettings, Quotas, UserLimit
-from intertie.model.units import format_milli, parse_bytes, parse_milli
+from intertie.model.units import (
+    format_milli,
+    parse_byte_count,
+    parse_bytes,
+    parse_count,
+    parse_milli,
+)
 
 
 def parse_limits(limits: Mapping[str, tuple[str, str]]) -> ProjectSettings:
@@ -20,7 +24,7 @@ def parse_limits(limits: Mapping[str, tuple[str, str]]) -> ProjectSettings:
     parsers = {
         "device_millis": parse_milli,
         "user_device_millis": parse_milli,
-        "spec_bytes": parse_bytes,
+        "spec_bytes": parse_byte_count,
         "stored_bytes": parse_bytes,
     }
     budget = None
@@ -30,7 +34,7 @@ def parse_limits(limits: Mapping[str, tuple[str, str]]) -> ProjectSettings:
         if text == "default" or (name, text) == ("monthly_budget", "none"):
             reset.append(name)
         elif text and name == "monthly_budget":
-            budget = parse_money(text, label, "'500 EUR'")
+            budget = parse_money(text, label)
         elif text:
             quotas[name] = parsers.get(name, parse_count)(text, label)
     return ProjectSettings(monthly_budget=budget, quotas=Quotas(**quotas), reset=tuple(reset))
@@ -40,17 +44,3 @@ def format_user_limit(limit: UserLimit) -> str:
     """Format one user's device limit, as in `bob: 8 until 2026-11-01T00:00:00Z`."""
     until = f" until {format_time(limit.until_ms)}" if limit.until_ms else ""
     return f"{limit.user}: {format_milli(limit.device_millis or 0)}{until}"
-
-
-def parse_money(text: str, option: str, example: str) -> Money:
-    """Parse an amount such as `500 EUR`. Raises INVALID_FIELD."""
-    if (match := MONEY_TEXT.fullmatch(text)) is None:
-        raise invalid(option, f"{text[:40]!r} is not an amount such as {example}")
-    return Money.parse(match[2], match[1])
-
-
-def parse_count(text: str, option: str) -> int:
-    """Parse a whole number. Raises INVALID_FIELD."""
-    if not (text.isascii() and text.isdigit() and len(text) < 16):
-        raise invalid(option, f"{text[:40]!r} is not a whole number")
-    return int(text)

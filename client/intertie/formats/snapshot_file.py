@@ -7,6 +7,7 @@ from pathlib import Path
 
 import msgspec
 
+from intertie.base.text_input import decode_text, read_bytes
 from intertie.errors import invalid
 from intertie.rules.scheduling.snapshot import TwinSnapshot
 
@@ -31,7 +32,7 @@ def save_snapshot(snapshot: TwinSnapshot, path: Path) -> None:
 def load_snapshot(path: Path) -> TwinSnapshot:
     """Read a snapshot file. Raise INVALID_FIELD if it is truncated, corrupt or too new."""
     try:
-        file: _File = msgspec.json.decode(read_file(path), type=_File)
+        file: _File = msgspec.json.decode(decode_text(read_file(path), str(path)), type=_File)
         if file.snapshot_version > VERSION:
             raise invalid(str(path), "has a newer format", remedy="Upgrade Intertie.")
         return _checked(msgspec.json.decode(file.snapshot, type=TwinSnapshot))
@@ -51,18 +52,16 @@ def staleness_warning(snapshot: TwinSnapshot, now_ms: int, *, allow_stale: bool 
 def read_file(path: Path) -> bytes:
     """Return a file's content, decompressed if it is gzip. Raise INVALID_FIELD on failure."""
     try:
-        data = path.read_bytes()
+        data = read_bytes(path, MAX_UNPACKED)
         if not data.startswith(b"\x1f\x8b"):
             return data
         with gzip.open(io.BytesIO(data)) as packed:
             if len(data := packed.read(MAX_UNPACKED + 1)) > MAX_UNPACKED:
-                remedy = "If you trust it, unpack it with gunzip first."
+                remedy = "Export a shorter period."
                 raise invalid(str(path), "is larger than 1 GiB when unpacked", remedy=remedy)
         return data
     except (EOFError, zlib.error, gzip.BadGzipFile) as exc:
         raise invalid(str(path), f"is truncated or corrupt: {exc}") from exc
-    except OSError as exc:
-        raise invalid(str(path), f"cannot be read: {exc.strerror}") from exc
 
 
 def write_file(path: Path, data: bytes) -> None:

@@ -4,18 +4,17 @@ import re
 from bisect import bisect_left
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from decimal import Decimal
-from typing import Annotated, Any, Literal
+from enum import StrEnum
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-import msgspec
-
+from intertie.base.values import Value
 from intertie.billing.pricing.prices import DEFAULT_CREDIT_PERCENT, PriceList, PriceRule
 from intertie.billing.pricing.schedule import WEEK_MINUTES, Schedule
 from intertie.errors import invalid
-from intertie.formats import strictyaml
+from intertie.formats.converter import as_text, convert, describe, fields_of, located_errors
+from intertie.formats.strictyaml import YamlNode, parse, to_python
 from intertie.model import meters
-from intertie.model.money import minor_digits
+from intertie.model.money import minor_digits, parse_price
 from intertie.model.spec import Priority
 
 METER_NAMES = {
@@ -33,57 +32,64 @@ _HOURS = re.compile(rf"(?:({_DAY})(?:-({_DAY}))?(?: |$))?(?:{_TIME}-{_TIME})?", 
 _ZONE_DAYS = range(1_577_836_800, 2_840_140_800, 86_400)
 """Unix times of the days from 2020 to 2060, for which a tariff contains its zone's offsets."""
 
-_Percent = Annotated[int, msgspec.Meta(ge=0, le=100)]
+_MAX_PERIODS = 24
 
 
-class _Rate(msgspec.Struct, forbid_unknown_fields=True):
+class _DeviceUse(StrEnum):
+    WHOLE = "whole"
+    FRACTION = "fraction"
+
+
+class _Rate(Value, frozen=True):
     meter: str
-    price: Any
+    price: YamlNode  # one number, or one for each period
     model: str = ""
     priority: Priority | None = None
-    device: Literal["", "whole", "fraction"] = ""
+    device: _DeviceUse | None = None
 
 
-class _Credits(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
-    reclaim_percent: _Percent = DEFAULT_CREDIT_PERCENT
-    hardware_percent: _Percent = DEFAULT_CREDIT_PERCENT
+class _Credits(Value, frozen=True):
+    reclaim_percent: int = DEFAULT_CREDIT_PERCENT
+    hardware_percent: int = DEFAULT_CREDIT_PERCENT
 
 
-class _File(msgspec.Struct, forbid_unknown_fields=True):
+class _File(Value, frozen=True):
     version: str
     currency: str
-    rates: list[_Rate]
+    rates: tuple[_Rate, ...]
     minor_digits: int | None = None
     time_zone: str = ""
-    periods: Annotated[dict[str, list[str] | str], msgspec.Meta(max_length=24)] = {}
+    periods: Mapping[str, YamlNode] = {}  # one text with hours, or several
     credits: _Credits = _Credits()
     max_egress_gib_per_hour: int = 0
-    grid_g_per_kwh: Any = None
+    grid_g_per_kwh: YamlNode | None = None
 
 
 def parse_tariff(data: bytes, source: str) -> PriceList:
     """Parse a tariff file in YAML or JSON, or a price list in its signed form.
 
     Raises:
-        IntertieError: INVALID_FIELD, naming the field. `source` names the file in syntax errors.
+        IntertieError: INVALID_FIELD, naming `source`, the line and the field.
     """
-    document = _plain(strictyaml.parse(data, source))
-    if isinstance(document, dict) and "type" in document:
-        return PriceList.from_fields(document)
-    try:
-        file = msgspec.convert(document, _File)
-    except msgspec.ValidationError as exc:
-        problem, _, path = str(exc).partition(" - at `$.")
-        raise invalid(
-            path.rstrip("`") or "tariff", f"{problem}. See docs/billing/tariffs.md"
-        ) from None
+    root = parse(data, source)
+    if "type" in fields_of(root):
+        return PriceList.from_fields(to_python(root, lambda node: node.value))
+    with located_errors(root, source):
+        return _price_list(convert(_File, root))
+
+
+def _price_list(file: _File) -> PriceList:
+    for name in ("reclaim_percent", "hardware_percent"):
+        if not 0 <= getattr(file.credits, name) <= 100:
+            raise invalid(f"credits.{name}", "is not between 0 and 100")
     schedule, rules = _schedule(file), []
     for index, rate in enumerate(file.rates):
         if rate.meter not in METER_NAMES:
             raise invalid(f"rates[{index}].meter", f"expected one of {', '.join(METER_NAMES)}")
         nanos = _by_period(rate.price, f"rates[{index}].price", schedule, file.currency, 9)
         priority = rate.priority.value if rate.priority else ""
-        rules.append(PriceRule(METER_NAMES[rate.meter], nanos, rate.model, priority, rate.device))
+        device = rate.device.value if rate.device else ""
+        rules.append(PriceRule(METER_NAMES[rate.meter], nanos, rate.model, priority, device))
     if any(rate.meter == "egress" for rate in file.rates) != bool(file.max_egress_gib_per_hour):
         raise invalid("max_egress_gib_per_hour", "set both this cap and an egress rate, or neither")
     grid = file.grid_g_per_kwh
@@ -101,31 +107,18 @@ def parse_tariff(data: bytes, source: str) -> PriceList:
     )
 
 
-def _plain(node: strictyaml.YamlNode) -> object:
-    if isinstance(node.value, dict):
-        return {key: _plain(value) for key, value in node.value.items()}
-    return [_plain(item) for item in node.value] if isinstance(node.value, list) else node.value
-
-
 def _by_period(
-    value: object, field: str, schedule: Schedule, unit: str, places: int
+    node: YamlNode, field: str, schedule: Schedule, unit: str, places: int
 ) -> tuple[int, ...]:
     """Convert one number, or one for each period, to integers in units of 10^-places."""
-    if isinstance(value, dict):
-        for name in sorted(value.keys() - set(schedule.names)):
+    nodes = [node]
+    if isinstance(node.value, dict):
+        for name in sorted(node.value.keys() - set(schedule.names)):
             raise invalid(field, f"{name!r} is not defined in periods")
-        for name in sorted(set(schedule.names) - value.keys()):
+        for name in sorted(set(schedule.names) - node.value.keys()):
             raise invalid(field, f"gap: there is no value for period {name!r}")
-    numbers = []
-    for each in [value[name] for name in schedule.names] if isinstance(value, dict) else [value]:
-        text = format(each, "f") if isinstance(each, Decimal) else str(each)
-        found = re.fullmatch(rf"(\d{{1,9}}(?:\.\d{{1,{places}}})?) ?([A-Za-z]+)?", text, re.ASCII)
-        if found is None:
-            raise invalid(field, f"expected a number from 0 with up to {places} decimal places")
-        if found[2] not in (None, unit):
-            raise invalid(field, f"is in {found[2]}, but must be in {unit}: nothing is converted")
-        numbers.append(int(Decimal(found[1]).scaleb(places)))
-    return tuple(numbers)
+        nodes = [node.value[name] for name in schedule.names]
+    return tuple(parse_price(describe(as_text(each)), field, unit, places) for each in nodes)
 
 
 def _schedule(file: _File) -> Schedule:
@@ -133,6 +126,8 @@ def _schedule(file: _File) -> Schedule:
         raise invalid("time_zone", "set both periods and a zone such as Europe/Berlin, or neither")
     if not file.periods:
         return Schedule()
+    if len(file.periods) > _MAX_PERIODS:
+        raise invalid("periods", f"a tariff has at most {_MAX_PERIODS} periods")
     names, week = tuple(sorted(file.periods)), _week(file.periods)
     starts = [at for at in range(WEEK_MINUTES) if at == 0 or week[at] != week[at - 1]]
     changes_ms, offsets = _offsets(file.time_zone)
@@ -146,16 +141,16 @@ def _schedule(file: _File) -> Schedule:
     )
 
 
-def _week(periods: Mapping[str, list[str] | str]) -> list[str]:
+def _week(periods: Mapping[str, YamlNode]) -> list[str]:
     """Return the period of each minute of the week."""
     week, rest = [""] * WEEK_MINUTES, ""
     for name, hours in periods.items():
         field = f"periods.{name}"
-        if hours == "otherwise" and not rest:
+        if hours.value == "otherwise" and not rest:
             rest = name
             continue
-        for text in [hours] if isinstance(hours, str) else hours:
-            for minute in _minutes(text, field):
+        for each in hours.value if isinstance(hours.value, list) else [hours]:
+            for minute in _minutes(describe(each), field):
                 if week[minute]:
                     raise invalid(field, f"overlap: {week_time(minute)} is also in {week[minute]}")
                 week[minute] = name

@@ -130,6 +130,11 @@ def decode(shipment: Shipment, results: str, kind: int, body: bytes) -> object:
         raise WorkerError(problem) from None
     if raised.__cause__:
         raised.__cause__.args = (shipment.with_source_lines(str(raised.__cause__)),)
+    if isinstance(raised, ModuleNotFoundError) and "'intertie'" in str(raised):
+        raised.add_note(
+            "Workers do not have `intertie`. If an argument is a spawned call, pass its result()."
+        )
+        raise raised
     if isinstance(raised, ImportError):
         raised.add_note("To install a package on workers, add it to requirements=[...].")
     if isinstance(raised, ImportError | FileNotFoundError):

@@ -6,6 +6,7 @@ from typing import Self
 
 from intertie.base.values import Value
 from intertie.errors import invalid
+from intertie.model.units import number_hint
 
 NANOS = 1_000_000_000
 MAX_PLACES = 9
@@ -96,3 +97,26 @@ class Money(Value, frozen=True, order=True):
 
     def __str__(self) -> str:
         return self.text(2)
+
+
+def parse_money(text: str, field: str, example: str = "200 EUR") -> Money:
+    """Parse an amount with its currency. Raises INVALID_FIELD."""
+    if (match := TEXT.fullmatch(text.strip())) is None:
+        hint = number_hint(text) or f"; write up to 9 decimals and a currency, such as {example}"
+        raise invalid(field, f"{text[:40]!r} is not an amount of money{hint}")
+    return Money.parse(match[2], match[1])
+
+
+def parse_price(text: str, field: str, unit: str, places: int = MAX_PLACES) -> int:
+    """Parse a number whose `unit` is known and optional, into multiples of 10^-places.
+
+    Raises:
+        IntertieError: INVALID_FIELD.
+    """
+    pattern = rf"(\d{{1,9}}(?:\.\d{{1,{places}}})?) ?([A-Za-z]+)?"
+    if (match := re.fullmatch(pattern, text.strip(), re.ASCII)) is None:
+        problem = f"expected a number from 0 with up to {places} decimal places"
+        raise invalid(field, f"{problem}, not {text[:40]!r}{number_hint(text)}")
+    if match[2] not in (None, unit):
+        raise invalid(field, f"is in {match[2]}, but must be in {unit}: nothing is converted")
+    return int(Decimal(match[1]).scaleb(places))

@@ -9,6 +9,7 @@ The task ID includes the shard, so reads do not need the request ID.
 
 import hashlib
 import re
+import unicodedata
 from typing import Self
 
 from intertie.base.values import Value
@@ -47,7 +48,9 @@ LABEL_KEY = re.compile(rf"({_LABEL_PREFIX})?[A-Za-z0-9][A-Za-z0-9_.-]{{0,62}}")
 """Matches every key that Kubernetes allows, such as `app.kubernetes.io/name`."""
 _MAX_DISPLAY_NAME = 63
 _MAX_DNS_LABEL = 63
-DISPLAY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9 _.-]{0,62}")
+_ASCII_WORD = re.compile(r"[A-Za-z0-9][A-Za-z0-9 _.#-]*")
+_JOINERS = "\N{ZERO WIDTH NON-JOINER}\N{ZERO WIDTH JOINER}"
+"""Persian and Indic words need them."""
 
 _TASK = re.compile(rf"projects/({_QUALIFIED_PROJECT})/tasks/({_TASK_ID})")
 _RUN = re.compile(rf"projects/({_QUALIFIED_PROJECT})/tasks/({_TASK_ID})/runs/([1-9][0-9]{{0,5}})")
@@ -57,6 +60,26 @@ def full_name(collection: str, text: str) -> str:
     """Return `collection/id` for either a bare ID or a full name."""
     prefix = f"{collection}/"
     return prefix + text.removeprefix(prefix)
+
+
+def is_display_name(text: str) -> bool:
+    """Return whether a task may have this name: words in any script, with spaces and `_.#-`.
+
+    Other punctuation has a meaning in a reference to a task, such as `task:NAME[3]/PATH`.
+    """
+    if not 0 < len(text) <= _MAX_DISPLAY_NAME:
+        return False
+    if text.isascii():
+        return _ASCII_WORD.fullmatch(text) is not None
+    return text[0].isalnum() and all(
+        unicodedata.category(each)[0] in "LMN" or each in f" _.#-{_JOINERS}" for each in text
+    )
+
+
+def is_task_reference(text: str) -> bool:
+    """Return whether a text has the form of a task's name or ID, or that of a member."""
+    name = re.sub(r"\[[0-9]{1,9}\]\Z", "", text[:200])
+    return is_display_name(name) or _TASK.fullmatch(name) is not None
 
 
 def node_id_of(name: str) -> str:

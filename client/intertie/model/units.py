@@ -1,7 +1,7 @@
-"""Exact parsing and formatting of sizes, durations and fractions.
+"""Exact parsing and formatting of sizes, durations, fractions and counts.
 
-    512MiB  1.5Gi  64G  2GB  1048576    bytes; a number without a unit is bytes
-    90s  5m  1h30m  250ms  1d           milliseconds; only 0 may omit the unit
+    512MiB  1.5Gi  64G  2GB  1048576    bytes; below 1 MiB, only 0 may omit the unit
+    90s  5m  1h30m  250ms  1-12:00:00   milliseconds; only 0 may omit the unit
     1  0.5  1500m                       thousandths of a core or device
 
 Values are never rounded: a value that is not a whole number of the base unit is rejected. Exponents
@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterable, Mapping
 
 from intertie.errors import IntertieError, invalid
+from intertie.model.lookalikes import lookalike_hint
 
 MAX_VALUE = 2**63 - 1
 
@@ -61,15 +62,24 @@ _MAX_TEXT = 64
 
 
 def parse_bytes(text: str | float, field: str = "size") -> int:
-    """Parse a size such as `512MiB` into bytes."""
+    """Parse a size such as `512MiB` into bytes. In other systems, `500` means MiB or GB."""
+    size = parse_byte_count(text, field)
+    written = str(text).strip()
+    if 0 < size < MIB and written[-1].isdigit():
+        raise invalid(field, f"{written} has no unit: write {written}MiB or {written}GiB")
+    return size
+
+
+def parse_byte_count(text: str | float, field: str = "size") -> int:
+    """Parse a size that can be a few bytes, such as that of a file. A plain number is bytes."""
     number, unit = _number_and_unit(text, field, "a size such as 512MiB")
     if unit and unit not in SIZES:
         raise _unknown_unit(field, unit, SIZES)
     return _exact(number, SIZES[unit or "B"], field, "bytes")
 
 
-def parse_millis(text: str | float, field: str = "duration") -> int:
-    """Parse a duration such as `1h30m` into milliseconds."""
+def parse_delay(text: str | float, field: str = "duration") -> int:
+    """Parse a duration such as `1h30m` into milliseconds, where `18:00:00` could be a time."""
     written = _text(text, field, "a duration such as 90s")
     if written == "0":
         return 0
@@ -92,14 +102,11 @@ def parse_millis(text: str | float, field: str = "duration") -> int:
     return _bounded(total, field)
 
 
-def parse_task_duration(text: str | float, field: str) -> int:
-    """Parse as `parse_millis` does, or Slurm's `HH:MM:SS` and `DAYS-HH[:MM[:SS]]`.
-
-    Options such as `--since` do not accept these forms, which would look like times and dates.
-    """
-    match = SLURM_TIME.fullmatch(str(text))
+def parse_millis(text: str | float, field: str = "duration") -> int:
+    """Parse a duration as `parse_delay` does, or Slurm's `HH:MM:SS` and `DAYS-HH[:MM[:SS]]`."""
+    match = SLURM_TIME.fullmatch(str(text).strip())
     if match is None or match[0].isdigit():
-        return parse_millis(text, field)
+        return parse_delay(text, field)
     if not (match[1] or match[4]):
         first, second = int(match[2]), int(match[3])
         remedy = f"Write {first}h{second}m or {first}m{second}s."
@@ -114,6 +121,21 @@ def parse_milli(text: str | float, field: str = "share") -> int:
     if unit not in ("", "m"):
         raise _unknown_unit(field, unit, ("m",))
     return _exact(number, 1 if unit else 1000, field, "thousandths")
+
+
+def parse_count(text: str, field: str) -> int:
+    """Parse a whole number."""
+    written = _text(text, field, "a whole number")
+    if not (written.isascii() and written.isdigit() and len(written) < 16):
+        raise invalid(field, f"{written[:40]!r} is not a whole number{number_hint(written)}")
+    return int(written)
+
+
+def number_hint(text: str) -> str:
+    """Return the end of an error message about a number that may be in a local spelling."""
+    if re.search(r"[0-9],[0-9]", text):
+        return "; write decimals after a point, and thousands without a separator"
+    return lookalike_hint(text)
 
 
 def format_bytes(size: int) -> str:
@@ -177,7 +199,7 @@ def _number_and_unit(value: str | float, field: str, expected: str) -> tuple[str
         raise invalid(field, f"{text!r} is negative", remedy=f"Use {expected}.")
     match = _ONE.fullmatch(text)
     if match is None:
-        raise invalid(field, f"{text!r} is not {expected}")
+        raise invalid(field, f"{text!r} is not {expected}{number_hint(text)}")
     return match[1], match[2]
 
 

@@ -22,13 +22,13 @@ keys, never the keys themselves.
 
 import os
 import shlex
-import tomllib
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
 from intertie.errors import Reason, error
+from intertie.formats.toml_file import parse_toml
 from intertie.identity.files import file_error, make_private_directory, write_private
 from intertie.identity.load import CREDENTIAL_VARIABLE
 from intertie.identity.spiffe import (
@@ -165,15 +165,13 @@ def load_contexts(path: Path | None = None, *, missing_ok: bool = False) -> Cont
     """
     path = path or config_path()
     try:
-        data = tomllib.loads(path.read_text(encoding="utf-8"))
+        data = parse_toml(path.read_bytes(), str(path))[1]
     except FileNotFoundError:
         if missing_ok or os.environ.get(CREDENTIAL_VARIABLE):
             return Contexts(path)
         raise file_error(path, "does not exist", _setup_advice()) from None
     except OSError as exc:
         raise file_error(path, f"cannot be read: {exc.strerror}", "Run chmod 600 on it.") from None
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as exc:
-        raise file_error(path, f"is not valid TOML: {exc}", "Fix that line.") from None
     contexts = data.pop("contexts", {})
     current = data.pop("current", "")
     if data or not isinstance(contexts, dict) or not isinstance(current, str):

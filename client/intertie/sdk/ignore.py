@@ -12,6 +12,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from intertie.base.text_input import decode_text
 from intertie.errors import invalid
 from intertie.model.secrets import CREDENTIAL_PATHS
 from intertie.sdk.git import exclude_files, repository_of, tracked_files
@@ -110,9 +111,10 @@ def _rules_of(directory: Path) -> list[_Rule]:
 
 def _read(file: Path, base: Path) -> list[_Rule]:
     try:
-        text = file.read_text("utf-8-sig", "surrogateescape") if file.is_file() else ""
+        data = file.read_bytes() if file.is_file() else b""
     except OSError as exc:
         raise invalid("run.workdir", f"{file} cannot be read: {exc.strerror}") from None
+    text = decode_text(data, str(file), "surrogateescape").replace("\r\n", "\n")
     if "\0" in text:
         raise invalid("run.workdir", f"{file} cannot be read as text", remedy="Save it as UTF-8.")
     return list(_parse(text.split("\n"), base, from_git=file.name != IGNORE_FILE))

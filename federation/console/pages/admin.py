@@ -10,13 +10,13 @@ from starlette.responses import RedirectResponse, Response
 from intertie.base.values import changed
 from intertie.errors import IntertieError, invalid
 from intertie.formats import rehearsal as report_text
-from intertie.formats.project_limits import parse_count, parse_limits
+from intertie.formats.project_limits import parse_limits
 from intertie.identity.join_string import Purpose
 from intertie.identity.requests import JoinState
 from intertie.identity.spiffe import Role
 from intertie.model.project import MAX_WEIGHT, Project, ProjectSettings
 from intertie.model.spec import Priority
-from intertie.model.units import DAY_MS, format_milli, format_size
+from intertie.model.units import DAY_MS, format_milli, format_size, parse_count
 from intertie.rules.audit.entry import AuditEntryKind, AuditFilter
 from intertie.rules.scheduling.rehearsal import RehearsalReport
 from intertie.sdk.audit.client import AuditClient

@@ -10,6 +10,7 @@ from io import BufferedReader
 from pathlib import Path
 
 from intertie.base.sqlite_errors import translate_errors
+from intertie.base.text_input import read_text
 from intertie.errors import Reason, error, invalid
 from intertie.formats.toml_edit import edit_toml, nest_settings
 from intertie.identity.files import PRIVATE, make_private_directory, write_private
@@ -172,7 +173,7 @@ def _extract(
 
 def configure(root: Path, directory: Path, manifest: BackupManifest, store: str) -> str:
     """Point the configuration in `root` at `directory`. Return its PostgreSQL URL, if any."""
-    text = (root / CONFIG).read_text(encoding="utf-8")
+    text = read_text(root / CONFIG)
     saved = tomllib.loads(text)
     url: str = store or saved.get("store", "")
     paths = {setting: str(directory / path) for setting, path in manifest.settings.items()}

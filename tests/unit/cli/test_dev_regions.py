@@ -272,7 +272,7 @@ def test_beacon_probes_go_through_delay_proxy(tmp_path: Path) -> None:
         (
             "agents = 1",
             "agents = 1\nprices = {device_hour = '-1', core_hour = '0', gib_hour = '0'}",
-            "region.1.prices.device_hour: Value error, -1 is negative",
+            "region.1.prices.device_hour: expected a number from 0",
         ),
         ("agents = 1", "agents = 0", "region.1.agents: "),
         ("agents = 1", "agent = 1", "region.1.agent: "),

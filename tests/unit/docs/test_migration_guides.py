@@ -45,7 +45,7 @@ def test_translated_fields_are_valid(page: str) -> None:
     for field in fields:
         path, _, value = field.partition(": ")
         needs = {"gang.nodes": "2"} if path.startswith("gang.") else {}
-        assert parse_pipeline(TASK, page, needs | {path: value})
+        assert parse_pipeline(TASK, page, needs | {path: value.strip('"')})  # as a shell would
 
 
 @pytest.mark.parametrize("page", GUIDES)

@@ -240,9 +240,9 @@ def test_service_needs_a_name_that_fits_in_a_url() -> None:
         ("? [a]\n: b", "a key must be a string"),
         ("[" * 200_000, "task.yaml:1"),
         ("[" * 40 + "]" * 40, "nested more than 32 levels deep"),
-        ("a: \x01", "control characters"),
-        (b"name: \xff", "task.yaml:1: byte 6 is not valid UTF-8"),
-        (b"a: 1\nb: \xc3\x28", "task.yaml:2: byte 8 is not valid UTF-8"),
+        ("a: \x01", "control character U+0001"),
+        (b"name: \xff", "task.yaml:1: byte 0xFF is not valid UTF-8"),
+        (b"a: 1\nb: \xc3\x28", "task.yaml:2: byte 0xC3 is not valid UTF-8"),
     ],
 )
 def test_unsupported_yaml_is_rejected_with_line(text: str | bytes, expected: str) -> None:

@@ -163,7 +163,7 @@ def test_non_directory_is_rejected(tmp_path: Path) -> None:
 
 
 def test_binary_ignore_file_is_rejected(tmp_path: Path) -> None:
-    (tmp_path / ".intertieignore").write_bytes(".env".encode("utf-16"))
+    (tmp_path / ".intertieignore").write_bytes(".env".encode("utf-16-le"))  # without a mark
     assert ".intertieignore cannot be read" in refused(tmp_path)
 
 

@@ -5,7 +5,7 @@ works offline on an export.
 """
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -13,8 +13,9 @@ import typer
 
 from intertie.base.clock import SystemClock
 from intertie.base.interfaces import StoredEvent
+from intertie.base.text_input import read_lines
 from intertie.cli.clients import fetch_all, open_audit, run
-from intertie.cli.options import AtRegion, Format, Output, is_given, parse_time, reject_options
+from intertie.cli.options import AtRegion, Format, Output, is_given, reject_options
 from intertie.cli.printing import (
     Column,
     View,
@@ -25,8 +26,9 @@ from intertie.cli.printing import (
     print_structured,
     print_table,
 )
-from intertie.errors import Exit, Reason, error, invalid
+from intertie.errors import Exit, invalid
 from intertie.formats.text import format_time
+from intertie.formats.times import parse_time
 from intertie.identity.files import write_private
 from intertie.model.shards import AUDIT_SHARD
 from intertie.rules.audit.entry import (
@@ -199,7 +201,7 @@ Verified = tuple[ExportHeader, AuditReport, int]
 
 
 def _verify_file(file: Path, against: list[Path]) -> Verified:
-    with _open_export(file) as text:
+    with closing(read_lines(file)) as text:
         header = read_header(next(text, ""))
         peer_heads = _read_peer_heads(header, against)
         verifier = AuditVerifier(header.heads, peer_heads)
@@ -225,24 +227,10 @@ def _read_peer_heads(header: ExportHeader, against: list[Path]) -> list[AuditHea
     """Return the heads of this audit log that the peers' exports recorded."""
     peer_heads: list[AuditHead] = []
     for file in against:
-        with _open_export(file) as text:
+        with closing(read_lines(file)) as text:
             read_header(next(text, ""))
             peer_heads += peer_heads_of(_events(text), header.subject)
     return peer_heads
-
-
-@contextmanager
-def _open_export(file: Path) -> Iterator[Iterator[str]]:
-    """Open an export as lines. Raise NOT_FOUND or INVALID_FIELD with the file name."""
-    try:
-        with file.open(encoding="utf-8") as text:
-            yield iter(text)
-    except OSError as exc:
-        raise error(
-            Reason.NOT_FOUND, f"{file}: {exc.strerror}.", remedy="Check the path."
-        ) from None
-    except UnicodeDecodeError:
-        raise invalid("FILE", f"{file} is not a UTF-8 text file") from None
 
 
 def _events(text: Iterator[str]) -> Iterator[StoredEvent]:

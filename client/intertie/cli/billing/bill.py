@@ -15,7 +15,7 @@ from intertie.cli.billing.feed import feed
 from intertie.cli.billing.invoices import close, import_invoices, invoice
 from intertie.cli.billing.verify import verify
 from intertie.cli.clients import call_api, open_client
-from intertie.cli.options import Format, Output, parse_time
+from intertie.cli.options import Format, Output
 from intertie.cli.printing import (
     Column,
     View,
@@ -26,6 +26,7 @@ from intertie.cli.printing import (
 )
 from intertie.errors import invalid
 from intertie.formats.text import format_decimal, format_duration, format_time, trim_zeros
+from intertie.formats.times import parse_time
 from intertie.model.money import Money
 from intertie.model.units import HOUR_MS
 from intertie.sdk.calls.names import quoted

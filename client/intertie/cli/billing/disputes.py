@@ -9,10 +9,11 @@ from msgspec import to_builtins
 from intertie.base.clock import SystemClock
 from intertie.billing.pricing.invoice import CreditBearer
 from intertie.cli.clients import call_api, fetch_all, open_client
-from intertie.cli.options import Format, Output, parse_time
+from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View, print_notice
 from intertie.errors import invalid
 from intertie.formats.text import format_time
+from intertie.formats.times import parse_time
 from intertie.model.disputes import Dispute, DisputeState
 from intertie.model.names import TASK_ID
 from intertie.sdk.calls.names import find_task

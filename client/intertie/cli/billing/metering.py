@@ -23,7 +23,7 @@ from intertie.cli.printing import (
 from intertie.errors import Reason, error
 from intertie.identity.files import make_private_directory, write_private
 from intertie.sdk.client import Client
-from intertie.sdk.metering.directory import TRUST, LogDirectory, read_file
+from intertie.sdk.metering.directory import TRUST, LogDirectory, read_saved
 from intertie.sdk.metering.grants import KEYS, fetch_grants
 from intertie.sdk.metering.pull import PullResult, pull_log
 
@@ -81,9 +81,9 @@ def pull_(
 async def _trust(client: Client, directory: Path, policy: Path | None) -> Trust:
     path = directory / TRUST
     if policy is not None:
-        data = read_file(policy)
+        data = read_saved(policy)
     elif path.exists():
-        data = read_file(path)
+        data = read_saved(path)
     else:
         data = await client.metering.trust_file()
         print_notice(

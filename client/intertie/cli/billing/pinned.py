@@ -11,7 +11,7 @@ from intertie.billing.metering.log.trust import Trust, parse_trust
 from intertie.billing.metering.succession import Successions
 from intertie.cli.clients import open_client
 from intertie.errors import IntertieError
-from intertie.sdk.metering.directory import read_file
+from intertie.sdk.metering.directory import read_saved
 from intertie.sdk.metering.grants import read_keys
 from intertie.sdk.metering.successions import SUCCESSIONS, read_statements
 
@@ -54,7 +54,7 @@ class PinnedKeys:
 
     def trust(self, path: Path) -> Trust:
         """Read a trust file. Raises MeteringError if a key has two successors."""
-        return self._known(path).trust(parse_trust(read_file(path).decode("utf-8", "replace")))
+        return self._known(path).trust(parse_trust(read_saved(path).decode()))
 
     def grant_keys(self, path: Path) -> tuple[StatementKey, ...]:
         """Read a `grant.keys` file. Raises MeteringError if a key has two successors."""
@@ -70,7 +70,7 @@ class PinnedKeys:
 
     def _roots_pem(self) -> bytes:
         if self.root is not None:
-            return read_file(self.root)
+            return read_saved(self.root)
         try:
             return open_client(self.ctx).connection.identity.current.trust_pem
         except IntertieError:

@@ -10,10 +10,11 @@ import typer
 from intertie.base.clock import SystemClock
 from intertie.billing.reports.table import Page, Row
 from intertie.cli.clients import call_api, open_reports
-from intertie.cli.options import Format, parse_time, reject_options
+from intertie.cli.options import Format, reject_options
 from intertie.cli.printing import print_document, print_notice, print_structured, print_table
 from intertie.errors import invalid
 from intertie.formats.text import format_decimal
+from intertie.formats.times import parse_time
 from intertie.model.days import day_of
 from intertie.model.units import DAY_MS
 from intertie.sdk.metering.reports import ReportClient, ReportKind, to_csv, write_parquet

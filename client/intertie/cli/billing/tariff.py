@@ -8,10 +8,12 @@ from typing import Annotated, Any
 
 import typer
 
+from intertie.base.text_input import read_bytes
 from intertie.billing.metering.grant import RateTerms, resources_of
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.schedule import WEEK_MINUTES
 from intertie.cli.clients import call_api, open_client, run
+from intertie.cli.doubts import confirm_doubts
 from intertie.cli.options import Format, Output, Yes, confirm
 from intertie.cli.printing import (
     print_fields,
@@ -23,7 +25,7 @@ from intertie.cli.printing import (
 from intertie.errors import IntertieError, Reason, invalid
 from intertie.formats.specfile import load_spec
 from intertie.formats.tariff_file import METER_NAMES, parse_tariff, week_time
-from intertie.model.meters import EGRESS_METER, METERS
+from intertie.model.meters import DEVICE_METER, EGRESS_METER, METERS
 from intertie.model.money import Money
 from intertie.model.spec import TaskSpec
 from intertie.model.units import HOUR_MS
@@ -33,6 +35,7 @@ from intertie.rules.capability.devices import find_data_sheet
 from intertie.sdk.metering.client import PublishedPrices
 from intertie.sdk.metering.grants import parse_keys, read_keys
 from intertie.sdk.metering.successions import saved_successions
+from intertie.sdk.unmatched import device_models, unmatched_rates
 
 app = typer.Typer(no_args_is_help=True, help="Validate, publish and compare tariffs.")
 
@@ -42,7 +45,7 @@ _File = Annotated[
 
 
 def _show_file(file: Path, output: Format) -> None:
-    tariff = parse_tariff(file.read_bytes(), str(file))
+    tariff = parse_tariff(read_bytes(file), str(file))
     if output.is_structured:
         print_structured(tariff.to_fields(), output)
         return
@@ -64,12 +67,17 @@ def publish(
 ) -> None:
     """Publish a price list. For tasks submitted earlier, higher prices apply only after 30 days.
 
-    A price that rises or falls more than threefold needs confirmation.
+    It shows the price of each device model. A rate that matches no device needs confirmation, as
+    does a price that rises or falls more than threefold.
 
     Example: intertie bill tariff publish frankfurt.yaml
     """
-    data = file.read_bytes()
+    data = read_bytes(file)
     tariff = parse_tariff(data, str(file))
+    models = call_api(open_client(ctx), lambda client: device_models(client, region))
+    for model in models:
+        print_notice(f"{model}: {_device_price(tariff, model)} per hour")
+    confirm_doubts(unmatched_rates(tariff, models), f"Publish {tariff.version}?", yes=yes)
 
     def send(*, is_confirmed: bool) -> PublishedPrices:
         return call_api(
@@ -150,7 +158,7 @@ def compare(
     tariffs: list[PriceList] = []
     for name in names or [""]:
         if _is_file(name):
-            tariffs.append(parse_tariff(Path(name).read_bytes(), name))
+            tariffs.append(parse_tariff(read_bytes(Path(name)), name))
         else:
             tariffs += [tariff for tariff, _ in _fetch(ctx, name, None)]
     if len({tariff.currency for tariff in tariffs if tariff.meters}) > 1:
@@ -181,26 +189,37 @@ def _column(
     """Yield a tariff's price of everything that any of `tariffs` prices, and of a task."""
     periods = range(len(tariff.schedule.names))
 
-    def price_range(nanos: Iterable[int]) -> str:
-        amounts = [str(Money.of_nanos(tariff.currency, each)) for each in sorted(nanos)]
-        return " to ".join(dict.fromkeys((amounts[0], amounts[-1])))
-
     for name, meter in METER_NAMES.items():
         rules = (rule for each in tariffs for rule in each.all_rules if rule.meter == meter)
         for conditions, rule in {tuple(r.conditions.values()): r for r in rules}.items():
             terms = RateTerms(priority=rule.priority or "normal", shared=rule.device == "fraction")
             skus = (tariff.sku(meter, tariff.model_of(rule.model), terms, at) for at in periods)
             label = f"{' '.join((name, *conditions))}, per {METERS[meter].pricing_unit}"
-            yield label, price_range(int(sku.price.scaleb(9)) for sku in skus)
+            yield label, _price_range(tariff, (int(sku.price.scaleb(9)) for sku in skus))
     yield from _terms(tariff).items()
     if spec is None:
         return
     for index, each in enumerate(variant_specs(spec)):
         label = f"variant {variant_name(spec, index)}" if spec.run.variants else "the task"
         hourly = _hourly_nanos(each, tariff, periods)
-        yield f"{label}, per hour", price_range(hourly)
+        yield f"{label}, per hour", _price_range(tariff, hourly)
         if each.estimate and (run_ms := each.estimate.duration):
-            yield f"{label}, in total", price_range(n * run_ms // HOUR_MS for n in hourly)
+            yield (
+                f"{label}, in total",
+                _price_range(tariff, (n * run_ms // HOUR_MS for n in hourly)),
+            )
+
+
+def _price_range(tariff: PriceList, nanos: Iterable[int]) -> str:
+    amounts = [str(Money.of_nanos(tariff.currency, each)) for each in sorted(nanos)]
+    return " to ".join(dict.fromkeys((amounts[0], amounts[-1])))
+
+
+def _device_price(tariff: PriceList, model: str) -> str:
+    """Return the price of a whole device at normal priority."""
+    periods = range(len(tariff.schedule.names))
+    skus = (tariff.sku(DEVICE_METER, tariff.model_of(model), RateTerms(), at) for at in periods)
+    return _price_range(tariff, (int(sku.price.scaleb(9)) for sku in skus))
 
 
 def _hourly_nanos(spec: TaskSpec, tariff: PriceList, periods: range) -> list[int]:

@@ -40,7 +40,7 @@ from intertie.cli.printing import (
 from intertie.errors import Exit, invalid
 from intertie.formats.text import format_time
 from intertie.model.units import parse_millis
-from intertie.sdk.metering.directory import TRUST, LogDirectory, list_logs, read_file
+from intertie.sdk.metering.directory import TRUST, LogDirectory, list_logs, read_saved
 from intertie.sdk.metering.grants import KEYS, load_grants
 from intertie.sdk.metering.invoices import InvoiceVerifier, read_invoice
 from intertie.sdk.metering.saved_feed import FeedVerifier, is_saved_feed
@@ -130,7 +130,7 @@ def verify(
     elif logs is not None:
         _refuse_options("an invoice", max_age=max_age)
         _verify_invoice(_verifier(pinned, path, logs, policy, grant_keys), line, output)
-    elif (data := read_file(path)).lstrip().startswith(b"{"):
+    elif (data := read_saved(path)).lstrip().startswith(b"{"):
         remedy = "Get them with: intertie bill metering pull DIR"
         raise invalid("--logs", "is required for an invoice", remedy=remedy)
     else:

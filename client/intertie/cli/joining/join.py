@@ -1,13 +1,13 @@
 """`intertie join TOKEN`: join as a region, node or user, depending on the token."""
 
 import platform
-import sys
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from intertie.base.text_input import read_stdin_line
 from intertie.cli.clients import run
 from intertie.cli.joining import features as options
 from intertie.cli.joining.checks import JoinOptions, check_join
@@ -137,7 +137,7 @@ def join(
     Example: intertie join TOKEN --dir ./node --systemd
     """
     request = _Request(
-        token=sys.stdin.readline() if token == STDIN else token,
+        token=read_stdin_line() if token == STDIN else token,
         endpoint=endpoint,
         directory=directory,
         node=node,

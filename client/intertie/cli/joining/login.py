@@ -16,6 +16,7 @@ from intertie.errors import invalid
 from intertie.identity.authority import root_pin
 from intertie.identity.load import CREDENTIAL_VARIABLE, load, read_join_endpoints
 from intertie.identity.serials import credential_of
+from intertie.model.lists import parse_ids
 from intertie.sdk.contexts import config_path, load_contexts
 from intertie.sdk.membership.identity_files import write_context, write_leaf
 from intertie.sdk.membership.login import LoginClient
@@ -55,7 +56,7 @@ def login(
     """
     from intertie.cli.joining.oidc import get_id_token  # slow to import
 
-    endpoints, pin = endpoint.split(","), pin.removeprefix("sha256:")
+    endpoints, pin = list(parse_ids(endpoint, "--endpoint")), pin.removeprefix("sha256:")
     if not endpoint and not pin:
         endpoints, pin, last_role = _last_login(ctx)
         role = role or last_role

@@ -12,12 +12,14 @@ from pathlib import Path
 
 import typer
 
+from intertie.base.text_input import read_bytes, read_text
 from intertie.cli.clients import run
 from intertie.cli.printing import print_lines
 from intertie.errors import IntertieError, invalid
 from intertie.formats.lending_file import load_lending
 from intertie.formats.tariff_file import parse_tariff
 from intertie.identity.files import write_private
+from intertie.model.money import parse_price
 from intertie.sdk.client import Client
 from intertie.sdk.membership.region_setup import LENDING_FILE, operator_context
 from intertie.sdk.membership.values import Join
@@ -54,7 +56,7 @@ class LendingOptions:
         if self.lend:
             _lending_text(self.lend)
         if self.tariff:
-            parse_tariff(_read(self.tariff), str(self.tariff))
+            parse_tariff(read_bytes(self.tariff), str(self.tariff))
         if not required or sys.stdin.isatty():
             return
         if not self.lend and not (self.directory / LENDING_FILE).exists():
@@ -74,7 +76,7 @@ class LendingOptions:
             text = _lending_text(self.lend) if self.lend else _ask_lending()
             write_private(lending, (_LENDING_HEADER + text).encode())
         if self.tariff:
-            write_private(tariff, _read(self.tariff))
+            write_private(tariff, read_bytes(self.tariff))
         elif self.free or not tariff.exists():
             prices = {} if self.free else _ask_prices(currency)
             write_private(tariff, _tariff_text(region, currency, prices).encode())
@@ -85,7 +87,7 @@ def apply_terms(terms: LendingOptions, joined: Join) -> None:
     """Save the terms of a region that has joined, and publish its tariff as its operator."""
     assert joined.federation is not None, "the request is approved"
     file = terms.save(joined.region, joined.federation.currency or NO_CURRENCY)
-    tariff = _read(file)
+    tariff = read_bytes(file)
     version = parse_tariff(tariff, str(file)).version
 
     async def publish() -> None:
@@ -113,7 +115,7 @@ def _lending_text(answer: str) -> str:
     if not Path(answer).is_file():
         raise invalid("--lend", f"{answer[:80]!r} is not a share from 0% to 100%, or a file.")
     load_lending(Path(answer))
-    return _read(Path(answer)).decode()
+    return read_text(Path(answer))
 
 
 def _ask_lending() -> str:
@@ -130,8 +132,10 @@ def _ask_lending() -> str:
 
 def _ask_prices(currency: str) -> dict[str, str]:
     def parse(answer: str) -> str:
-        if re.fullmatch(r"\d{1,9}(\.\d{1,9})?", answer.strip(), re.ASCII) is None:
-            raise typer.BadParameter("Enter a number such as 1.50, or 0.")
+        try:
+            parse_price(answer, "price", currency)
+        except IntertieError as exc:
+            raise typer.BadParameter(exc.fields[0].description) from None
         return answer.strip()
 
     return {
@@ -146,10 +150,3 @@ def _tariff_text(region: str, currency: str, prices: dict[str, str]) -> str:
     version = hashlib.sha256(rates.encode()).hexdigest()[:8] if rates else "free"
     body = f"version: {region}-{version}\ncurrency: {currency}\nrates:{rates or ' []'}\n"
     return _TARIFF_HEADER + body
-
-
-def _read(path: Path) -> bytes:
-    try:
-        return path.read_bytes()
-    except OSError as exc:
-        raise invalid(str(path), f"cannot be read: {exc.strerror}.") from None

@@ -1,5 +1,6 @@
 """`intertie admin token ...`: manage join tokens for regions, users and nodes."""
 
+import sys
 from enum import StrEnum
 from typing import Annotated
 
@@ -7,6 +8,7 @@ import typer
 
 from intertie.base.clock import SystemClock
 from intertie.cli.clients import call_api, fetch_all, open_admin, open_operator, region_of, run
+from intertie.cli.doubts import confirm_doubts
 from intertie.cli.options import AuditReason, Format, Output, UserLocation, reject_options
 from intertie.cli.printing import (
     Column,
@@ -20,9 +22,11 @@ from intertie.errors import invalid
 from intertie.formats.text import format_age, format_time
 from intertie.identity.join_string import Purpose
 from intertie.model.units import parse_millis
+from intertie.sdk.client import Client
 from intertie.sdk.membership.join_command import join_command
 from intertie.sdk.membership.values import JoinToken
 from intertie.sdk.protojson import json_of
+from intertie.sdk.unmatched import unmatched_token
 
 app = typer.Typer(no_args_is_help=True, help="Create and manage join tokens.")
 
@@ -127,6 +131,11 @@ def create(
 
     async def call() -> JoinToken:
         async with open_admin(ctx) as client:
+            doubts = await unmatched_token(
+                Client(client.connection), project=project, region=region
+            )
+            # A first token is how a script starts a project, so only a person is asked.
+            confirm_doubts(doubts, "Create the token?", yes=not sys.stdin.isatty())
             return await client.create_token(
                 role.purpose,
                 read_only=role is TokenRole.BILLING_READER,

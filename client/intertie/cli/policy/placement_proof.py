@@ -24,7 +24,7 @@ from intertie.cli.printing import Column, View, print_notice
 from intertie.errors import Exit, Reason, error
 from intertie.formats.text import format_time
 from intertie.rules.residency import NO_POLICY
-from intertie.sdk.metering.directory import LogDirectory, list_logs, read_file
+from intertie.sdk.metering.directory import LogDirectory, list_logs, read_saved
 
 Record = Mapping[str, Any]
 
@@ -162,7 +162,7 @@ def _records(log: LogDirectory) -> Iterator[Record]:
 
 def _placements_from_receipt(file: Path, trust: Trust, id_: str) -> list[ProvenPlacement]:
     try:
-        checked = check_receipt(read_file(file), trust)
+        checked = check_receipt(read_saved(file), trust)
         record = parse_record(checked.record)
     except MeteringError as exc:
         message = f"{file}: {exc.code.value}: {exc.message}."

@@ -22,7 +22,7 @@ from intertie.cli.options import (
 )
 from intertie.cli.printing import Column, View, print_notice, print_result
 from intertie.formats.text import format_age, format_time
-from intertie.model.units import format_size, parse_millis
+from intertie.model.units import format_size, parse_delay
 from intertie.sdk.membership.admin import AdminClient
 from intertie.sdk.membership.values import Drain, DrainState
 from intertie.sdk.protojson import json_of
@@ -116,7 +116,7 @@ def drain(
         reject_options(ctx, *_START_OPTIONS, why="with --cancel")
         _cancel(ctx, region, reason, output)
         return
-    wait_ms = parse_millis(deadline, "--deadline") if deadline else 0
+    wait_ms = parse_delay(deadline, "--deadline") if deadline else 0
     gated = GatedChange(ctx, output, rehearse, force, dry_run, drained=region)
 
     async def call() -> Drain:

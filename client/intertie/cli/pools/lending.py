@@ -20,9 +20,10 @@ from intertie.cli.clients import (
     region_of,
     run,
 )
+from intertie.cli.doubts import confirm_doubts
 from intertie.cli.gate import GatedChange
 from intertie.cli.homes import format_guest_term, related_homes
-from intertie.cli.options import AuditReason, DryRun, Force, Format, NoWait, Output, Rehearse
+from intertie.cli.options import AuditReason, DryRun, Force, Format, NoWait, Output, Rehearse, Yes
 from intertie.cli.printing import (
     Column,
     RelatedList,
@@ -42,10 +43,10 @@ from intertie.formats.text import (
 )
 from intertie.model.home_agreement import HomeAgreement, HomeState
 from intertie.model.lending import Hours, Lending, ProjectCap, Quantity, Reclaim, ReclaimState
-from intertie.model.tags import suggestion
-from intertie.model.units import format_milli, parse_bytes, parse_milli, parse_millis
+from intertie.model.units import format_milli, parse_bytes, parse_delay, parse_milli, parse_millis
 from intertie.sdk.pool import PoolClient
 from intertie.sdk.protojson import json_of
+from intertie.sdk.unmatched import unmatched_lending
 
 POLL_INTERVAL_S = 0.5
 MAX_INT32, MAX_INT64 = 2**31 - 1, 2**63 - 1
@@ -217,6 +218,7 @@ def lend(
     rehearse: Rehearse = False,
     force: Force = None,
     dry_run: DryRun = False,
+    yes: Yes = False,
     output: Output = Format.TABLE,
 ) -> None:
     """Set what the region lends. Guests that the new policy would not admit get notice to stop.
@@ -246,7 +248,9 @@ def lend(
             check_complete(type(current))  # A file would replace a setting that was never shown.
             policy = load_lending(file, current=current) if file else current
             policy = changed(_with_homes(policy, add_home, remove_home), **run_times)
-            await _warn_of_unknown_models(client, policy)
+            if policy.models != current.models:
+                doubts = await unmatched_lending(client, policy)
+                confirm_doubts(doubts, "Set this policy?", yes=yes or dry_run)
             banned = tuple(sorted({*current.banned_users, *policy.banned_users}))
             new = changed(policy, banned_users=banned)
             if file:
@@ -260,14 +264,6 @@ def lend(
     gated.view(view).print_one(result, output)
     if result.home_projects:
         _notify_of_missing_consent(ctx, result)
-
-
-async def _warn_of_unknown_models(client: PoolClient, policy: Lending) -> None:
-    nodes = [node.capability async for node in client.list_nodes()]
-    models = tuple({device.model for node in nodes if node for device in node.devices})
-    for model in policy.models:
-        if model not in models:
-            print_notice(f"warning: models: no node has {model!r}{suggestion(model, models)}")
 
 
 def _parse_run_times(**texts: str) -> dict[str, int]:
@@ -369,7 +365,7 @@ def reclaim(
         devices=devices,
     )
     _check(quantity)
-    deadline_ms = parse_millis(deadline, "--deadline")
+    deadline_ms = parse_delay(deadline, "--deadline")
     duration_ms = parse_millis(duration, "--for") if duration else 0
     view = _with_region_column(ctx, RECLAIMS)
 

@@ -1,7 +1,5 @@
 """`intertie pool reservation ...`: keep whole nodes for some people, or for maintenance."""
 
-from collections.abc import Sequence
-from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from typing import Annotated
 
@@ -10,24 +8,23 @@ import typer
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.cli.clients import call_api, fetch_all, open_pool
+from intertie.cli.doubts import confirm_doubts
 from intertie.cli.options import Format, Output, Yes, confirm
 from intertie.cli.printing import Column, View, print_notice, print_result
-from intertie.errors import IntertieError, invalid
+from intertie.errors import invalid
 from intertie.formats.text import format_time, format_time_left
+from intertie.formats.times import parse_time
+from intertie.model.lists import parse_ids
 from intertie.model.names import TaskName, full_name
-from intertie.model.partners import federation_of
 from intertie.model.reservations import InterruptedRun, NodeReservation
-from intertie.model.tags import suggestion
 from intertie.model.texts import abbreviated
 from intertie.model.units import parse_millis
-from intertie.sdk.pool import PoolClient
 from intertie.sdk.protojson import json_of
+from intertie.sdk.unmatched import unmatched_holders
 
 reservations = typer.Typer(
     no_args_is_help=True, help="Reserve nodes for projects, for people or for maintenance."
 )
-
-_RECENT_RUNS = 1_000
 
 ReservationId = Annotated[str, typer.Argument(metavar="NAME", help="Name of the reservation.")]
 
@@ -100,13 +97,14 @@ def create(
     if duration and until:
         raise invalid("--until", "and --for exclude each other", remedy="Give one of them.")
     now_ms = SystemClock().now().utc_ms
+    starts_now = since in ("", "now")
     new = NodeReservation(
         name=full_name("reservations", name),
-        nodes=_matching_nodes(ctx, _split(nodes)),
-        since_ms=_parse_future(since, "--since", now_ms) if since not in ("", "now") else 0,
-        until_ms=_parse_future(until, "--until", now_ms) if until else 0,
-        projects=_split(projects),
-        users=_split(users),
+        nodes=_matching_nodes(ctx, parse_ids(nodes, "--nodes")),
+        since_ms=0 if starts_now else parse_time(since, "--since", now_ms, is_future=True),
+        until_ms=parse_time(until, "--until", now_ms, is_future=True) if until else 0,
+        projects=parse_ids(projects or (), "--project"),
+        users=parse_ids(users or (), "--user"),
         reason=reason,
     )
     if duration:
@@ -119,8 +117,8 @@ def create(
 
 def _create_with_consent(ctx: typer.Context, new: NodeReservation, *, yes: bool) -> NodeReservation:
     interrupted = call_api(open_pool(ctx), lambda client: client.plan_reservation(new))
-    if _warn_of_unknown_holders(ctx, [new]):
-        confirm("Reserve the nodes for these names?", yes=yes)
+    doubts = call_api(open_pool(ctx), lambda client: unmatched_holders(client, [new]))
+    confirm_doubts(doubts, "Reserve the nodes for these names?", yes=yes)
     for run in interrupted:
         print_notice(_describe_interruption(run))
     if interrupted:
@@ -145,61 +143,6 @@ def _holders(reservation: NodeReservation) -> tuple[str, ...]:
     return (*reservation.projects, *reservation.users)
 
 
-def _warn_of_unknown_holders(ctx: typer.Context, found: Sequence[NodeReservation]) -> bool:
-    """Warn about each holder that neither the policy nor a recent run names. Return True if so.
-
-    A region has no list of projects and users, so it cannot refuse a misspelled one.
-    """
-    holders = {holder for each in found for holder in _holders(each)}
-    if not holders:
-        return False
-    known = call_api(open_pool(ctx), lambda client: _known_holders(client, holders))
-    for reservation in found:
-        for holder in _holders(reservation):
-            if holder not in known:
-                print_notice(_describe_unknown_holder(reservation, holder, known))
-    return not holders <= known
-
-
-async def _known_holders(client: PoolClient, wanted: set[str]) -> set[str]:
-    """Return each way to name known projects and users. It stops once it has all `wanted`."""
-    policy = await client.get_lending_policy()
-    known = {*policy.home_projects, *policy.projects, *(cap.project for cap in policy.caps)}
-    examined = 0
-    async for run in client.list_runs():
-        project = TaskName.parse(run.task).project
-        known.add(project)
-        if not federation_of(project):  # The users of a partner cannot be holders.
-            known.add(run.principal)
-            if run.user:
-                known.add(f"{project}/{run.user}")
-            if run.user and project in policy.home_projects:
-                known.add(run.user)
-        examined += 1
-        if examined == _RECENT_RUNS or wanted <= known:
-            break
-    return known
-
-
-def _describe_unknown_holder(reservation: NodeReservation, holder: str, known: set[str]) -> str:
-    text = (
-        f"warning: {reservation.id}: the region has no recent run of {holder}"
-        f"{suggestion(holder, tuple(sorted(known)))}. If the name is wrong, the nodes stay idle."
-    )
-    project, slash, _ = holder.partition("/")
-    if slash and not any(name.startswith(f"{project}/") for name in known):
-        text += (
-            f" The region recognizes a member of {project} only if that project lists it as "
-            "trusted (`intertie project trust --regions`). Otherwise give --user the pseudonym "
-            "from `intertie pool run list -o wide`."
-        )
-    return text
-
-
-def _split(values: list[str] | None) -> tuple[str, ...]:
-    return tuple(part.strip() for value in values or () for part in value.split(","))
-
-
 def _matching_nodes(ctx: typer.Context, patterns: tuple[str, ...]) -> tuple[str, ...]:
     known = [node.id for node in fetch_all(open_pool(ctx), lambda client: client.list_nodes())]
     nodes = []
@@ -210,19 +153,6 @@ def _matching_nodes(ctx: typer.Context, patterns: tuple[str, ...]) -> tuple[str,
             raise invalid("--nodes", f"{pattern[:80]!r} matches no node", remedy=remedy)
         nodes += matches
     return tuple(nodes)
-
-
-def _parse_future(text: str, option: str, now_ms: int) -> int:
-    """Parse a time, which is in UTC unless it has an offset, or a delay after `now_ms`."""
-    try:
-        at = datetime.fromisoformat(text)
-    except ValueError:
-        try:
-            return now_ms + parse_millis(text.removeprefix("+"), option)
-        except IntertieError:
-            remedy = "Write a time in UTC, such as 2027-03-05T08:00, or a delay, such as +2d."
-            raise invalid(option, f"{text[:40]!r} is not a time", remedy=remedy) from None
-    return max(1, int((at if at.tzinfo else at.replace(tzinfo=UTC)).timestamp() * 1000))
 
 
 def _describe_interruption(run: InterruptedRun) -> str:
@@ -242,7 +172,8 @@ def list_reservations(ctx: typer.Context, output: Output = Format.TABLE) -> None
     """
     found = call_api(open_pool(ctx), lambda client: client.list_reservations())
     NODE_RESERVATIONS.print_list(found, output)
-    _warn_of_unknown_holders(ctx, found)
+    for doubt in call_api(open_pool(ctx), lambda client: unmatched_holders(client, found)):
+        print_notice(f"warning: {doubt}")
 
 
 @reservations.command()

@@ -12,6 +12,7 @@ import typer
 from intertie.cli.lazy import command_of
 from intertie.cli.printing import print_notice
 from intertie.errors import invalid
+from intertie.model.lists import parse_ids
 
 _HOME_ENTRIES = (".ssh", ".aws", ".gnupg", ".config/intertie")
 
@@ -100,9 +101,9 @@ def inline_changes(
     if "--follow" in command:
         print_notice("warning: --follow goes to your program. Write options of submit before --.")
     changes = [f"{path}={text}" for path, text in fields.items() if text]
-    values: dict[str, object] = {}
+    values: dict[str, str] = {}
     if command:
-        values |= {"run.command": command, "run.shell": False}
+        values |= {"run.command": json.dumps(command), "run.shell": "false"}
     if workdir is not None:
         values["run.workdir"] = workdir and str(Path(workdir).absolute())
     elif not file:
@@ -112,15 +113,15 @@ def inline_changes(
         if not name.isidentifier():
             raise invalid("--env", f"{name[:80]!r} is not a valid variable name")
         values[f"run.env.{name}"] = value if equals else from_environment("--env", name)
-    return changes + [f"{k}={json.dumps(v, ensure_ascii=False)}" for k, v in values.items()]
+    return changes + [f"{path}={text}" for path, text in values.items()]
 
 
 def node_lists(only: Sequence[str] | None, never: Sequence[str] | None) -> dict[str, str]:
     """Translate all uses of `--only-nodes` and `--never-nodes` into JSON lists, by field path."""
-    options = {"placement.only_nodes": only, "placement.never_nodes": never}
+    options = {"only_nodes": only, "never_nodes": never}
     return {
-        path: json.dumps([name.strip() for name in ",".join(values).split(",")])
-        for path, values in options.items()
+        f"placement.{name}": json.dumps(parse_ids(values, f"--{name.replace('_', '-')}"))
+        for name, values in options.items()
         if values
     }
 

@@ -9,7 +9,7 @@ import typer
 from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock
 from intertie.cli.clients import call_api, open_client
-from intertie.cli.options import Format, Project, is_given, parse_time, reject_options
+from intertie.cli.options import Format, Project, is_given, reject_options
 from intertie.cli.printing import print_notice
 from intertie.cli.tasks.resolve import Selector, label_filter, resolve_newest
 from intertie.cli.tasks.sweep_view import print_csv, print_sweep, print_sweep_csv
@@ -17,10 +17,13 @@ from intertie.cli.tasks.views import TASKS
 from intertie.errors import invalid
 from intertie.formats.sweep import SweepMember, SweepTable
 from intertie.formats.text import format_time
+from intertie.formats.times import parse_time
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.sdk.client import Client
 
+MAX_SORTED_FUTURE = 1_000
+"""How many members `--sort` includes before their turn."""
 _YEAR_9999_MS = 253_370_764_800_000
 
 
@@ -112,8 +115,13 @@ def list_(
             if parent.is_service:
                 reject_options(ctx, "--sort", why="for a service")
             parts.append(f'group = "{parent.id}"')
-        # The best member can be anywhere, so sorting reads all of them.
-        tasks, total = await _list_and_count(client, parts, None if order else max_rows)
+        max_read = max_rows
+        if order and parent is not None and parent.members is not None:
+            # The best member can be anywhere, but those that do not exist yet have no results.
+            max_read = parent.members.created + MAX_SORTED_FUTURE
+        tasks, total = await _list_and_count(client, parts, max_read)
+        if order and total > len(tasks):
+            print_notice(f"{total - len(tasks)} members have not begun, and are left out.")
         if parent is None or parent.is_service or (output is TaskListFormat.NAME and not order):
             _print_tasks(tasks, output)
         else:

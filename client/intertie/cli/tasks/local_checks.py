@@ -1,11 +1,12 @@
 """Warn before a submission if a task seems to need local files or a shell that it will not get."""
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from intertie.cli.printing import print_notice
 from intertie.model.spec import TaskSpec
+from intertie.model.texts import abbreviated
 
 _ENVIRONMENT_FILES = ("uv.lock", "requirements.txt", "environment.yml")
 _SHELL_OPERATORS = frozenset({"&&", "|", ">"})
@@ -13,13 +14,18 @@ _SCRIPT = re.compile(r"[\w.][\w./-]{0,200}\.(py|sh|R|jl|ipynb)")
 _PYTHON = re.compile(r"python[0-9.]*|torchrun|accelerate|deepspeed|pytest")
 
 
-def warn_about_mistakes(specs: Iterable[TaskSpec], base: Path) -> None:
+def warn_about_mistakes(specs: Sequence[TaskSpec], base: Path) -> None:
     """Print the cause and the fix of each problem. The specs' paths are relative to `base`."""
-    for problem in dict.fromkeys(each for spec in specs for each in _problems(spec, base)):
-        print_notice(f"warning: {problem}")
+    steps: dict[str, list[str]] = {}
+    for spec in specs:
+        for problem in _problems(spec, base, is_step=len(specs) > 1):
+            steps.setdefault(problem, []).append(spec.name)
+    for problem, names in steps.items():
+        where = f"{abbreviated(names)}: " if len(specs) > 1 else ""
+        print_notice(f"warning: {where}{problem}")
 
 
-def _problems(spec: TaskSpec, base: Path) -> Iterator[str]:
+def _problems(spec: TaskSpec, base: Path, *, is_step: bool) -> Iterator[str]:
     run = spec.run
     if run.command and not (run.shell or run.image):  # An entrypoint may take any arguments.
         program = run.command[0]
@@ -35,7 +41,9 @@ def _problems(spec: TaskSpec, base: Path) -> Iterator[str]:
     if run.workdir and not has_software and any(map(_PYTHON.fullmatch, words)):
         found = [name for name in _ENVIRONMENT_FILES if (base / run.workdir / name).is_file()]
         if found:
+            # The option would also replace the packages of the other steps.
+            option = "" if is_step else f"--requirements {found[0]}, or "
             yield (
                 f"the packages of {found[0]} are not installed. "
-                f"Add --requirements {found[0]}, or `python: {found[0]}` below `run`."
+                f"Add {option}`python: {found[0]}` below `run`."
             )

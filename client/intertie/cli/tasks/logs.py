@@ -11,12 +11,13 @@ import typer
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.cli.clients import open_client, run
-from intertie.cli.options import Project, TaskId, parse_time, reject_options
+from intertie.cli.options import Project, TaskId, reject_options
 from intertie.cli.printing import print_notice
 from intertie.cli.tasks.cost import print_cost
 from intertie.cli.tasks.log_tail import failed_rank
 from intertie.cli.tasks.merged_logs import all_ranks, print_lines_of, print_logs
 from intertie.cli.tasks.resolve import resolve_newest
+from intertie.formats.times import parse_time
 from intertie.model.states import Outcome
 from intertie.model.task import Task
 from intertie.model.task_logs import STREAMS

@@ -6,12 +6,13 @@ from typing import Annotated
 
 import typer
 
+from intertie.base.text_input import read_stdin
 from intertie.cli.clients import call_api, open_projects
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View, print_notice
 from intertie.errors import invalid
 from intertie.formats.text import format_time
-from intertie.model.notifications import MAX_URL_BYTES, NotificationTarget
+from intertie.model.notifications import NotificationTarget
 from intertie.sdk.protojson import json_of
 
 app = typer.Typer(no_args_is_help=True, help="Get a message when a task ends or needs you.")
@@ -43,7 +44,7 @@ def set_(
     Example: intertie task notify set jsons://hooks.example.org/intertie
     """
     if not url:
-        url = getpass.getpass("URL: ") if sys.stdin.isatty() else sys.stdin.read(2 * MAX_URL_BYTES)
+        url = getpass.getpass("URL: ") if sys.stdin.isatty() else read_stdin()
     if not (url := url.strip()):
         raise invalid("URL", "is empty", remedy="docs/tasks/notifications.md has examples.")
     target = call_api(open_projects(ctx), lambda client: client.set_notification_target(url))

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from intertie.base.text_input import read_stdin, read_text
 from intertie.cli.clients import call_api, open_client
 from intertie.cli.options import Format, Output, Project, reject_options
 from intertie.cli.printing import Column, View, print_lines, print_notice
@@ -16,6 +17,9 @@ from intertie.formats.text import format_time
 from intertie.model.secrets import MAX_VALUE_BYTES, Secret
 from intertie.model.validate.run import secret_name_error
 from intertie.sdk.protojson import json_of
+
+_MAX_INPUT_BYTES = 2 * MAX_VALUE_BYTES + 6
+"""The largest value in UTF-16, with a byte order mark and a line end."""
 
 app = typer.Typer(no_args_is_help=True, help="Store tokens and passwords for tasks.")
 
@@ -45,7 +49,7 @@ def set_(
     ctx: typer.Context,
     name: Name,
     from_file: Annotated[
-        Path | None, typer.Option("--from-file", help="Read the value from this file, unchanged.")
+        Path | None, typer.Option("--from-file", help="Read the value from this text file.")
     ] = None,
     from_env: Annotated[
         bool, typer.Option("--from-env", help="Read the value from the variable NAME.")
@@ -86,16 +90,11 @@ def set_(
 
 def _read_value(name: str, file: Path | None) -> str:
     if file is not None:
-        try:
-            with file.open("rb") as stream:
-                data = stream.read(MAX_VALUE_BYTES + 1)
-        except OSError as exc:
-            raise invalid("--from-file", f"{file} cannot be read: {exc.strerror}") from None
-    elif sys.stdin.isatty():
+        return read_text(file, _MAX_INPUT_BYTES)
+    if sys.stdin.isatty():
         return getpass.getpass(f"Value of {name} (not shown): ")
-    else:  # `echo` adds a newline that is not part of a token.
-        data = sys.stdin.buffer.read(MAX_VALUE_BYTES + 3).removesuffix(b"\n").removesuffix(b"\r")
-    return data.decode(errors="surrogateescape")
+    # `echo` adds a newline that is not part of a token.
+    return read_stdin(_MAX_INPUT_BYTES).removesuffix("\n").removesuffix("\r")
 
 
 @app.command("list")

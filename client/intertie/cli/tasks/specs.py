@@ -8,10 +8,10 @@ from typing import Annotated
 
 import typer
 
+from intertie.base.text_input import MAX_FILE_BYTES
 from intertie.cli.printing import print_notice
 from intertie.errors import invalid
 from intertie.formats.specfile import load_pipeline, parse_pipeline
-from intertie.formats.strictyaml import MAX_BYTES
 from intertie.model.spec import TaskSpec
 from intertie.sdk.calls.pipelines import steps_from
 
@@ -57,7 +57,7 @@ def read_tasks(file: str, changes: Sequence[str] | None) -> tuple[list[TaskSpec]
     if not file:
         return parse_pipeline(b"{}", "command line", pairs), Path()
     if file == "-":
-        return parse_pipeline(sys.stdin.buffer.read(MAX_BYTES + 1), "stdin", pairs), Path()
+        return parse_pipeline(sys.stdin.buffer.read(MAX_FILE_BYTES + 1), "stdin", pairs), Path()
     if Path(file).is_dir():
         remedy = f"Run: intertie submit --workdir {file} -- COMMAND"
         raise invalid(file, "is a directory, not a task file", remedy=remedy)

@@ -96,7 +96,10 @@ def exec_ssh(
 
 
 def _default_alias(task_id: str, rank: int) -> str:
-    words = re.findall(r"[a-z0-9_.]+", task_id.rpartition("/")[2].lower())
+    name = task_id.rpartition("/")[2].lower()
+    if not name.isascii():  # As in DNS, where a host's name is ASCII too.
+        name = f"xn-{name.encode('punycode').decode()}"
+    words = re.findall(r"[a-z0-9_.]+", name)
     return "-".join(words) + (f".rank-{rank}" if rank else "") + ".intertie"
 
 

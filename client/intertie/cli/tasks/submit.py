@@ -66,6 +66,7 @@ from intertie.sdk.protojson import json_of
 from intertie.sdk.resources import LogChunk
 
 _LAST_LOGS_TIMEOUT_S = 5
+_STEPS_PER_NOTICE = 100
 _USE_ARRAY = "Use `array` in the task file instead of --count."
 
 ResumeFrom = Annotated[
@@ -454,6 +455,13 @@ async def _create_one(
 async def _create_pipeline(
     client: Client, submission: Submission, on_progress: OnProgress | None
 ) -> list[Task]:
+    def on_task(task: Task) -> None:
+        submission.names.append(str(task.name))
+        if len(submission.names) % _STEPS_PER_NOTICE == 0 and not submission.quiet:
+            print_notice(f"submitted {len(submission.names)} of {len(submission.specs)} tasks")
+
+    if len(submission.specs) > _STEPS_PER_NOTICE and not submission.quiet:
+        print_notice(f"checking {len(submission.specs)} tasks")
     try:
         tasks = await client.create_pipeline(
             submission.specs,
@@ -461,7 +469,7 @@ async def _create_pipeline(
             request_id=str(submission.request_id),
             fail_if_unmatched=submission.fail_if_unmatched,
             on_progress=on_progress,
-            on_task=lambda task: submission.names.append(str(task.name)),
+            on_task=on_task,
         )
     except CallerError:
         if submission.names:

@@ -10,7 +10,7 @@ from intertie.cli.options import Format, GlobalOptions, Output
 from intertie.cli.printing import print_structured, print_text
 from intertie.formats.snapshot_file import save_snapshot
 from intertie.formats.text import format_duration
-from intertie.model.units import parse_millis
+from intertie.model.units import parse_delay
 from intertie.sdk.current_context import select_context
 
 
@@ -26,7 +26,7 @@ def snapshot_command(
 
     Example: intertie admin twin snapshot --since 6h today.json
     """
-    since_ms = max(1, parse_millis(since, "--since"))
+    since_ms = max(1, parse_delay(since, "--since"))
     context = select_context((ctx.find_object(GlobalOptions) or GlobalOptions()).context)
     is_operator = context.region is not None and context.region.identity == context.identity
     client = open_changes(ctx, region=pool or is_operator)

@@ -4,6 +4,7 @@ import re
 
 from intertie.errors import invalid
 from intertie.model.lending import FULL_SHARE, MINUTES_PER_DAY, Hours, Lending, ProjectCap, Quantity
+from intertie.model.lists import model_error, separator_hint
 from intertie.model.names import PROJECT, QUALIFIED_PROJECT
 from intertie.model.spec import Kind
 from intertie.model.units import format_millis
@@ -17,64 +18,72 @@ _DAYS_PER_WEEK = 7
 PSEUDONYM = re.compile("p-[0-9a-f]{24}")
 
 
-def check_policy(policy: Lending) -> None:
-    """Validate a lending policy. Raises INVALID_FIELD naming the field."""
+def check_policy(policy: Lending, prefix: str = "policy.") -> None:
+    """Validate a lending policy. Raises INVALID_FIELD naming the field, after `prefix`."""
     if not 0 <= policy.share <= FULL_SHARE:
         raise invalid(
-            "policy.share", f"{policy.share} is not between 0 and {FULL_SHARE} thousandths"
+            f"{prefix}share", f"{policy.share} is not between 0 and {FULL_SHARE} thousandths"
         )
-    check_quantity("policy.floor", policy.floor)
-    for name in ("models", "projects", "kinds", "data_classes", "banned_users", "home_projects"):
-        names: tuple[str, ...] = getattr(policy, name)
-        if len(names) > _MAX_LIST or any(not 0 < len(w) <= _MAX_NAME for w in names):
-            raise invalid(f"policy.{name}", f"is not a list of up to {_MAX_LIST} names")
-    _check_home_projects(policy.home_projects)
-    _check_pseudonyms(policy.banned_users)
-    for kind in policy.kinds:
-        if kind not in tuple(Kind):
-            raise invalid("policy.kinds", f"{kind!r} is not one of {', '.join(Kind)}")
+    check_quantity(f"{prefix}floor", policy.floor)
+    _check_names(policy, prefix)
     if policy.network not in ("", "none", "internet"):
-        raise invalid("policy.network", f"{policy.network[:40]!r} is not none or internet")
-    _check_caps(policy.caps)
+        raise invalid(f"{prefix}network", f"{policy.network[:40]!r} is not none or internet")
+    _check_caps(f"{prefix}caps", policy.caps)
     if len(policy.hours) > _MAX_WINDOWS:
-        raise invalid("policy.hours", f"has more than {_MAX_WINDOWS} windows")
+        raise invalid(f"{prefix}hours", f"has more than {_MAX_WINDOWS} windows")
     for i, hours in enumerate(policy.hours):
-        _check_hours(f"policy.hours[{i}]", hours)
+        _check_hours(f"{prefix}hours[{i}]", hours)
     for name in ("longest_run", "longest_home_run", "default_run", "notice"):
         if not 0 <= getattr(policy, name) <= MAX_DURATION_MS:
-            raise invalid(f"policy.{name}", "is not between 0 and 366 days")
+            raise invalid(f"{prefix}{name}", "is not between 0 and 366 days")
     longest = (policy.longest_run, policy.longest_home_run)
     if all(longest) and policy.default_run > max(longest):
         raise invalid(
-            "policy.default_run",
+            f"{prefix}default_run",
             f"{format_millis(policy.default_run)} is longer than the longest run "
             f"({format_millis(max(longest))})",
             remedy="Lower the default, or allow longer runs.",
         )
 
 
-def _check_home_projects(projects: tuple[str, ...]) -> None:
+def _check_names(policy: Lending, prefix: str) -> None:
+    for name in ("models", "projects", "kinds", "data_classes", "banned_users", "home_projects"):
+        names: tuple[str, ...] = getattr(policy, name)
+        if len(names) > _MAX_LIST or any(not 0 < len(w) <= _MAX_NAME for w in names):
+            raise invalid(f"{prefix}{name}", f"is not a list of up to {_MAX_LIST} names")
+    _check_projects(f"{prefix}home_projects", policy.home_projects, PROJECT)
+    _check_projects(f"{prefix}projects", policy.projects, QUALIFIED_PROJECT)
+    _check_pseudonyms(f"{prefix}banned_users", policy.banned_users)
+    for model in policy.models:
+        if problem := model_error(model):
+            raise invalid(f"{prefix}models", problem)
+    for kind in policy.kinds:
+        if kind not in tuple(Kind):
+            raise invalid(f"{prefix}kinds", f"{kind!r} is not one of {', '.join(Kind)}")
+
+
+def _check_projects(field: str, projects: tuple[str, ...], pattern: re.Pattern[str]) -> None:
     for project in projects:
-        if not PROJECT.fullmatch(project):
-            raise invalid("policy.home_projects", f"{project!r} is not a project ID")
+        if not pattern.fullmatch(project):
+            raise invalid(field, f"{project!r} is not a project ID{separator_hint(project)}")
 
 
-def _check_pseudonyms(users: tuple[str, ...]) -> None:
+def _check_pseudonyms(field: str, users: tuple[str, ...]) -> None:
     for user in users:
         if not PSEUDONYM.fullmatch(user):
             remedy = "Copy it from the column PSEUDONYM of: intertie pool run list -o wide"
-            raise invalid("policy.banned_users", f"{user!r} is not a pseudonym", remedy=remedy)
+            raise invalid(field, f"{user!r} is not a pseudonym", remedy=remedy)
 
 
-def _check_caps(caps: tuple[ProjectCap, ...]) -> None:
+def _check_caps(field: str, caps: tuple[ProjectCap, ...]) -> None:
     seen: set[str] = set()
     for i, cap in enumerate(caps):
         if not QUALIFIED_PROJECT.fullmatch(cap.project):
-            raise invalid(f"policy.caps[{i}].project", f"{cap.project[:80]!r} is not a project ID")
+            raise invalid(f"{field}[{i}].project", f"{cap.project[:80]!r} is not a project ID")
         if cap.project in seen:
-            raise invalid(f"policy.caps[{i}].project", f"{cap.project} already has a cap")
+            raise invalid(f"{field}[{i}].project", f"{cap.project} already has a cap")
         seen.add(cap.project)
-        check_quantity(f"policy.caps[{i}].limit", cap.limit)
+        check_quantity(f"{field}[{i}].limit", cap.limit)
 
 
 def check_quantity(field: str, quantity: Quantity) -> None:

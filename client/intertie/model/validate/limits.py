@@ -22,6 +22,7 @@ MAX_OUTPUTS = 1_000
 MAX_OUTPUT_PATHS_BYTES = 128 << 10
 """Total size of the paths in `outputs`, which bounds the memory for matching them."""
 
+MAX_PIPELINE_STEPS = 1_000
 MAX_REQUIREMENTS = 1_000
 MAX_MATRIX_VALUES = 100_000
 """Number of values of all parameters together."""

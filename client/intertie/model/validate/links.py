@@ -1,8 +1,8 @@
 """Validation of `connect` and `placement.spread`."""
 
 from intertie.model.dependencies import upstreams_of
+from intertie.model.names import is_task_reference
 from intertie.model.spec import Kind, TaskSpec
-from intertie.model.validate.pipelines import TASK_REFERENCE
 from intertie.model.validate.violations import Violations
 
 _PORTS = range(1, 65_536)
@@ -25,7 +25,7 @@ def check_links(spec: TaskSpec, violations: Violations) -> None:
     listeners: dict[int, str] = {}
     for i, link in enumerate(spec.connect):
         field = f"connect[{i}]"
-        if not TASK_REFERENCE.fullmatch(link.task):
+        if not is_task_reference(link.task):
             violations.add(f"{field}.task", f"{link.task[:80]!r} is not the name or ID of a task")
         elif link.task in upstream:
             problem = f"{link.task} must be running, but this task also waits for its end"

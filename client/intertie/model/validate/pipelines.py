@@ -1,11 +1,11 @@
 """Validation of arrays and dependencies."""
 
-import re
 from collections.abc import Generator, Iterator
 
 from intertie.model.arrays import MAX_INDEX, combinations, parse_indexes
 from intertie.model.dependencies import TASK, references, split_task_uri
 from intertie.model.inputs import items_of
+from intertie.model.names import is_task_reference
 from intertie.model.spec import TaskSpec
 from intertie.model.texts import relative_path_error, text_error
 from intertie.model.validate import limits
@@ -14,7 +14,6 @@ from intertie.model.validate.violations import Violations
 
 MAX_SIZE = MAX_INDEX + 1
 _MAX_VALUE_BYTES = 1_024
-TASK_REFERENCE = re.compile(r"[A-Za-z0-9][A-Za-z0-9 _./\[\]-]{0,159}")
 
 
 def check_array(spec: TaskSpec, violations: Violations) -> Iterator[None]:
@@ -83,7 +82,7 @@ def check_dependencies(spec: TaskSpec, violations: Violations) -> None:
     if any(len(item.uri) > limits.MAX_URI_CHARS for _, item in items_of(spec)):
         return  # `check_data` reports it.
     for field, name in references(spec):
-        if not TASK_REFERENCE.fullmatch(name):
+        if not is_task_reference(name):
             violations.add(field, f"{name[:80]!r} is not the name or ID of a task")
     for field, item in items_of(spec):
         if not item.uri.startswith(TASK):

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Sequence
 
+from intertie.model.lists import model_error
 from intertie.model.pool import LEVELS, WHOLE
 from intertie.model.requires import parse_requirement, requirement_error
 from intertie.model.runtimes import ANY_RUNTIME, runtime_requirement
@@ -29,7 +30,6 @@ from intertie.model.validate import limits
 from intertie.model.validate.violations import Violations
 from intertie.model.variants import max_nodes, variant_specs
 
-_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9 ._/-]{0,62}")
 _SOFTWARE = re.compile(r"[a-z][a-z0-9_.-]{0,62}( ?(>=|<=|==|>|<) ?[0-9][0-9A-Za-z.+-]{0,31})?")
 _MAX_BANDWIDTH = 100_000
 
@@ -266,7 +266,5 @@ def _is_superset(one: Sequence[str], other: Sequence[str]) -> bool:
 
 def _check_name_list(field: str, names: Sequence[str], violations: Violations) -> None:
     for i, entry in enumerate(names):
-        if not _NAME.fullmatch(entry):
-            violations.add(
-                f"{field}[{i}]", f"{entry[:80]!r} is not a valid name (letters, digits, ._/-)"
-            )
+        if problem := model_error(entry):
+            violations.add(f"{field}[{i}]", problem)

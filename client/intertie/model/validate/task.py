@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
 from intertie.model.features import are_features_valid
-from intertie.model.names import DISPLAY_NAME, LABEL_KEY, PROJECT, TASK_ID
+from intertie.model.names import LABEL_KEY, PROJECT, TASK_ID, is_display_name
 from intertie.model.outputs import normalized_pattern
 from intertie.model.spec import CheckpointSpec, Estimate, RunSpec, TaskSpec, Tolerance
 from intertie.model.texts import relative_path_error, text_error
@@ -20,11 +20,11 @@ _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 
 def check_task(spec: TaskSpec, violations: Violations) -> None:
     """Check the fields that the other validation modules do not cover."""
-    if spec.name and not DISPLAY_NAME.fullmatch(spec.name):
+    if spec.name and not is_display_name(spec.name):
         violations.add(
             "name",
             f"{spec.name[:80]!r} is not a valid name: use up to 63 letters, digits, spaces and "
-            "_.-, starting with a letter or digit",
+            "_.#-, starting with a letter or digit",
         )
     if TASK_ID.fullmatch(spec.name):
         violations.add("name", "would be taken for the ID of another task: add a word to it")

@@ -12,6 +12,7 @@ from typing import Annotated
 
 import msgspec
 
+from intertie.base.text_input import decode_text
 from intertie.base.values import Value
 from intertie.errors import invalid
 from intertie.model.states import FailureClass
@@ -74,7 +75,7 @@ def _built_in_rules() -> RuleSet:
 
 def _read(path: Path) -> RuleSet:
     try:
-        file = msgspec.convert(tomllib.loads(path.read_text(encoding="utf-8")), _File)
+        file = msgspec.convert(tomllib.loads(decode_text(path.read_bytes(), str(path))), _File)
         for rule in file.rule:
             if rule.class_name not in _CLASSES:
                 raise ValueError(f"class {rule.class_name!r} is not one of {', '.join(_CLASSES)}")

@@ -18,6 +18,7 @@ from intertie.model.manifest import (
     merge_trees,
 )
 from intertie.model.spec import FileRef
+from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.model.uris import parse_s3
 from intertie.model.variables import expand_uri
@@ -66,7 +67,7 @@ async def read_checkpoint(
         raise error(
             Reason.NOT_FOUND,
             f"{task.name} has no {'previous snapshot' if previous else 'checkpoint'}.",
-            remedy="Submit it with --checkpoint, or wait for its end (docs/tasks/checkpoints.md).",
+            remedy=_how_to_get_a_snapshot(task),
         )
     name, manifests = str(task.name), snapshots[0].manifests
     if not 0 <= rank < len(manifests):
@@ -84,6 +85,16 @@ async def read_checkpoint(
         manifests=manifests,
     )
     return _with_visible_names(merged)
+
+
+def _how_to_get_a_snapshot(task: Task) -> str:
+    if task.checkpoint and task.checkpoint.snapshots:
+        return "It has only one snapshot. Omit --previous to read that."
+    if task.is_final or task.state is TaskState.HELD:
+        return "It has ended without saving one. Its results are in: intertie task outputs"
+    if task.spec and task.spec.checkpoint:
+        return "It has not saved one yet. Try again later (docs/tasks/checkpoints.md)."
+    return "Submit it with --checkpoint, or wait for its end (docs/tasks/checkpoints.md)."
 
 
 def _with_visible_names(snapshot: Checkpoint) -> Checkpoint:

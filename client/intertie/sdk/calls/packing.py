@@ -23,6 +23,7 @@ from intertie.model.validate import validate
 from intertie.model.validate.credentials import check_credentials
 from intertie.model.validate.exports import check_exports
 from intertie.model.validate.variants import smallest_disk
+from intertie.sdk.calls.scripts import check_scripts
 from intertie.sdk.calls.upload import Source
 from intertie.sdk.digest_cache import DigestCache
 from intertie.sdk.gangs.commands import ReadFile, read_below
@@ -71,6 +72,7 @@ def pack(spec: TaskSpec, base: Path, files: Mapping[str, Path] | None = None) ->
     validate(packed)
     check_credentials(packed)
     check_exports(packed)
+    check_scripts(packed, read_file if refs else None)
     check_launchers(packed, read_file)
     return Packed(with_exact_directories(with_size(packed)), blobs)
 

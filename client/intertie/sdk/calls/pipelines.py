@@ -27,6 +27,7 @@ from intertie.model.states import TaskState
 from intertie.model.tags import suggestion
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
+from intertie.model.validate.limits import MAX_PIPELINE_STEPS
 from intertie.model.validate.links import check_links
 from intertie.model.validate.requests import requirements
 from intertie.model.validate.violations import Violations
@@ -249,6 +250,12 @@ def _in_order(specs: Sequence[TaskSpec]) -> list[TaskSpec]:
     """Sort a pipeline topologically. A single task may name an older task with its own name."""
     if len(specs) == 1:
         return list(specs)
+    if len(specs) > MAX_PIPELINE_STEPS:
+        raise error(
+            Reason.TOO_LARGE,
+            f"The pipeline has {len(specs)} tasks; the limit is {MAX_PIPELINE_STEPS}.",
+            remedy="Use `array` or `matrix` for tasks that differ only in their parameters.",
+        )
     by_name: dict[str, TaskSpec] = {}
     for number, spec in zip(count(1), specs):
         if not spec.name or spec.name in by_name:

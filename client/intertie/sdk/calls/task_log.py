@@ -14,7 +14,7 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.task import Run, Task
 from intertie.model.task_logs import COMBINED, STREAMS
-from intertie.model.units import format_size, parse_millis
+from intertie.model.units import format_size, parse_delay
 from intertie.model.variants import max_nodes, with_variant
 from intertie.sdk.calls.concurrency import merge_streams, run_concurrently
 from intertie.sdk.calls.log_lines import Chunks, merge_by_time, whole_lines, with_timestamps
@@ -66,7 +66,7 @@ def since_time_ms(since: str | timedelta | datetime | None, now_ms: int) -> int:
         return max(0, int(since.timestamp() * 1000))
     if isinstance(since, timedelta):
         return max(0, now_ms - int(since.total_seconds() * 1000))
-    return max(0, now_ms - parse_millis(since, "since"))
+    return max(0, now_ms - parse_delay(since, "since"))
 
 
 def warn(message: str) -> None:

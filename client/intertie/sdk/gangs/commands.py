@@ -17,7 +17,7 @@ ReadFile = Callable[[str], bytes | None]
 MAX_FILE_BYTES = 256 << 10
 _MAX_FILES = 200
 _MAX_DEPTH = 3
-_SHELLS = frozenset({"sh", "bash", "dash", "zsh", "source", "."})
+SHELLS = frozenset({"sh", "bash", "dash", "zsh", "source", "."})
 _SHELL_SHEBANG = re.compile(r"#!.*\b(ba|da|z)?sh\b")
 _PYTHON = re.compile(r"(.*/)?python[\d.]*")
 _PREFIX = re.compile(
@@ -47,6 +47,11 @@ class ScriptCommand:
         """Whether `program` is a Python file or module, or the code of `python -c`."""
         return self.program.endswith(".py") or any(map(_PYTHON.fullmatch, self.prefix))
 
+    @property
+    def is_interpreted(self) -> bool:
+        """Whether Python or a package manager starts `program`, and not the kernel."""
+        return any(word == "run" or _PYTHON.fullmatch(word) for word in self.prefix)
+
 
 class ScriptReader:
     """Follows a script into the files that it names. `cwd` is where the script starts."""
@@ -71,7 +76,7 @@ class ScriptReader:
 
     def is_shell(self, command: ScriptCommand) -> bool:
         """Return whether a command is a shell or a shell script."""
-        if command.name in _SHELLS or command.name.endswith(".sh"):
+        if command.name in SHELLS or command.name.endswith(".sh"):
             return True
         text = self.text(command.program) if "/" in command.program else None
         return bool(text and _SHELL_SHEBANG.match(text))

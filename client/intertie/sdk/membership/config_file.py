@@ -10,6 +10,7 @@ import tomlkit
 from tomlkit.exceptions import TOMLKitError
 
 from intertie.formats.toml_edit import edit_toml, nest_settings
+from intertie.formats.toml_file import parse_toml
 from intertie.identity.files import file_error, read_public, write_private
 from intertie.identity.sudo import call_as_owner, writer_path
 
@@ -75,8 +76,8 @@ def describe_changes(path: Path, changes: Mapping[str, object]) -> list[str]:
 
 def _parse(path: Path) -> tomlkit.TOMLDocument:
     try:
-        return tomlkit.parse(call_as_owner(path, read_public, path).decode())
-    except (UnicodeDecodeError, TOMLKitError) as exc:
+        return tomlkit.parse(parse_toml(call_as_owner(path, read_public, path), str(path))[0])
+    except TOMLKitError as exc:
         raise file_error(path, f"is not valid TOML: {exc}", "Fix that line.") from None
 
 

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from intertie.base.clock import SystemClock
+from intertie.base.text_input import read_text
 from intertie.errors import IntertieError, Reason, error
 from intertie.formats.toml_edit import nest_settings
 from intertie.identity.authority import Authority, new_key
@@ -127,7 +128,7 @@ async def _check_directory(joiner: JoinClient, plan: RegionSettings, csr_pem: by
     config = plan.directory / "config.toml"
     if not config.exists():
         return
-    existing_region = tomllib.loads(config.read_text(encoding="utf-8")).get("region", "")
+    existing_region = tomllib.loads(read_text(config)).get("region", "")
     try:
         token_join = await joiner.get_join()
     except IntertieError as exc:

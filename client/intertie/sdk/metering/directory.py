@@ -18,6 +18,7 @@ A federation's archive can be read too. Its entries are in `<dir>/<origin>/tile/
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from intertie.base.text_input import read_text
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log import parsing
@@ -31,6 +32,8 @@ from intertie.model.texts import relative_path_error
 
 CHECKPOINT, CURSOR, GRANTED = "checkpoint", "cursor.json", "granted"
 TRUST, GRANTS = "trust.policy", "grants"
+MAX_SAVED_BYTES = 1 << 30
+"""The limit of an invoice, a receipt or a file of keys."""
 _HIDDEN_BYTES = 33
 
 
@@ -220,3 +223,8 @@ def read_file(path: Path) -> bytes:
         raise error(
             Reason.NOT_FOUND, f"{path}: {exc.strerror}.", remedy="Check the path."
         ) from None
+
+
+def read_saved(path: Path) -> bytes:
+    """Read a text file that a person may have saved or mailed, as UTF-8 with line feeds."""
+    return read_text(path, MAX_SAVED_BYTES).replace("\r\n", "\n").encode()

@@ -19,7 +19,7 @@ from intertie.billing.pricing.prices import PriceList
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.files import make_private_directory, write_private
 from intertie.sdk.metering.client import MAX_GRANTS, MeteringClient, PublishedPrices
-from intertie.sdk.metering.directory import GRANTS, LogDirectory, read_file
+from intertie.sdk.metering.directory import GRANTS, LogDirectory, read_file, read_saved
 from intertie.sdk.metering.successions import update_successions
 
 KEYS = "grant.keys"
@@ -153,7 +153,7 @@ def prices_file(directory: Path, version: str) -> Path:
 
 def read_keys(path: Path) -> tuple[StatementKey, ...]:
     """Read a `grant.keys` file. Lines that start with `#` are comments."""
-    return parse_keys(read_file(path), str(path))
+    return parse_keys(read_saved(path), str(path))
 
 
 def parse_keys(data: bytes, source: str) -> tuple[StatementKey, ...]:

@@ -45,7 +45,7 @@ from intertie.billing.pricing.invoice import (
 )
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import array_id_of
-from intertie.sdk.metering.directory import LogDirectory, read_file
+from intertie.sdk.metering.directory import LogDirectory, read_saved
 from intertie.sdk.metering.grants import load_grant, load_prices
 
 BATCH = 5_000
@@ -68,7 +68,7 @@ class InvoiceVerdict:
 def read_document(path: Path) -> tuple[bytes, object]:
     """Return the envelope and the readable copy in the output of `bill invoice -o json`."""
     try:
-        document = json.loads(read_file(path))
+        document = json.loads(read_saved(path))
         return json.dumps(document["envelope"]).encode(), document["invoice"]
     except (ValueError, KeyError, TypeError):
         remedy = "Save one with: intertie bill invoice NUMBER -o json"

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from intertie.base.text_input import read_lines
 from intertie.billing.metering.dsse import StatementKey, open_envelope
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import CompactRange
@@ -114,9 +115,8 @@ class _BrokenFeedError(Exception):
 def is_saved_feed(path: Path) -> bool:
     """Return whether a file starts with an entry of the feed."""
     try:
-        with path.open("rb") as file:
-            event = msgspec.json.decode(file.readline(1 << 20))
-    except (OSError, ValueError, msgspec.MsgspecError):
+        event = msgspec.json.decode(next(_numbered_lines(path), (1, ""))[1])
+    except (IntertieError, ValueError, msgspec.MsgspecError):
         return False
     return isinstance(event, dict) and str(event.get("type")).startswith(TYPE_PREFIX)
 
@@ -209,13 +209,11 @@ class FeedVerifier:
 
     def _find_voids(self) -> list[_Void]:
         """Return the voids of the file, without their reversals."""
-        with self.path.open("rb") as file:
-            return [
-                self._open_void(line, event[VOID_ATTRIBUTE])
-                for line, text in enumerate(file, 1)
-                if VOID_ATTRIBUTE.encode() in text
-                and VOID_ATTRIBUTE in (event := _parse(line, text))
-            ]
+        return [
+            self._open_void(line, event[VOID_ATTRIBUTE])
+            for line, text in _numbered_lines(self.path)
+            if VOID_ATTRIBUTE in text and VOID_ATTRIBUTE in (event := _parse(line, text))
+        ]
 
     def _open_void(self, line: int, envelope: object) -> _Void:
         payload = self._open(str(envelope).encode(), f"line {line}")
@@ -271,37 +269,41 @@ class FeedVerifier:
     def _pages(self, verdict: FeedVerdict) -> Iterator[list[tuple[int, FeedEvent]] | _Void]:
         """Yield the lines of each page, and each void, if its signature is valid."""
         lines: list[tuple[int, FeedEvent]] = []
-        with self.path.open("rb") as file:
-            for line, text in enumerate(file, 1):
-                event = _parse(line, text)
-                lines.append((line, event))
-                if VOID_ATTRIBUTE in event:
-                    void = self._open_void(line, event.pop(VOID_ATTRIBUTE))
-                    void.reversals = [each for _, each in lines]
-                    yield void
-                    lines = []
-                    continue
-                signatures = event.pop(SIGNATURES_ATTRIBUTE, None)
-                if signatures is None:
-                    continue
-                size = event.pop(PAGE_SIZE_ATTRIBUTE, None)
-                if not isinstance(size, int) or not 0 < size <= min(len(lines), PAGE_ENTRIES):
-                    raise _BrokenFeedError(f"line {line}: gap: its signed page lacks lines")
-                events = [event for _, event in lines[-size:]]
-                envelope = rebuild_envelope(events, str(signatures))
-                self._open(envelope, f"lines {line - size + 1} to {line}")
-                # A crash can leave the start of a page before its complete copy.
-                for other_line, other in lines[:-size]:
-                    if other not in events:
-                        raise _BrokenFeedError(f"line {other_line}: no signature covers it")
-                verdict.repeated += len(lines) - size
-                yield lines[-size:]
+        for line, text in _numbered_lines(self.path):
+            event = _parse(line, text)
+            lines.append((line, event))
+            if VOID_ATTRIBUTE in event:
+                void = self._open_void(line, event.pop(VOID_ATTRIBUTE))
+                void.reversals = [each for _, each in lines]
+                yield void
                 lines = []
+                continue
+            signatures = event.pop(SIGNATURES_ATTRIBUTE, None)
+            if signatures is None:
+                continue
+            size = event.pop(PAGE_SIZE_ATTRIBUTE, None)
+            if not isinstance(size, int) or not 0 < size <= min(len(lines), PAGE_ENTRIES):
+                raise _BrokenFeedError(f"line {line}: gap: its signed page lacks lines")
+            events = [event for _, event in lines[-size:]]
+            envelope = rebuild_envelope(events, str(signatures))
+            self._open(envelope, f"lines {line - size + 1} to {line}")
+            # A crash can leave the start of a page before its complete copy.
+            for other_line, other in lines[:-size]:
+                if other not in events:
+                    raise _BrokenFeedError(f"line {other_line}: no signature covers it")
+            verdict.repeated += len(lines) - size
+            yield lines[-size:]
+            lines = []
         if lines:
             raise _BrokenFeedError(f"line {lines[0][0]}: the file ends before its signature")
 
 
-def _parse(line: int, text: bytes) -> FeedEvent:
+def _numbered_lines(path: Path) -> Iterator[tuple[int, str]]:
+    """Yield the lines that are not blank. A damaged byte shows as a wrong signature."""
+    return ((n, text) for n, text in enumerate(read_lines(path, "replace"), 1) if text.strip())
+
+
+def _parse(line: int, text: bytes | str) -> FeedEvent:
     try:
         event: FeedEvent = msgspec.json.decode(text, type=FeedEvent)
         json.loads(text, object_pairs_hook=_refuse_repeated_names)

@@ -13,14 +13,14 @@ from intertie.billing.metering.succession import (
 )
 from intertie.identity.files import write_private
 from intertie.sdk.metering.client import MeteringClient
-from intertie.sdk.metering.directory import read_file
+from intertie.sdk.metering.directory import read_saved
 
 SUCCESSIONS = "key.successions"
 
 
 def read_statements(path: Path) -> list[str]:
     """Return the statements of a file, unverified. Raises IntertieError if it cannot be read."""
-    return decode_statements(read_file(path), str(path))
+    return decode_statements(read_saved(path), str(path))
 
 
 def saved_successions(directory: Path) -> Successions:
