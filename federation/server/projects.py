@@ -12,7 +12,7 @@ from intertie.api.federation.v1 import states_pb2
 from intertie.api.federation.v1.project_service_pb2_grpc import ProjectServiceServicer
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed
-from intertie.errors import invalid
+from intertie.errors import IntertieError, invalid
 from intertie.formats.text import format_time
 from intertie.identity.location import check_location
 from intertie.identity.spiffe import Role
@@ -222,10 +222,14 @@ def _validate(settings: ProjectSettings) -> None:
 def resource_id(name: str, collection: str = "projects", field: str = "name") -> str:
     """Return the ID in the name of a project or an account. Raises INVALID_FIELD."""
     prefix, _, id_ = name.partition("/")
-    if prefix != collection or not PROJECT_ID.fullmatch(id_):
-        raise invalid(
-            field,
-            f"{name[:120]!r} is not {collection}/ID",
-            remedy="Use 2 to 63 lowercase letters, digits or hyphens, starting with a letter.",
-        )
+    if prefix != collection:
+        raise invalid(field, f"{name[:120]!r} is not {collection}/ID")
+    if not PROJECT_ID.fullmatch(id_):
+        raise invalid_id(field, id_)
     return id_
+
+
+def invalid_id(field: str, text: str) -> IntertieError:
+    """Return the error for a text that cannot be the ID of a project or an account."""
+    remedy = "Use 2 to 63 lowercase letters, digits or hyphens, starting with a letter."
+    return invalid(field, f"{text[:80]!r} is not a valid ID", remedy=remedy)

@@ -65,7 +65,9 @@ class PoolObserver:
         region = core.site.region
         if reader is not None and reader not in core.lender.policy.home_projects:
             raise error(Reason.PERMISSION_DENIED, f"{region} is not the home of {reader[:80]}.")
-        builder = OverviewBuilder(region=region, reader=reader, idle=self._idle, now_ms=now_ms)
+        builder = OverviewBuilder(
+            region=region, reader=reader, idle=self._idle, health=core.health.store, now_ms=now_ms
+        )
         return builder.build(core.pool, core.removal.absent_nodes(), core.runs.values(), week)
 
     async def answer(self, request: ReadBytes) -> bytes:

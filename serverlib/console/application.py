@@ -30,6 +30,7 @@ from serverlib.console.visit import (
     NavigationSection,
     Page,
     Visit,
+    http_status,
     read_form,
 )
 from serverlib.rpc.server import Server
@@ -38,15 +39,6 @@ from serverlib.rpc.shares import charge_bytes, wait_for_credit
 _SIGNED_OUT = (Reason.UNAUTHENTICATED, Reason.CERTIFICATE_EXPIRED, Reason.BANNED)
 _MAX_IDENTITIES = 3
 """The owner of a lab is a user, an operator and an administrator."""
-_HTTP_STATUS = {
-    "PERMISSION_DENIED": 403,
-    "NOT_FOUND": 404,
-    "RESOURCE_EXHAUSTED": 429,
-    "INTERNAL": 500,
-    "UNAVAILABLE": 503,
-    "DEADLINE_EXCEEDED": 504,
-}
-"""By gRPC code. Other errors have the status 400."""
 _LOCAL_PATH = re.compile(r"/(?![/\\])[!-~]{0,1000}")
 """Browsers read `//host` and `/\\host` as another site, and drop tabs and line breaks first."""
 
@@ -179,8 +171,7 @@ async def _login_step(step: LoginPage, request: Request) -> Response:
     try:
         return await step(request)
     except IntertieError as exc:
-        status = _HTTP_STATUS.get(exc.entry.code, 403)
-        return render(request, "login.html", status, error=exc)
+        return render(request, "login.html", http_status(exc, 403), error=exc)
 
 
 async def _redeem(sessions: ConsoleSessions, request: Request) -> Response:
@@ -203,7 +194,7 @@ async def _error_page(request: Request, exc: Exception) -> Response:
         return render(request, "error.html", status, code=status, error=None)
     if exc.reason in _SIGNED_OUT:
         return _redirect_to_login(request)
-    status = _HTTP_STATUS.get(exc.entry.code, 400)
+    status = http_status(exc)
     return render(request, "error.html", status, code=status, error=exc)
 
 

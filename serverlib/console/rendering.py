@@ -2,6 +2,8 @@
 
 import asyncio
 import gettext
+import re
+from collections.abc import Iterable
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import cache, partial
@@ -12,10 +14,13 @@ import jinja2
 from babel.dates import format_timedelta
 from babel.messages.mofile import write_mo
 from babel.messages.pofile import read_po
+from markupsafe import Markup, escape
 from starlette.requests import Request
 from starlette.responses import HTMLResponse
 
+from intertie.base.clock import SystemIds
 from intertie.base.interfaces import Clock
+from intertie.errors import IntertieError
 from intertie.formats.run_status import (
     format_amount,
     format_condition,
@@ -36,6 +41,7 @@ from intertie.formats.text import (
 )
 from intertie.model.money import minor_digits
 from intertie.model.snapshot_choice import older_copy_notice
+from serverlib.console.error_texts import ErrorText, ErrorTranslator, field_of
 
 DIRECTORY = Path(__file__).parent
 LANGUAGES = {"en": "English", "zh-Hans": "简体中文"}
@@ -52,6 +58,11 @@ def render(request: Request, template: str, status: int = 200, **values: object)
     state = request.app.state
     environment = _environment(state.site.templates, language_of(request), state.clock)
     return HTMLResponse(environment.get_template(template).render(values, request=request), status)
+
+
+def error_text(request: Request, error: IntertieError) -> ErrorText:
+    """Return an error in the request's language, for a response that is not a template."""
+    return error_translator(language_of(request).replace("-", "_")).describe(error)
 
 
 async def prepare_templates(request: Request) -> None:
@@ -96,12 +107,19 @@ def _environment(templates: Path, language: str, clock: Clock) -> jinja2.Environ
     )
     catalogue = _catalogue(locale)
     environment.install_gettext_translations(catalogue, newstyle=True)  # type: ignore[attr-defined]  # added by the extension
-    environment.globals |= {"language": language, "languages": LANGUAGES}
+    environment.globals |= {
+        "language": language,
+        "languages": LANGUAGES,
+        "new_form_id": SystemIds().uuid7,
+    }
     environment.filters |= {
         "accelerators": format_accelerators,
         "cores": format_cores,
         "decimal": format_decimal,
         "duration": format_coarse_duration,
+        "error_field": field_of,
+        "error_text": error_translator(locale).describe,
+        "labelled_cells": _label_cells,
         "money": format_money,
         "precise_duration": format_duration,
         "price": _format_price,
@@ -115,9 +133,22 @@ def _environment(templates: Path, language: str, clock: Clock) -> jinja2.Environ
         "scaling": partial(format_scaling, _=catalogue.gettext),
         "trim_zeros": trim_zeros,
         "utc": lambda ms: f"{datetime.fromtimestamp(ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC",
+        "without_remedy": lambda exc: IntertieError(exc.reason, exc.message),
         "workspace_details": partial(format_workspace, _=catalogue.gettext),
     }
     return environment
+
+
+def _label_cells(rows: Markup, columns: Iterable[str]) -> Markup:
+    """Give each cell its column's title, which a narrow screen shows above it (console.css)."""
+    titles = [escape(escape(column).striptags().rstrip(" ↑↓")) for column in columns]
+
+    def label_row(row: re.Match[str]) -> str:
+        remaining = iter(titles)
+        cells = re.sub(r"\s+</td>", "</td>", row[0])  # So that the style finds the empty ones.
+        return re.sub("<td", lambda _: f'<td data-label="{next(remaining)}"', cells)
+
+    return Markup(re.sub("<tr.*?</tr>", label_row, rows, flags=re.DOTALL))  # noqa: S704 - all is escaped
 
 
 def _format_price(price: str, currency: str) -> str:
@@ -129,6 +160,15 @@ def _format_price(price: str, currency: str) -> str:
 def _format_relative(locale: str, clock: Clock, at_ms: int) -> str:
     seconds = (at_ms - clock.now().utc_ms) // 1000
     return format_timedelta(seconds, threshold=1.5, add_direction=True, locale=locale)
+
+
+@cache
+def error_translator(locale: str) -> ErrorTranslator:
+    """Return the translator of errors for a locale such as `zh_Hans`."""
+    if locale == "en":
+        return ErrorTranslator({})
+    with (DIRECTORY / "locales" / f"{locale}.errors.po").open("rb") as source:
+        return ErrorTranslator({str(m.id): str(m.string) for m in read_po(source) if m.id})
 
 
 def _catalogue(locale: str) -> gettext.NullTranslations:

@@ -9,7 +9,7 @@ from urllib.parse import parse_qsl
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, Response
 
-from intertie.errors import Reason, error, invalid
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from intertie.sdk.connection import Connection
@@ -17,6 +17,15 @@ from serverlib.console.rendering import render
 
 MAX_FORM_BYTES = 64 << 10
 FORM_TIMEOUT_S = 20.0
+_HTTP_STATUS = {
+    "PERMISSION_DENIED": 403,
+    "NOT_FOUND": 404,
+    "RESOURCE_EXHAUSTED": 429,
+    "INTERNAL": 500,
+    "UNAVAILABLE": 503,
+    "DEADLINE_EXCEEDED": 504,
+}
+"""By gRPC code."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +101,18 @@ class ConsoleSite:
     region: str = ""
     installers: Path | None = None
     is_one_free_region: Callable[[], bool] = lambda: False
+
+
+def http_status(exc: IntertieError, default: int = 400) -> int:
+    """Return the status of a page that shows an error."""
+    return _HTTP_STATUS.get(exc.entry.code, default)
+
+
+def filter_problem(exc: IntertieError) -> IntertieError:
+    """Return an error that the user can correct in a page's filter. Raise any other."""
+    if exc.entry.code not in ("INVALID_ARGUMENT", "NOT_FOUND"):
+        raise exc
+    return exc
 
 
 async def read_form(request: Request) -> dict[str, str]:

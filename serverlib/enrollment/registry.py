@@ -92,7 +92,7 @@ class Registry:
             raise error(
                 Reason.ALREADY_EXISTS,
                 f"Token {token.id} was already created, and its secret cannot be shown again.",
-                remedy="Create another token with a new request_id.",
+                remedy="If you have lost it, create another token.",
             )
         return token
 

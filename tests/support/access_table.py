@@ -232,31 +232,40 @@ REGION_RPCS = [
 """A region serves no member without a capability. `RPCS` has the rows for those."""
 
 _TASK = "/projects/{project}/tasks/{id}"
-_WORKSPACE = "/projects/{project}/workspaces/{name}"
 CONSOLE = [
     AccessRow(f"GET {_TASK}", MEMBERS, {"id": "$ended_id"}),
     AccessRow(f"GET {_TASK}/log", MEMBERS, {"id": "$ended_id"}),
     AccessRow(f"GET {_TASK}/outputs/download", MEMBERS, {"id": "$ended_id", "path": "f"}),
-    AccessRow(f"POST {_TASK}/cancel", CONTROL, {"id": "$running_id"}),
-    AccessRow(f"POST {_TASK}/retry", CONTROL, {"id": "$stopped_id"}),
-    AccessRow(f"POST {_WORKSPACE}/start", CONTROL, {"name": "$stopped_id"}),
-    AccessRow(f"POST {_WORKSPACE}/stop", CONTROL, {"name": "$workspace_id"}),
+    AccessRow(f"POST {_TASK}", CONTROL, {"action": "cancel", "id": "$running_id"}),
+    AccessRow(f"POST {_TASK}", CONTROL, {"action": "retry", "id": "$stopped_id"}),
+    AccessRow("POST /workspaces", CONTROL, {"action": "start", "subject": "$stopped_id"}),
+    AccessRow("POST /workspaces", CONTROL, {"action": "stop", "subject": "$workspace_id"}),
     AccessRow(
         "POST /tasks/submit",
         OWNER,
         {
             "action": "submit",
-            "request_id": "$uuid",
+            "form_id": "$uuid",
             "text": "{run: {command: [a]}, resume_from: $workspace@1}",
         },
         refusal="NOT_SUBMITTED",
     ),
     AccessRow(
-        "POST /admin/joins/token", MANAGER, {"role": "client", "project": "demo", "member": "new"}
+        "POST /admin/joins/token",
+        MANAGER,
+        {
+            "action": "invite",
+            "form_id": "$uuid",
+            "role": "client",
+            "project": "demo",
+            "member": "new",
+        },
     ),
-    AccessRow("POST /admin/joins/{id}", NOBODY, {"id": "a", "decision": "approve"}),
-    AccessRow("POST /admin/projects/new", NOBODY, {"id": "new"}),
-    AccessRow("POST /admin/projects/{id}/edit", NOBODY, {"id": "demo", "weight": "9"}),
+    AccessRow("POST /admin/joins", NOBODY, {"action": "approve", "subject": "a"}),
+    AccessRow("POST /admin/projects/new", NOBODY, {"action": "save", "name": "new"}),
+    AccessRow(
+        "POST /admin/projects/{id}/edit", NOBODY, {"action": "save", "id": "demo", "weight": "9"}
+    ),
     *(
         AccessRow("POST /region", NOBODY, {"action": action, "reason": "-"})
         for action in ("cordon", "uncordon", "drain", "cancel")

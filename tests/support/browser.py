@@ -2,11 +2,13 @@
 
 import json
 import os
+import re
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from urllib.parse import urljoin
 
 from playwright.async_api import ConsoleMessage, Page, async_playwright, expect
 
@@ -16,6 +18,8 @@ from tools.environment import install_axe
 
 _VIEWPORTS = {"narrow": (390, 844), "wide": (1360, 900)}
 _CHARTS_ARE_DRAWN = "() => [...document.querySelectorAll('data-chart')].every((c) => c.isDrawn)"
+_SCROLLING_TABLES = """() => [...document.querySelectorAll(".table-responsive")]
+    .filter((table) => table.scrollWidth > table.clientWidth).length"""
 # Without `resultTypes`, axe also describes every element that passes, which is slow.
 _SERIOUS_FINDINGS = """async () => (await axe.run({resultTypes: ["violations"]})).violations
     .filter((finding) => ["serious", "critical"].includes(finding.impact))
@@ -33,9 +37,17 @@ class Browser:
         """Sign in as a user does, with the identity of a context."""
         link = cluster.cli("--context", context, "ui", "-o", "json")
         assert link.returncode == 0, link.stderr
-        await self.page.goto(json.loads(link.stdout)["url"])
-        await self.page.get_by_role("button", name="Sign in").click()
+        await self.follow_link(json.loads(link.stdout)["url"])
+
+    async def follow_link(self, url: str) -> None:
+        """Sign in with a link of `intertie ui`."""
+        await self.page.goto(url)
+        await self.page.get_by_role("button", name="Sign in", exact=True).click()
         await expect(self.page.get_by_role("button", name="Sign out")).to_be_visible()
+
+    async def open(self, path: str) -> None:
+        """Go to a page of the console that the tab shows."""
+        await self.page.goto(urljoin(self.page.url, path))
 
     async def check(self, name: str) -> None:
         """Check the page in both themes and widths for errors, overflow and accessibility.
@@ -55,9 +67,29 @@ class Browser:
                 path = Path(directory, f"{name}-{size}.png")
                 await page.screenshot(path=path, full_page=True, caret="initial")
             assert await page.evaluate("document.documentElement.scrollWidth") <= width, name
+            assert size == "wide" or not await page.evaluate(_SCROLLING_TABLES), name
             findings = await page.evaluate(_SERIOUS_FINDINGS)
             assert not findings, f"{name}, {theme}: {findings}"
         assert not self.errors, self.errors
+
+    async def use_chinese(self) -> None:
+        """Switch the language, as a user does."""
+        async with self.page.expect_navigation():
+            await self.page.get_by_role("button", name="简体中文").click()
+
+    async def check_chinese_error(self, form_id: str, fields: Mapping[str, str]) -> None:
+        """Send the form whose ID starts with `form_id`, which must fail without any English."""
+        form = self.page.locator(f"form[id^={form_id}]")
+        for name, text in fields.items():
+            await form.locator(f"[name={name}]").fill(text)
+        async with self.page.expect_navigation():
+            await form.get_by_role("button").click()
+        self.errors.clear()  # the status of the refusal
+        shown = await form.get_by_role("alert").inner_text()
+        assert not await form.locator("[lang=en]").count(), shown
+        assert not re.search(rf"\b({'|'.join(fields)}): ", shown), shown
+        for name, text in fields.items():
+            await expect(form.locator(f"[name={name}]")).to_have_value(text)
 
     async def check_table_fits(self, name: str) -> None:
         """Check that the page's table needs no scrolling in the window of a small laptop."""
@@ -69,12 +101,18 @@ class Browser:
 
 
 @asynccontextmanager
-async def open_browser(program: Path | None = None) -> AsyncIterator[Browser]:
-    """Start Debian's Chromium, or a `program` that wraps it, without a window."""
+async def open_browser(
+    program: Path | None = None, trusted_key: str = ""
+) -> AsyncIterator[Browser]:
+    """Start Debian's Chromium, or a `program` that wraps it, without a window.
+
+    It accepts any certificate for `trusted_key`, which is the SHA-256 of a public key in Base64.
+    """
     expect.set_options(timeout=WAIT_TIMEOUT_S * 1000)
     async with async_playwright() as playwright:
         chromium = await playwright.chromium.launch(
-            executable_path=program or shutil.which("chromium")
+            executable_path=program or shutil.which("chromium"),
+            args=[f"--ignore-certificate-errors-spki-list={trusted_key}"] if trusted_key else [],
         )
         browser = Browser(await chromium.new_page(locale="en-US", reduced_motion="reduce"))
 

@@ -16,7 +16,7 @@ MAX_ID_BYTES = 2048
 """SPIFFE-ID section 2.3: implementations must support IDs of up to 2048 bytes."""
 
 _REGION = re.compile(r"[a-z][a-z0-9-]{1,30}")
-_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 RESERVED_REGIONS = frozenset(
     {"federation", "admin", "project", "billing", "billing-reader", "witness", "here"}
@@ -152,7 +152,7 @@ def _with_path(
     if role is None or len(segments) != _SEGMENTS.get(role, 2):
         raise _invalid(f"path /{path} in trust domain {trust_domain}", "does not match any role")
     for segment in segments[1:]:
-        if not _NAME.fullmatch(segment):
+        if not NAME.fullmatch(segment):
             raise _invalid(
                 f"path /{path}",
                 "names must have 1 to 63 characters: a-z, 0-9 and inner hyphens",

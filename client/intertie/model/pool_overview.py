@@ -23,11 +23,27 @@ class Availability(StrEnum):
     DISK_PROBLEM = "DISK_PROBLEM"
     MISSING_DEVICES = "MISSING_DEVICES"
     UNSCHEDULABLE = "UNSCHEDULABLE"
+    MAINTENANCE = "MAINTENANCE"
+    FAILED_DEVICES = "FAILED_DEVICES"
+    SUSPECT = "SUSPECT"
+    PROBATION = "PROBATION"
+    RESERVED = "RESERVED"
 
     @property
     def is_problem(self) -> bool:
         """Whether an operator should look at it."""
-        return self not in (Availability.READY, Availability.OWNER_USE)
+        return self not in (Availability.READY, Availability.OWNER_USE, Availability.RESERVED)
+
+    @property
+    def stops_all_devices(self) -> bool:
+        """Whether a node in this state gets no runs at all. Its devices then have its state."""
+        return self in (
+            Availability.UNREACHABLE,
+            Availability.QUARANTINED,
+            Availability.DISK_PROBLEM,
+            Availability.UNSCHEDULABLE,
+            Availability.MAINTENANCE,
+        )
 
 
 class OverviewRun(Value, frozen=True, kw_only=True):
@@ -77,7 +93,7 @@ class OverviewNode(Value, frozen=True, kw_only=True):
     @property
     def has_problem(self) -> bool:
         """Whether an operator should look at the node or one of its devices."""
-        return self.availability.is_problem or any(d.availability.is_problem for d in self.devices)
+        return self.availability.is_problem
 
 
 class DeviceTime(Value, frozen=True, kw_only=True):

@@ -158,6 +158,11 @@ class Service(Value, frozen=True, kw_only=True):
             r.state is ReplicaState.READY and region in ("", r.region) for r in self.replicas
         )
 
+    def count_desired(self) -> int:
+        """Return the number of replicas that it should have, even if no region can run them."""
+        lowest = self.current.replicas.bounds[0] if self.current else 0
+        return max(lowest, sum(site.desired for site in self.regions))
+
     def revision(self, state: RevisionState) -> Revision | None:
         """Return the newest revision in a state."""
         return next((each for each in reversed(self.revisions) if each.state is state), None)

@@ -13,6 +13,7 @@ from intertie.model.health import Health, Quarantine
 from intertie.model.home_agreement import HomeAgreement
 from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.pool import NodeCapability, Summary
+from intertie.model.pool_overview import Availability
 from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.states import Outcome, Reachability, RegionState, RunState
 from intertie.model.task import CheckpointRef, OutputTree, Task, TaskEvent, Wait
@@ -101,6 +102,7 @@ class Node(Value, frozen=True, kw_only=True):
     missing_devices: tuple[str, ...] = ()
     reservation: str = ""
     is_reserved: bool = False
+    availability: Availability | None = None
     version: str = ""
 
     @property

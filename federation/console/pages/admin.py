@@ -1,16 +1,17 @@
 """The Administration section: join requests and tokens, projects, rehearsals and the audit log."""
 
 from collections.abc import Callable, Mapping
-from datetime import UTC, date, datetime, time
 from typing import Any
 
 import msgspec
 from starlette.responses import RedirectResponse, Response
 
+from federation.console.pages import tokens
 from intertie.base.values import changed
 from intertie.errors import IntertieError, invalid
 from intertie.formats import rehearsal as report_text
 from intertie.formats.project_limits import parse_limits
+from intertie.formats.times import parse_time
 from intertie.identity.join_string import Purpose
 from intertie.identity.requests import JoinState
 from intertie.identity.spiffe import Role
@@ -22,14 +23,13 @@ from intertie.rules.scheduling.rehearsal import RehearsalReport
 from intertie.sdk.audit.client import AuditClient
 from intertie.sdk.changes import ChangeClient
 from intertie.sdk.membership.admin import AdminClient
-from intertie.sdk.membership.join_command import join_command
 from intertie.sdk.projects import ProjectClient
+from serverlib.console.actions import Form, with_actions
 from serverlib.console.rendering import render, translatable
-from serverlib.console.visit import NavigationSection, Visit, read_form
+from serverlib.console.visit import NavigationSection, Visit, filter_problem
 
 AUDIT_PAGE_SIZE = 50
-_FORM_ERRORS = ("INVALID_ARGUMENT", "ALREADY_EXISTS", "FAILED_PRECONDITION")
-"""The gRPC codes of errors that the user can correct in a form."""
+_YEAR_3000_MS = 32_503_680_000_000
 _AUDIT_KINDS = {
     "": {AuditEntryKind.ACTION, AuditEntryKind.REFUSED},
     "action": {AuditEntryKind.ACTION},
@@ -57,42 +57,19 @@ async def list_joins(visit: Visit) -> Response:
     )
 
 
-async def decide_join(visit: Visit) -> Response:
-    """Approve or reject a join request."""
-    client, form = AdminClient(visit.connection), await read_form(visit.request)
-    join, reason = visit.request.path_params["id"], form.get("reason", "").strip()
-    if form.get("decision") == "approve":
-        await client.approve(join, reason)
-    elif form.get("decision") == "reject":
-        await client.reject(join, reason)
-    else:
-        raise invalid("decision", "must be approve or reject")
-    return RedirectResponse("/admin/joins", 303)
+async def show_waiting_joins(visit: Visit) -> Response:
+    """Name the regions that wait for a decision. The overview loads this part."""
+    joins = AdminClient(visit.connection).list_joins()
+    regions = [join.region async for join in joins if join.purpose is Purpose.REGION]
+    return visit.render("admin/waiting.html", regions=regions)
 
 
-async def show_token_form(visit: Visit) -> Response:
-    """Show the forms that create a join token."""
-    return visit.render("admin/token.html", form={}, token=None, problem=None)
+async def _approve(visit: Visit, form: Form) -> None:
+    await AdminClient(visit.connection).approve(form.get("subject", ""), form.get("reason", ""))
 
 
-async def create_token(visit: Visit) -> Response:
-    """Create a join token and show it, which is possible only once."""
-    form = await read_form(visit.request)
-    try:
-        if form.get("role") not in ("region", "client", "admin", "billing", "billing-reader"):
-            raise invalid("role", "must be region, client, admin, billing or billing-reader")
-        is_reader = form["role"] == Role.BILLING_READER
-        token = await AdminClient(visit.connection).create_token(
-            Purpose.BILLING if is_reader else Purpose(form["role"]),
-            read_only=is_reader,
-            region=form.get("region", "").strip(),
-            project=form.get("project", "").strip(),
-            member=form.get("member", "").strip(),
-            location=form.get("location", "").strip(),
-        )
-    except IntertieError as exc:
-        return _refuse(visit, "admin/token.html", exc, form=form, token=None)
-    return visit.render("admin/token.html", token=token, command=join_command(token), problem=None)
+async def _reject(visit: Visit, form: Form) -> None:
+    await AdminClient(visit.connection).reject(form.get("subject", ""), form.get("reason", ""))
 
 
 async def list_projects(visit: Visit) -> Response:
@@ -103,35 +80,20 @@ async def list_projects(visit: Visit) -> Response:
 
 async def show_project_form(visit: Visit) -> Response:
     """Show the settings of a project, or the form for a new one."""
-    form: dict[str, str] = {}
+    form = {"max_priority": Priority.NORMAL.value}
     if id_ := visit.request.path_params.get("id"):
         form = _form_of(await ProjectClient(visit.connection).get(id_))
-        form |= {f"old_{name}": text for name, text in form.items()}
-    return visit.render("admin/project.html", form=form, problem=None, **_PROJECT_FORM)
+    priorities = [(each, each) for each in Priority]
+    return visit.render("admin/project.html", form=form, limits=_LIMITS, priorities=priorities)
 
 
-async def save_project(visit: Visit) -> Response:
-    """Create or change a project."""
-    form, id_ = await read_form(visit.request), visit.request.path_params.get("id")
-    try:
-        settings = _changes_in(form)
-        if not id_ or settings != ProjectSettings():
-            await ProjectClient(visit.connection).set(
-                id_ or form.get("id", "").strip(),
-                settings,
-                create=not id_,
-                reason=form.get("reason", ""),
-            )
-    except IntertieError as exc:
-        return _refuse(visit, "admin/project.html", exc, form=form, **_PROJECT_FORM)
+async def _save_project(visit: Visit, form: Form) -> Response:
+    id_, settings = visit.request.path_params.get("id"), _changes_in(form)
+    if not id_ or settings != ProjectSettings():
+        await ProjectClient(visit.connection).set(
+            id_ or form.get("name", ""), settings, create=not id_, reason=form.get("reason", "")
+        )
     return RedirectResponse("/admin/projects", 303)
-
-
-_PROJECT_FORM: Mapping[str, Any] = {
-    "limits": _LIMITS,
-    "priorities": list(Priority),
-    "default_priority": Priority.NORMAL,
-}
 
 
 def _form_of(project: Project) -> dict[str, str]:
@@ -142,38 +104,28 @@ def _form_of(project: Project) -> dict[str, str]:
     return form | {"max_priority": project.max_priority}
 
 
-def _changes_in(form: Mapping[str, str]) -> ProjectSettings:
+def _changes_in(form: Form) -> ProjectSettings:
     """Return only what the user changed. The form also shows defaults and rounded sizes."""
     edits = {
-        name: form.get(name, "").strip()
+        name: form.get(name, "")
         for name in ("payer", "weight", "max_priority", *_LIMITS)
-        if form.get(name, "").strip() != form.get(f"old_{name}", "")
+        if form.get(name, "") != form.get(f"old_{name}", "")
     }
     for name in ("payer", "weight", "max_priority"):
         if edits.get(name) == "":
             raise invalid(name, "must not be empty")
     if (priority := edits.get("max_priority")) not in (None, *Priority):
         raise invalid("max_priority", f"must be one of {', '.join(Priority)}")
-    if not 1 <= parse_count(edits.get("weight", "1"), "weight") <= MAX_WEIGHT:
+    weight = parse_count(edits["weight"], "weight") if "weight" in edits else 0
+    if "weight" in edits and not 1 <= weight <= MAX_WEIGHT:
         raise invalid("weight", f"must be between 1 and {MAX_WEIGHT}")
-    limits = {
-        name: (label, edits[name] or "default")
-        for name, (label, _) in _LIMITS.items()
-        if name in edits
-    }
+    limits = {name: (name, edits[name] or "default") for name in _LIMITS if name in edits}
     return changed(
         parse_limits(limits),
         payer=edits.get("payer", ""),
-        weight=int(edits.get("weight", 0)),
+        weight=weight,
         max_priority=Priority(priority) if priority else None,
     )
-
-
-def _refuse(visit: Visit, template: str, exc: IntertieError, **values: object) -> Response:
-    """Show the form again with `exc` if the user can correct the input. Otherwise raise `exc`."""
-    if exc.entry.code not in _FORM_ERRORS:
-        raise exc
-    return render(visit.request, template, 400, problem=exc, **values)
 
 
 async def list_rehearsals(visit: Visit) -> Response:
@@ -199,7 +151,8 @@ async def list_audit(visit: Visit) -> Response:
             _audit_filter(visit), visit.query("page"), AUDIT_PAGE_SIZE
         )
     except IntertieError as exc:
-        return _refuse(visit, "admin/audit.html", exc, entries=(), next_page="")
+        problem = filter_problem(exc)
+        return render(visit.request, "admin/audit.html", 400, next_page="", problem=problem)
     return visit.render("admin/audit.html", entries=entries, next_page=next_page, problem=None)
 
 
@@ -221,13 +174,10 @@ def _audit_filter(visit: Visit) -> AuditFilter:
 
 def _day_ms(visit: Visit, name: str) -> int:
     """Return the start of the UTC day in a parameter of the URL, or 0 if it is empty."""
-    try:
-        day = date.fromisoformat(visit.query(name, "1970-01-01"))
-    except ValueError:
-        raise invalid(name, "must be a date such as 2027-01-31") from None
-    if not 1970 <= day.year < 3000:
+    at_ms = parse_time(visit.query(name, "1970-01-01"), name, visit.connection.clock.now().utc_ms)
+    if not 0 <= at_ms < _YEAR_3000_MS:
         raise invalid(name, "must be in the years 1970 to 2999")
-    return int(datetime.combine(day, time(), UTC).timestamp()) * 1000
+    return at_ms - at_ms % DAY_MS
 
 
 SECTION = NavigationSection(
@@ -236,14 +186,15 @@ SECTION = NavigationSection(
     roles=(Role.ADMIN,),
     pages={
         "GET /admin/joins": list_joins,
-        "GET /admin/joins/token": show_token_form,
-        "POST /admin/joins/token": create_token,
-        "POST /admin/joins/{id}": decide_join,
+        "POST /admin/joins": with_actions(list_joins, {"approve": _approve, "reject": _reject}),
+        "GET /admin/joins/waiting": show_waiting_joins,
+        "GET /admin/joins/token": tokens.show_form,
+        "POST /admin/joins/token": with_actions(tokens.show_form, {"invite": tokens.create_token}),
         "GET /admin/projects": list_projects,
         "GET /admin/projects/new": show_project_form,
-        "POST /admin/projects/new": save_project,
+        "POST /admin/projects/new": with_actions(show_project_form, {"save": _save_project}),
         "GET /admin/projects/{id}/edit": show_project_form,
-        "POST /admin/projects/{id}/edit": save_project,
+        "POST /admin/projects/{id}/edit": with_actions(show_project_form, {"save": _save_project}),
         "GET /admin/rehearsals": list_rehearsals,
         "GET /admin/rehearsals/{id}": show_rehearsal,
         "GET /admin/audit": list_audit,

@@ -9,6 +9,7 @@ from decimal import Decimal
 
 from starlette.responses import Response, StreamingResponse
 
+from federation.console.pages.labels import check_label_key
 from federation.console.pages.sharing import show_sharing
 from intertie.billing.metering.dsse import StatementKey, open_envelope
 from intertie.billing.metering.intervals import month_of
@@ -22,10 +23,12 @@ from intertie.sdk.metering.grants import parse_keys
 from intertie.sdk.metering.reports import ReportClient, ReportKind, to_csv
 from intertie.sdk.projects import ProjectClient
 from serverlib.console.rendering import translatable
-from serverlib.console.visit import NavigationSection, Visit
+from serverlib.console.visit import NavigationSection, Visit, filter_problem
 
 MAX_ROWS = 200
 INVOICES_PER_PAGE = 50
+
+_Row = dict[str, str]
 
 
 def _usage_query(visit: Visit) -> dict[str, str]:
@@ -33,8 +36,8 @@ def _usage_query(visit: Visit) -> dict[str, str]:
     by = _grouping(visit)
     if by not in ("project", "user", "name", "region", "label"):
         raise invalid("by", "must be project, user, name, region or label")
-    if by == "label" and not visit.query("label"):
-        raise invalid("label", "is required", remedy="Enter the key of a label, such as team.")
+    if by == "label":
+        check_label_key(visit.query("label"))
     group_by = f"label:{visit.query('label')}" if by == "label" else by
     return {"month": _month(visit), "payer": visit.query("payer"), "group_by": group_by}
 
@@ -49,19 +52,13 @@ def _month(visit: Visit) -> str:
 
 async def show_spending(visit: Visit) -> Response:
     """Show a month's cost by day, and by project, user, name, region or label, highest first."""
-    rows = list[dict[str, str]]()
+    rows = list[_Row]()
     notices = list[str]()
     problem = None
     try:
-        query = _usage_query(visit)
-        async for page in ReportClient(visit.connection).read("usage", **query):
-            names = ["group" if name == query["group_by"] else name for name in page.columns]
-            rows += (dict(zip(names, row, strict=True)) for row in page.rows)
-            notices += page.notice.splitlines()
+        rows, notices = await _read_usage(visit, _usage_query(visit))
     except IntertieError as exc:
-        if exc.entry.code not in ("INVALID_ARGUMENT", "NOT_FOUND"):
-            raise
-        problem = exc  # Keep the form, so that the user can correct it.
+        problem = filter_problem(exc)
     rows.sort(key=lambda row: (-Decimal(row["cost"]), -Decimal(row["device_hours"] or 0)))
     costs = defaultdict[str, defaultdict[str, Decimal]](lambda: defaultdict(Decimal))
     for row in rows:  # Several payers can have the same group. Currencies are never added up.
@@ -73,9 +70,35 @@ async def show_spending(visit: Visit) -> Response:
         month=_month(visit),
         by=_grouping(visit),
         limit=MAX_ROWS,
+        totals=_totals(rows),
         daily=daily,
         **values,
     )
+
+
+async def show_month_cost(visit: Visit) -> Response:
+    """Show this month's cost for the overview. Reading it is expensive, so it loads separately."""
+    rows, _ = await _read_usage(visit, {"month": _month(visit), "group_by": "project"})
+    return visit.render("overview/spending.html", totals=_totals(rows))
+
+
+async def _read_usage(visit: Visit, query: dict[str, str]) -> tuple[list[_Row], list[str]]:
+    """Return the rows of the usage report, with its grouping as `group`, and its notices."""
+    rows = list[_Row]()
+    notices = list[str]()
+    async for page in ReportClient(visit.connection).read("usage", **query):
+        names = ["group" if name == query["group_by"] else name for name in page.columns]
+        rows += (dict(zip(names, row, strict=True)) for row in page.rows)
+        notices += page.notice.splitlines()
+    return rows, notices
+
+
+def _totals(rows: Sequence[_Row]) -> dict[str, Decimal]:
+    """Return the cost after credits, by currency."""
+    totals = defaultdict[str, Decimal](Decimal)
+    for row in rows:
+        totals[row["currency"]] += Decimal(row["cost"])
+    return totals
 
 
 async def _daily_costs(visit: Visit) -> dict[str, dict[str, Decimal]]:
@@ -132,6 +155,14 @@ async def list_accounts(visit: Visit) -> Response:
 
 async def list_invoices(visit: Visit) -> Response:
     """Show one page of invoices, oldest first, and whether their signatures are valid."""
+    try:
+        found, next_page = await _read_invoices(visit)
+    except IntertieError as exc:
+        return visit.render("billing/invoices.html", problem=filter_problem(exc), next_page="")
+    return visit.render("billing/invoices.html", problem=None, invoices=found, next_page=next_page)
+
+
+async def _read_invoices(visit: Visit) -> tuple[list[tuple[Invoice, bool]], str]:
     client = MeteringClient(visit.connection)
     found = list[tuple[Invoice, bool]]()
     next_page = ""
@@ -145,7 +176,7 @@ async def list_invoices(visit: Visit) -> Response:
                 next_page = str(found[-1][0].serial)
                 break
             found.append((invoice, _is_signed(envelope, keys)))
-    return visit.render("billing/invoices.html", invoices=found, next_page=next_page)
+    return found, next_page
 
 
 async def show_invoice(visit: Visit) -> Response:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from starlette.responses import Response
 
+from federation.console.pages.billing import show_month_cost
 from intertie.errors import IntertieError
 from intertie.identity.spiffe import Role
 from intertie.model.activity import Activity
@@ -90,15 +91,9 @@ def _row(region: Region, activity: Activity, rtts: Sequence[Rtt]) -> RegionRow:
     )
 
 
-async def show_spending(visit: Visit) -> Response:
-    """Show this month's charges. Reading them is expensive, so they load separately."""
-    spent = [each.spent async for each in ProjectClient(visit.connection).list() if each.spent]
-    return visit.render("overview/spending.html", spent=sum(spent[1:], spent[0]) if spent else None)
-
-
 SECTION = NavigationSection(
     title=translatable("Overview"),
     path="/overview",
     roles=(Role.PROJECT, Role.ADMIN),
-    pages={"GET /overview": show_overview, "GET /overview/spending": show_spending},
+    pages={"GET /overview": show_overview, "GET /overview/spending": show_month_cost},
 )

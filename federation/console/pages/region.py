@@ -8,9 +8,9 @@ from intertie.identity.spiffe import Role
 from intertie.sdk.client import Client
 from intertie.sdk.membership.admin import AdminClient
 from intertie.sdk.metering.reports import ReportClient, ReportKind
-from serverlib.console.actions import Form, duration_of, gate_of, with_actions
+from serverlib.console.actions import Form, deadline_of, duration_of, gate_of, with_actions
 from serverlib.console.rendering import translatable
-from serverlib.console.visit import NavigationSection, Visit
+from serverlib.console.visit import NavigationSection, Visit, filter_problem
 
 
 def _own_region(visit: Visit) -> str:
@@ -28,7 +28,7 @@ async def _region(visit: Visit) -> Response:
 
 async def _cordon(visit: Visit, form: Form) -> None:
     await AdminClient(visit.connection).cordon(
-        _own_region(visit), form.get("reason", ""), for_ms=duration_of(form, "duration")
+        _own_region(visit), form.get("reason", ""), for_ms=duration_of(form, "until")
     )
 
 
@@ -40,13 +40,15 @@ async def _drain(visit: Visit, form: Form) -> None:
     await AdminClient(visit.connection).create_drain(
         _own_region(visit),
         form.get("reason", ""),
-        deadline_ms=duration_of(form, "deadline"),
+        deadline_ms=deadline_of(form),
         gate=gate_of(form),
     )
 
 
 async def _cancel_drain(visit: Visit, form: Form) -> None:
-    await AdminClient(visit.connection).cancel_drain(form.get("name", ""), form.get("reason", ""))
+    await AdminClient(visit.connection).cancel_drain(
+        form.get("subject", ""), form.get("reason", "")
+    )
 
 
 async def _earnings(visit: Visit) -> Response:
@@ -56,9 +58,7 @@ async def _earnings(visit: Visit) -> Response:
         settlement = await _read(visit, "settlement", month=month)
         months = await _read(visit, "payback", month=month, region=region, **costs)
     except IntertieError as exc:
-        if exc.reason is not Reason.INVALID_FIELD:
-            raise
-        return visit.render("region/earnings.html", problem=exc, settlement=[], months=[])
+        return visit.render("region/earnings.html", problem=filter_problem(exc), settlement=[])
     # Amounts become floats only for the chart.
     earnings = {(row["month"], row["currency"]): float(row["earnings"]) for row in months}
     month_names = sorted({name for name, _ in earnings})

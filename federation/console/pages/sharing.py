@@ -2,9 +2,9 @@
 
 from starlette.responses import Response
 
-from intertie.errors import IntertieError, Reason
+from intertie.errors import IntertieError
 from intertie.sdk.metering.reports import ReportClient
-from serverlib.console.visit import Visit
+from serverlib.console.visit import Visit, filter_problem
 
 
 async def show_sharing(visit: Visit) -> Response:
@@ -18,7 +18,5 @@ async def show_sharing(visit: Visit) -> Response:
             rows += (dict(zip(page.columns, row, strict=True)) for row in page.rows)
             notices += page.notice.splitlines()
     except IntertieError as exc:
-        if exc.reason is not Reason.INVALID_FIELD:
-            raise
-        problem = exc  # Keep the form, so that the user can correct it.
+        problem = filter_problem(exc)
     return visit.render("billing/sharing.html", rows=rows, notices=notices, problem=problem)

@@ -8,7 +8,6 @@ stored or logged before residency has been checked.
 
 import asyncio
 import logging
-import re
 import time
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextvars import ContextVar
@@ -23,7 +22,6 @@ from starlette.formparsers import MultiPartException, MultiPartParser
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
-from intertie.base.clock import SystemIds
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.formats.specfile import parse_pipeline
@@ -36,11 +34,13 @@ from intertie.sdk.calls.latency import needs_measuring
 from intertie.sdk.calls.packing import pack, python_files
 from intertie.sdk.calls.payloads import PayloadSender
 from intertie.sdk.calls.pipelines import standalone
+from intertie.sdk.calls.scripts import check_scripts
 from intertie.sdk.calls.upload import Uploader
 from intertie.sdk.client import Client
 from intertie.sdk.gangs.commands import MAX_FILE_BYTES
 from intertie.sdk.gangs.launchers import check_launchers
 from intertie.wire.canonical import encode_spec
+from serverlib.console.actions import request_id_of
 from serverlib.console.visit import Visit
 from serverlib.rpc.slices import Slices
 
@@ -67,7 +67,8 @@ _NO_DIRECTORY = Path("/dev/null")
 """The base of relative paths. Nothing can be read below it."""
 _PARSED_AT_ONCE = 16 << 10
 _USE_CLI = "Use the command line: intertie submit task.yaml"
-_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_EXECUTABLE = 0o755
+"""A browser does not send the mode of a file, so each attached file can be run."""
 _turns = WeakValueDictionary[str, asyncio.Lock]()
 _warnings: ContextVar[list[str] | None] = ContextVar("warnings", default=None)
 
@@ -103,7 +104,6 @@ async def show_form(visit: Visit) -> Response:
         project=project,
         text=text,
         is_descendant=lineage is not None,
-        request_id=SystemIds().uuid7(),
         max_bytes=MAX_UPLOAD_BYTES,
     )
 
@@ -231,11 +231,14 @@ async def _read_form(request: Request) -> _Form:
         if isinstance(upload, UploadFile) and upload.filename:
             data = await upload.read()
             digest = sha256(data).hexdigest()
-            files[FileRef(path=upload.filename, sha256=digest, size=len(data))] = data
+            ref = FileRef(path=upload.filename, sha256=digest, size=len(data), mode=_EXECUTABLE)
+            files[ref] = data
     await form.close()
-    if not _UUID.fullmatch(request_id := str(form.get("request_id"))):
-        raise invalid("request_id", "must be a UUID", remedy="Reload the page.")
-    return _Form(str(form.get("text", "")), files, request_id, str(form.get("action")))
+    if not (form_id := form.get("form_id")):
+        raise invalid("form", "is incomplete", remedy="Reload the page.")
+    text = str(form.get("text", ""))
+    request_id = request_id_of(str(form_id), text, *map(repr, files))
+    return _Form(text, files, request_id, str(form.get("action")))
 
 
 def _parse(form: _Form, warnings: list[str]) -> list[TaskSpec]:
@@ -256,6 +259,7 @@ def _load(form: _Form, warnings: list[str]) -> list[TaskSpec]:
     packed = [pack(_with_uploads(spec, uploads), _NO_DIRECTORY).spec for spec in specs]
     contents = {ref.path: data[:MAX_FILE_BYTES] for ref, data in form.files.items()}
     for spec in packed:
+        check_scripts(spec, contents.get)
         check_launchers(spec, contents.get)
     return packed
 
@@ -285,7 +289,7 @@ def _with_uploads(spec: TaskSpec, uploads: Mapping[str, FileRef]) -> TaskSpec:
     for i, listed in enumerate(spec.run.files):
         if listed.is_file and (not listed.sha256 or listed.path in uploads):
             ref = uploaded(f"run.files[{i}].path", listed.path)
-            listed = changed(listed, sha256=ref.sha256, size=ref.size)
+            listed = changed(listed, sha256=ref.sha256, size=ref.size, mode=ref.mode)
         files[listed.path] = listed
     files |= {path: uploaded(field, path) for path, field in python_files(spec.run).items()}
     return changed(

@@ -19,7 +19,7 @@ class ListedUsage:
 
     now_ms: int
     costs: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
-    problem: str = ""
+    problem: IntertieError | None = None
 
     async def read_costs(self, visit: Visit, tasks: Sequence[Task]) -> None:
         """Read the charges so far. The list is shown even if that fails."""
@@ -27,7 +27,7 @@ class ListedUsage:
         try:
             self.costs = (await read_statement(visit, *started))["by_group"] if started else {}
         except IntertieError as exc:
-            self.problem = exc.message
+            self.problem = exc
 
     def cost(self, tasks: Sequence[Task]) -> dict[str, Decimal]:
         """Return the total by currency."""

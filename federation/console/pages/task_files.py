@@ -17,6 +17,7 @@ from intertie.sdk.calls.outputs import list_outputs, read_output
 from intertie.sdk.calls.task_log import LogQuery, TaskLogReader
 from intertie.sdk.client import Client
 from intertie.sdk.resources import LogChunk
+from serverlib.console.rendering import error_text
 from serverlib.console.visit import Visit
 
 LOG_WINDOW_BYTES = 128 << 10
@@ -52,9 +53,9 @@ async def read_log(visit: Visit) -> Response:
     except IntertieError as exc:
         if exc.entry.code == "PERMISSION_DENIED":
             raise
-        return JSONResponse(
-            {"error": exc.message, "final": exc.reason is Reason.RESIDENCY_VIOLATION}
-        )
+        shown = error_text(visit.request, error(exc.reason, exc.message))
+        is_final = exc.reason is Reason.RESIDENCY_VIOLATION
+        return JSONResponse({"error": f"{shown.text} {shown.english}".strip(), "final": is_final})
     texts = _log_texts(lines, task, has_times=bool(visit.query("times", "")))
     text = "\n".join([*texts, *(f"[intertie: {notice}]" for notice in notices)])
     return JSONResponse(

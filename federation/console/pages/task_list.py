@@ -6,15 +6,17 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response
 
+from federation.console.pages.labels import check_label_key
 from federation.console.pages.project_choice import choose_project
+from federation.console.pages.services import service_states
 from federation.console.pages.task_columns import ListedUsage
 from intertie.errors import IntertieError, invalid
-from intertie.model.names import PIPELINE_LABEL
+from intertie.model.names import LABEL_KEY, PIPELINE_LABEL
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 from intertie.sdk.calls.names import quoted
 from intertie.sdk.client import Client
-from serverlib.console.visit import Visit
+from serverlib.console.visit import Visit, filter_problem
 
 MAX_GROUPS = 100
 MAX_SORTED_PAGES = 10
@@ -23,10 +25,11 @@ _FIELDS = {
     "user": "user",
     "state": "state",
     "name": "display_name",
-    "region": "region",
+    "region": "any_region",
     "array": "group",
 }
 """The field of ListTasks for each parameter of the URL."""
+_GROUP_FIELDS = _FIELDS | {"region": "region"}
 _URGENCY = ("FAILED", "HELD", "UNKNOWN", "RUNNING")
 
 
@@ -57,7 +60,7 @@ async def list_tasks(visit: Visit) -> Response:
     usage = ListedUsage(visit.connection.clock.now().utc_ms)
     try:
         if project and by:
-            field = f"labels.{by[6:]}" if by.startswith("label:") else _FIELDS.get(by, by)
+            field = f"labels.{by[6:]}" if by.startswith("label:") else _GROUP_FIELDS.get(by, by)
             page = visit.query("page")
             counts, next_page = await client.count_task_page(field, _filter(visit), page)
         elif project and visit.query("sort"):
@@ -68,9 +71,7 @@ async def list_tasks(visit: Visit) -> Response:
             rows, next_page = await _read_rows(client, _filter(visit), visit.query("page"))
             await usage.read_costs(visit, _tasks_in(rows))
     except IntertieError as exc:
-        if exc.entry.code != "INVALID_ARGUMENT":
-            raise
-        problem = exc  # Keep the form, so that the user can correct it.
+        problem = filter_problem(exc)
     largest = sorted(counts, key=lambda value: (-counts[value], value))[:MAX_GROUPS]
     return visit.render(
         "tasks/list.html",
@@ -78,6 +79,7 @@ async def list_tasks(visit: Visit) -> Response:
         projects=projects,
         rows=rows,
         usage_of=usage,
+        service_states=await service_states(client, _tasks_in(rows)),
         counts=counts,
         groups={value: _group_url(visit, value) for value in largest},
         label_keys=_label_keys(visit, rows),
@@ -93,11 +95,12 @@ def _filter(visit: Visit) -> str:
     if "name" in given:
         given["name"] = given["name"].rstrip("*") + "*"
     wanted = [(_FIELDS[name], value) for name, value in given.items()]
-    for label in filter(None, visit.request.query_params.getlist("label")):
-        key, equals, value = label.partition("=")
+    for label in filter(str.strip, visit.request.query_params.getlist("label")):
+        key, equals, value = map(str.strip, label.partition("="))
         if not equals:
             raise invalid("label", "must have the form KEY=VALUE")
-        wanted.append((f"labels.{key.strip()}", value))
+        check_label_key(key)
+        wanted.append((f"labels.{key}", value))
     return " AND ".join(f"{field} = {quoted(value)}" for field, value in wanted)
 
 
@@ -148,13 +151,13 @@ def _label_keys(visit: Visit, rows: Sequence[Task | Pipeline]) -> list[str]:
     """Return the labels to offer for grouping: those on this page, and the current one."""
     keys = {key for task in _tasks_in(rows) if task.spec for key in task.spec.labels}
     current = (visit.query("group_by").partition(":")[2], visit.query("label").partition("=")[0])
-    return sorted(keys.union(current) - {""})
+    return sorted(filter(LABEL_KEY.fullmatch, keys.union(map(str.strip, current))))
 
 
 def _group_url(visit: Visit, value: str) -> str:
     """Return the URL of a group's tasks, or "" if no filter selects them."""
     name, _, key = visit.query("group_by").partition(":")
-    if not key and not (value and name in _FIELDS):
+    if value != value.strip() or not (key or (value and name in _FIELDS)):
         return ""
     name = "exact_name" if name == "name" else name
     given = visit.request.query_params.multi_items()

@@ -23,17 +23,17 @@ async def show_members(visit: Visit) -> Response:
         members = [without_metrics(each, visit.connection.clock.now().utc_ms) for each in tasks]
     table = SweepTable(members)
     order = visit.query("sort")
-    problems = list(table.problems)
+    sort_problem = None
     try:
         members = table.sorted_by(order)
     except CallerError as exc:
-        problems.append(exc.message)
+        sort_problem = exc
     return visit.render(
         "tasks/members.html",
         task=array,
         table=table,
         members=members,
         order=order,
-        problems=problems,
+        sort_problem=sort_problem,
         format_metric=format_metric,
     )

@@ -45,13 +45,14 @@ async def show_usage(visit: Visit) -> Response:
     client, name = client_and_name(visit)
     task, now_ms = await client.get_task(name), visit.connection.clock.now().utc_ms
     history, problems = _history(name, task.run.n if task.run else 0), set[str]()
+    problem = None
     age_ms = now_ms - history[-1][0] if history else MIN_INTERVAL_MS
     is_running, totals = task.run is not None and task.run.state is RunState.RUNNING, None
     if not is_running:
         try:
             totals = _totals_of(await read_statement(visit, task))
         except IntertieError as exc:
-            problems.add(exc.message)
+            problem = exc
     elif age_ms >= MIN_INTERVAL_MS:
         try:
             if not history or age_ms > 2 * HISTORY_INTERVAL_MS:
@@ -60,7 +61,7 @@ async def show_usage(visit: Visit) -> Response:
                         _append(history, min(earlier[0].measured_ms, now_ms - 1), earlier)
             ranks = await client.task_stats(name)
         except IntertieError as exc:
-            problems.add(exc.message)
+            problem = exc
         else:
             problems.update(rank.error for rank in ranks if rank.error)
             problems.update(each.error for rank in ranks for each in rank.devices if each.error)
@@ -72,6 +73,7 @@ async def show_usage(visit: Visit) -> Response:
         is_running=is_running,
         totals=totals,
         points=points if is_running else {},
+        problem=problem,
         problems=sorted(problems),
     )
 

@@ -1,10 +1,12 @@
 """The workspaces of a project, with buttons to start and stop them."""
 
-from starlette.responses import RedirectResponse, Response
+from starlette.responses import Response
 
+from federation.console.pages.ownership import changeable_owners
 from federation.console.pages.project_choice import choose_project
 from intertie.identity.spiffe import Role
 from intertie.sdk.client import Client
+from serverlib.console.actions import Form, with_actions
 from serverlib.console.rendering import translatable
 from serverlib.console.visit import NavigationSection, Visit
 
@@ -18,22 +20,19 @@ async def list_workspaces(visit: Visit) -> Response:
         project=project,
         projects=projects,
         workspaces=sorted(found, key=lambda each: each.task.user != visit.identity.name),
+        owners=await changeable_owners(visit, (each.task.user for each in found)),
         now_ms=visit.connection.clock.now().utc_ms,
     )
 
 
-async def start_workspace(visit: Visit) -> Response:
-    """Start a workspace and return to the list."""
-    path = visit.request.path_params
-    await Client(visit.connection, project=path["project"]).start_workspace(path["name"])
-    return RedirectResponse(f"/workspaces?project={path['project']}", 303)
+async def _start(visit: Visit, form: Form) -> None:
+    project, _ = await choose_project(visit)
+    await Client(visit.connection, project=project).start_workspace(form.get("subject", ""))
 
 
-async def stop_workspace(visit: Visit) -> Response:
-    """Stop a workspace and return to the list."""
-    path = visit.request.path_params
-    await Client(visit.connection, project=path["project"]).stop_workspace(path["name"])
-    return RedirectResponse(f"/workspaces?project={path['project']}", 303)
+async def _stop(visit: Visit, form: Form) -> None:
+    project, _ = await choose_project(visit)
+    await Client(visit.connection, project=project).stop_workspace(form.get("subject", ""))
 
 
 SECTION = NavigationSection(
@@ -42,7 +41,6 @@ SECTION = NavigationSection(
     roles=(Role.PROJECT, Role.ADMIN),
     pages={
         "GET /workspaces": list_workspaces,
-        "POST /projects/{project}/workspaces/{name}/start": start_workspace,
-        "POST /projects/{project}/workspaces/{name}/stop": stop_workspace,
+        "POST /workspaces": with_actions(list_workspaces, {"start": _start, "stop": _stop}),
     },
 )

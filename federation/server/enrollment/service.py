@@ -9,6 +9,7 @@ from federation.server.enrollment.credentials import CredentialStore
 from federation.server.enrollment.join import JoinHandler
 from federation.server.enrollment.members import MemberAdmin, invited_location
 from federation.server.ownership import require_manager
+from federation.server.projects import invalid_id
 from federation.server.task.lists import page_size
 from federation.server.task.reader import parse_project
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
@@ -21,9 +22,9 @@ from intertie.identity.join_string import Purpose, hash_secret, new_join_string
 from intertie.identity.key_proof import credential_error
 from intertie.identity.location import check_location
 from intertie.identity.serials import credential_of
-from intertie.identity.spiffe import Role, parse, region_trust_domain
+from intertie.identity.spiffe import NAME, Role, parse, region_trust_domain
 from intertie.model.members import MemberRole
-from intertie.model.names import PROJECT
+from intertie.model.names import PROJECT, REGION
 from intertie.model.units import HOUR_MS
 from intertie.wire.join import purpose_from_pb
 from intertie.wire.projects import MEMBER, MEMBER_REMOVAL
@@ -245,7 +246,13 @@ def _subject(purpose: Purpose, request: pb.CreateJoinTokenRequest, trust_domain:
             verb = "must be given" if name in fields[purpose] else "must be omitted"
             raise invalid(name, f"{verb} for a {purpose}.")
     if request.project and not PROJECT.fullmatch(request.project):
-        raise invalid("project", f"{request.project[:80]!r} does not match {PROJECT.pattern}.")
+        raise invalid_id("project", request.project)
+    if request.member and not NAME.fullmatch(request.member):
+        remedy = "Use 1 to 63 lowercase letters, digits or inner hyphens, such as ann-lee."
+        raise invalid("member", f"{request.member[:80]!r} is not a valid name", remedy=remedy)
+    if request.region and not REGION.fullmatch(request.region):
+        remedy = "Use 2 to 31 lowercase letters, digits or hyphens, starting with a letter."
+        raise invalid("region", f"{request.region[:80]!r} is not a valid ID", remedy=remedy)
     if purpose is Purpose.REGION:
         return f"spiffe://{region_trust_domain(request.region, trust_domain)}/scheduler"
     billing_role = Role.BILLING_READER if request.read_only else Role.BILLING

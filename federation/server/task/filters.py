@@ -4,7 +4,8 @@
 
 A filter consists of `=` and `!=` comparisons joined by AND. A value is a quoted string or a bare
 word. A `display_name` that ends with `*` is a prefix. `create_time` is compared with `>=` or `<`
-to a quoted RFC 3339 time. Other syntax is rejected.
+to a quoted RFC 3339 time. `any_region` is like `region`, and also matches an array or a service by
+the regions of its members. Other syntax is rejected.
 """
 
 import difflib
@@ -27,6 +28,7 @@ _TOKEN = re.compile(
     r"\s*(?:(?P<string>\"(?:[^\"\\]|\\.)*\"|'(?:[^'\\]|\\.)*')"
     r"|(?P<operator>!=|<=|>=|=|<|>|:)|(?P<word>[^\s=!<>:()\"',]+)|(?P<other>\S))"
 )
+ANY_REGION = "any_region"
 _LABELS = "labels."
 _CREATE_TIME = "create_time"
 
@@ -70,6 +72,9 @@ class Comparison:
         """Return whether a task satisfies the comparison."""
         if self.at_ms is not None:
             return (task.created_ms >= self.at_ms) is not self.negated
+        if self.field == ANY_REGION:
+            regions = task.members.regions if task.members else (task.region,)
+            return (self.value in regions) is not self.negated
         if self.is_prefix:
             return value_of(task, self.field).startswith(self.value[:-1]) is not self.negated
         return (value_of(task, self.field) == self.value) is not self.negated
@@ -101,7 +106,7 @@ class TaskFilter:
                 values = {state.value for state in TaskState if (state in TASK_FINAL) is is_final}
             elif comparison.negated and field in ("state", "kind", "priority"):
                 values = set(_VALUES[field]) - values
-            elif comparison.negated or comparison.is_prefix or field == _CREATE_TIME:
+            elif comparison.negated or comparison.is_prefix or field in (_CREATE_TIME, ANY_REGION):
                 continue
             if "" not in values:
                 allowed[field] = values & allowed.get(field, values)
@@ -173,7 +178,7 @@ def _comparison(tokens: list[_Token], end: int) -> Comparison:
     if value_kind == "operator":
         raise _syntax_error(value_at, f"expected a value, got {raw!r}", "Quote the value.")
     value = re.sub(r"\\(.)", r"\1", raw[1:-1]) if value_kind == "string" else raw
-    if hint := field_hint(field):
+    if field != ANY_REGION and (hint := field_hint(field)):
         raise _syntax_error(where, f"there is no field {field[:60]!r}", hint)
     known = _VALUES.get(field)
     if known is not None and value not in known:

@@ -10,11 +10,18 @@ from collections.abc import Sequence
 
 from federation.domain.rows import DONE, LIVE, scope_of
 from federation.domain.tasks.descendants import is_visible
-from federation.server.task.filters import TaskFilter, field_hint, parse_filter, value_of
+from federation.server.task.filters import (
+    ANY_REGION,
+    TaskFilter,
+    field_hint,
+    parse_filter,
+    value_of,
+)
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.base.codec import decoder
 from intertie.base.interfaces import Store
+from intertie.base.values import changed
 from intertie.errors import CallerError, Reason, error, invalid
 from intertie.model.arrays import index_of, indexes_of, new_member
 from intertie.model.names import RunName, TaskName, order_at_ms, order_of_id
@@ -29,6 +36,8 @@ MAX_PAGE = 1_000
 MAX_SCANNED = 5_000
 """Maximum number of tasks that one call scans."""
 _SCAN_PAGE = 500
+_MEMBERS_READ = 50
+"""`any_region` finds failed and cancelled members only among so many of the last ones."""
 _ID_SKEW_MS = 3_600_000
 """A task's ID, which orders the list, is made shortly before its creation time is set."""
 
@@ -76,10 +85,11 @@ class TaskLister:
 
     def _check_names(self, project: str, filter_: TaskFilter) -> None:
         """Reject a filter whose region or group cannot exist. An empty value means "none"."""
+        regions = self._tasks.core.registry.records
         for comparison in filter_.comparisons:
             field, value = comparison.field, comparison.value
-            if field == "region" and value and value not in self._tasks.core.registry.records:
-                hint = suggestion(value, self._tasks.core.registry.records)
+            if field in ("region", ANY_REGION) and value and value not in regions:
+                hint = suggestion(value, regions)
                 remedy = "Use a region from `intertie region list`."
                 raise invalid("filter", f"unknown region {value[:60]!r}{hint}", remedy=remedy)
             if field == "group" and value:
@@ -149,12 +159,24 @@ class TaskLister:
                 if len(events) == size:
                     return events, before
                 before = order
-                if task is not None and filter_.matches(task) and is_visible(task, calling_run()):
+                if task and is_visible(task, calling_run()) and await self._matches(filter_, task):
                     events.append(task)
             if not has_more or (page and before < oldest):
                 return events, ""
             scanned += len(page)
         return events, before
+
+    async def _matches(self, filter_: TaskFilter, task: Task) -> bool:
+        """An array records only the regions of its succeeded members, so look for the others."""
+        status = task.members
+        if status is None or all(each.field != ANY_REGION for each in filter_.comparisons):
+            return filter_.matches(task)
+        members = self._tasks.core.arrays.live_members(task)
+        if status.failed or status.cancelled:
+            newest = await self._tasks.page(scope_of(task.project, task.id), "", _MEMBERS_READ)
+            members += (member for _, member in newest)
+        regions = tuple({*status.regions, *(member.region for member in members)})
+        return filter_.matches(changed(task, members=changed(status, regions=regions)))
 
     async def events(self, request: pb.ListTaskEventsRequest) -> pb.ListTaskEventsResponse:
         """List the events of a task, oldest first."""

@@ -18,7 +18,7 @@ from intertie.api.federation.v1 import task_pb2
 from intertie.base.codec import decoder
 from intertie.base.interfaces import Clock, Row
 from intertie.base.values import changed
-from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from intertie.model.arrays import array_id_of, uncreated_member
@@ -144,9 +144,11 @@ class TaskReader:
         known = self.core.accounts if what == "payer" else self.core.projects
         if project != caller.project and not known.exists(project):
             hint = suggestion(project, tuple(self.core.projects.names))
+            problem = f"unknown {what} {project!r}{hint}."
             raise error(
                 Reason.NOT_FOUND,
-                f"{what}: unknown {what} {project!r}{hint}.",
+                f"{what}: {problem}",
+                fields=[FieldViolation(what, problem)],
                 remedy="Check the name. A project is known once it has submitted a task.",
                 metadata={"resource": f"projects/{project}"},
             )

@@ -6,9 +6,25 @@ from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.identity.spiffe import Role
 from intertie.model.lending import FULL_SHARE, Quantity, ReclaimState
-from intertie.model.units import format_bytes, format_milli, format_millis, parse_bytes, parse_milli
+from intertie.model.lists import parse_ids, parse_models
+from intertie.model.units import (
+    format_bytes,
+    format_milli,
+    format_millis,
+    parse_bytes,
+    parse_count,
+    parse_milli,
+)
 from intertie.sdk.pool import PoolClient
-from serverlib.console.actions import Form, duration_of, gate_of, with_actions
+from intertie.sdk.unmatched import unmatched_lending
+from serverlib.console.actions import (
+    Form,
+    confirm_doubts,
+    deadline_of,
+    duration_of,
+    gate_of,
+    with_actions,
+)
 from serverlib.console.rendering import translatable
 from serverlib.console.visit import NavigationSection, Visit
 
@@ -42,12 +58,12 @@ async def _lend(visit: Visit, form: Form) -> None:
         lends="lends" in form,
         share=share,
         floor=_quantity(form),
-        models=_names(form, "models"),
-        projects=_names(form, "projects"),
-        home_projects=_names(form, "home_projects"),
+        models=parse_models(form.get("models", ""), "models"),
+        projects=_ids(form, "projects"),
+        home_projects=_ids(form, "home_projects"),
         protect_guests="protect_guests" in form,
-        kinds=_names(form, "kinds"),
-        data_classes=_names(form, "data_classes"),
+        kinds=_ids(form, "kinds"),
+        data_classes=_ids(form, "data_classes"),
         notice=duration_of(form, "notice"),
         default_run=duration_of(form, "default_run"),
         longest_run=duration_of(form, "longest_run"),
@@ -55,6 +71,8 @@ async def _lend(visit: Visit, form: Form) -> None:
         allow_exec="allow_exec" in form,
         network="internet" if "network" in form else "none",
     )
+    if policy.models != current.models:
+        confirm_doubts(form, "models", await unmatched_lending(client, policy))
     await client.set_lending_policy(
         policy,
         form.get("reason", ""),
@@ -77,23 +95,21 @@ async def _reclaim(visit: Visit, form: Form) -> None:
     await PoolClient(visit.connection).create_reclaim(
         _quantity(form),
         form.get("reason", ""),
-        deadline_ms=duration_of(form, "deadline"),
+        deadline_ms=deadline_of(form),
         lasts_ms=duration_of(form, "duration"),
     )
 
 
 async def _give_back(visit: Visit, form: Form) -> None:
-    await PoolClient(visit.connection).cancel_reclaim(form.get("name", ""))
+    await PoolClient(visit.connection).cancel_reclaim(form.get("subject", ""))
 
 
-def _names(form: Form, field: str) -> tuple[str, ...]:
-    return tuple(name.strip() for name in form.get(field, "").split(",") if name.strip())
+def _ids(form: Form, field: str) -> tuple[str, ...]:
+    return parse_ids(form.get(field, ""), field)
 
 
 def _quantity(form: Form) -> Quantity:
-    devices, fraction = divmod(parse_milli(form.get("devices", "0"), "devices"), 1000)
-    if fraction:
-        raise invalid("devices", "must be a whole number")
+    devices = parse_count(form.get("devices", "0"), "devices")
     cpu = parse_milli(form.get("cpu", "0"), "cpu")
     for field, amount in (("devices", devices), ("cpu", cpu)):
         if amount > _MAX_INT32:

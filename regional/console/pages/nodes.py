@@ -6,9 +6,10 @@ from dataclasses import dataclass
 
 from starlette.responses import Response
 
-from intertie.errors import IntertieError, Reason
+from intertie.errors import IntertieError, Reason, error
 from intertie.identity.spiffe import Role
 from intertie.model.health import Health, HealthState
+from intertie.model.pool_overview import Availability
 from intertie.model.states import Reachability
 from intertie.model.telemetry import DeviceTelemetry
 from intertie.sdk.pool import PoolClient
@@ -20,22 +21,26 @@ from serverlib.console.rendering import translatable
 from serverlib.console.visit import NavigationSection, Visit
 
 PAGE_SIZE = 120
-_OUT_OF_SERVICE = ("unreachable", "unhealthy", "quarantined")
+_DEVICE_FAULTS = {"unhealthy": Availability.UNHEALTHY, "quarantined": Availability.QUARANTINED}
 _DOUBTFUL = (HealthState.SUSPECT, HealthState.PROBATION)
 
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """A device with its health and its load. Either is None if it is unknown."""
+    """A device with its health and its load, or None where unknown.
+
+    `fault` says why the device gets no runs. It is None for a device that is in service.
+    """
 
     row: PoolDevice
     health: Health | None
     load: DeviceTelemetry | None
+    fault: Availability | None
 
     @property
-    def is_out_of_service(self) -> bool:
-        """Whether the device itself gets no new runs."""
-        return self.row.state in _OUT_OF_SERVICE
+    def can_be_released(self) -> bool:
+        """Whether the device has a quarantine or incidents of its own."""
+        return self.health is not None and self.health.state is not HealthState.OK
 
     @property
     def is_doubtful(self) -> bool:
@@ -53,13 +58,8 @@ class NodeTile:
     @property
     def needs_attention(self) -> bool:
         """Whether the node or one of its devices is out of service, suspect or on probation."""
-        node = self.node
-        return (
-            node.reachability is not Reachability.REACHABLE
-            or node.quarantine is not None
-            or (node.health is not None and node.health.state in _DOUBTFUL)
-            or any(cell.is_out_of_service or cell.is_doubtful for cell in self.cells)
-        )
+        state = self.node.availability
+        return bool(state and state.is_problem) or any(cell.is_doubtful for cell in self.cells)
 
     def matches(self, text: str) -> bool:
         """Return whether the node's ID, its rack or a device model contains the text."""
@@ -73,10 +73,12 @@ def _tile(node: Node) -> NodeTile:
     is_current = node.reachability is Reachability.REACHABLE
     readings = node.telemetry.devices if node.telemetry and is_current else ()
     loads = {each.index: each for each in readings}
-    cells = [
-        Cell(row, health.get(row.device.index), loads.get(row.device.index))
-        for row in pool_devices([node])
-    ]
+    cells = []
+    for row in pool_devices([node]):
+        fault = _DEVICE_FAULTS.get(row.state)
+        if node.availability and node.availability.stops_all_devices:
+            fault = node.availability
+        cells.append(Cell(row, health.get(row.device.index), loads.get(row.device.index), fault))
     return NodeTile(node, cells)
 
 
@@ -99,8 +101,8 @@ async def _heat_map(visit: Visit) -> Response:
         pages=math.ceil(len(matching) / PAGE_SIZE),
         nodes=len(tiles),
         needing_attention=sum(tile.needs_attention for tile in tiles),
-        devices=Counter(cell.row.state for tile in tiles for cell in tile.cells),
-        out_of_service=sum(cell.is_out_of_service for tile in tiles for cell in tile.cells),
+        devices=Counter(cell.fault or cell.row.state for tile in tiles for cell in tile.cells),
+        out_of_service=sum(bool(cell.fault) for tile in tiles for cell in tile.cells),
         cpu=sum(capability.cpu for _, capability in online),
         free_cpu=sum(node.free_cpu for node, _ in online),
         problems=[c for c in conditions if not c.passed and not c.subject.startswith("nodes/")],
@@ -142,9 +144,18 @@ async def _quarantine(visit: Visit, form: Form) -> None:
 
 
 async def _release(visit: Visit, form: Form) -> None:
-    await PoolClient(visit.connection).release_node(
-        visit.request.path_params["node"], form.get("reason", ""), form.get("device", "")
-    )
+    """Release a device, or only the `node`, or else the node and all its devices."""
+    client, name = PoolClient(visit.connection), visit.request.path_params["node"]
+    reason, chosen = form.get("reason", ""), form.get("device", "")
+    node = await client.release_node(name, reason, "" if chosen == "node" else chosen)
+    for cell in _tile(node).cells:
+        if not chosen and cell.can_be_released:
+            await client.release_node(name, reason, str(cell.row.device.index))
+    for cell in _tile(node).cells:
+        index = cell.row.device.index
+        if chosen in ("", str(index)) and not cell.row.device.healthy:
+            message = f"Device {index} was released, but still reports a fault."
+            raise error(Reason.WRONG_STATE, message, remedy="Reset or replace it.")
 
 
 SECTION = NavigationSection(

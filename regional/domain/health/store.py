@@ -138,6 +138,10 @@ class HealthStore:
         devices = ((device.uuid, device.index) for device in node.hello.capability.devices)
         return [self._status(node.id, "", None), *(self._status(node.id, *d) for d in devices)]
 
+    def node_state(self, node_id: str) -> HealthState:
+        """Return the state of a node itself, without its devices."""
+        return self._status(node_id, "", None).state
+
     def _status(self, node_id: str, device: str, index: int | None) -> Health:
         record, now_ms = self.record(node_id), self.effects.now.utc_ms
         result, row = assess(record, device, now_ms), self.quarantines.get((node_id, device))

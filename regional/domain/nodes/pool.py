@@ -53,6 +53,9 @@ SIMULATION_REFUSED = (
     "federation's administrator to set `allow_simulated_devices`"
 )
 
+_MAX_DESCRIBED = 10
+"""The reservations that the text of one node names."""
+
 
 class NodeRecord(Value, frozen=True, kw_only=True):
     """The stored row of a node. `until_ms` is `NodeAllocation.metered_until_ms`."""
@@ -381,14 +384,18 @@ class NodePool:
                 capacity.put(node_id, NodeResources(capacity.nodes[node_id].hardware, ()))
             return capacity.fits(request)
 
-    def reservation_of(self, node_id: str) -> tuple[str, bool]:
-        """Describe a node's current or next reservation, and return whether it has begun."""
+    def reservations_of(self, node_id: str) -> list[NodeReservation]:
+        """Return a node's current and future reservations."""
         now_ms = self.effects.now.utc_ms
-        found = [r for r in self.reservations if node_id in r.nodes and not r.has_ended(now_ms)]
-        if not found:
-            return "", False
-        first = next((r for r in found if r.is_maintenance and r.is_active(now_ms)), found[0])
-        return format_reservation(first, first.nodes, now_ms), first.is_active(now_ms)
+        return [r for r in self.reservations if node_id in r.nodes and not r.has_ended(now_ms)]
+
+    def describe_reservations(self, node_id: str) -> tuple[str, bool]:
+        """Describe a node's current and future reservations, and return whether one has begun."""
+        now_ms, found = self.effects.now.utc_ms, self.reservations_of(node_id)
+        texts = [format_reservation(each, each.nodes, now_ms) for each in found[:_MAX_DESCRIBED]]
+        if len(found) > len(texts):
+            texts.append(f"and {len(found) - len(texts)} more")
+        return "; ".join(texts), any(each.is_active(now_ms) for each in found)
 
     def connected(self, node_id: str) -> PoolNode | None:
         """Return a node if it has a session."""

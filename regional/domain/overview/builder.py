@@ -19,7 +19,9 @@ from intertie.model.pool_overview import (
 )
 from intertie.model.states import RunState
 from intertie.model.units import DAY_MS, HOUR_MS
+from regional.domain.health.store import HealthStore
 from regional.domain.nodes.pool import NodePool, PoolNode
+from regional.domain.overview.availability import device_availability, node_availability
 from regional.domain.overview.history import IDLE_BELOW, IdleTimes, sum_users, utilizations
 from regional.domain.runs.run import RegionRank
 
@@ -40,6 +42,7 @@ class OverviewBuilder:
     region: str
     reader: str | None
     idle: IdleTimes
+    health: HealthStore
     now_ms: int
 
     def build(
@@ -72,22 +75,27 @@ class OverviewBuilder:
 
     def _node(self, node: PoolNode) -> OverviewNode:
         loads = utilizations(node)
-        devices = node.hello.capability.devices
+        state = node_availability(node, self.health)
         return OverviewNode(
             id=node.id,
-            availability=_node_availability(node),
+            availability=state,
             seen_ms=node.last_seen_ms,
             runs=len(node.allocation.runs),
-            devices=tuple(self._device(node, each, loads.get(each.index)) for each in devices),
+            devices=tuple(
+                self._device(node, state, each, loads.get(each.index))
+                for each in node.hello.capability.devices
+            ),
         )
 
-    def _device(self, node: PoolNode, device: Device, load: float | None) -> OverviewDevice:
+    def _device(
+        self, node: PoolNode, of_node: Availability, device: Device, load: float | None
+    ) -> OverviewDevice:
         # The load is newer than the last sample.
         idle = self.idle if load is not None and load < IDLE_BELOW else {}
         return OverviewDevice(
             index=device.index,
             model=device.model,
-            availability=_device_availability(node, device),
+            availability=device_availability(node, of_node, device),
             utilization_percent=None if load is None else round(100 * load),
             holders=tuple(
                 self._run(run, idle.get((run.placement_id, device.index), 0))
@@ -127,7 +135,7 @@ class OverviewBuilder:
 
 
 def _with_reservation(node: OverviewNode, pool: NodePool) -> OverviewNode:
-    text, is_reserved = pool.reservation_of(node.id)
+    text, is_reserved = pool.describe_reservations(node.id)
     if not text:
         return node
     devices = tuple(changed(device, is_reserved=is_reserved) for device in node.devices)
@@ -142,27 +150,3 @@ def _queue_order(run: RegionRank) -> tuple[float, int]:
     """A run has no position while it is new, or fits on no connected node."""
     position = run.wait.position if run.wait else 0
     return position or math.inf, run.request.queued_ms
-
-
-def _node_availability(node: PoolNode) -> Availability:
-    states = (
-        (not node.session_id, Availability.UNREACHABLE),
-        (node.quarantined, Availability.QUARANTINED),
-        (node.telemetry.disk_problem is not None, Availability.DISK_PROBLEM),
-        (not node.is_schedulable, Availability.UNSCHEDULABLE),
-        (node.load.is_paused, Availability.OWNER_USE),
-        (bool(node.missing_devices), Availability.MISSING_DEVICES),
-    )
-    return next((state for applies, state in states if applies), Availability.READY)
-
-
-def _device_availability(node: PoolNode, device: Device) -> Availability:
-    if not node.is_schedulable:
-        return _node_availability(node)
-    if not device.healthy:
-        return Availability.UNHEALTHY
-    if device.index in node.reliability.quarantined:
-        return Availability.QUARANTINED
-    if node.load.is_paused or device.index in node.load.owner_devices:
-        return Availability.OWNER_USE
-    return Availability.READY

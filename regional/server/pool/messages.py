@@ -17,6 +17,7 @@ from intertie.wire.tasks import OUTPUT_TREE
 from regional.domain.core import RegionCore
 from regional.domain.nodes.named import why_no_node
 from regional.domain.nodes.pool import OWNER_USE, PoolNode
+from regional.domain.overview.availability import node_availability
 from regional.domain.runs.run import RegionRank
 
 _HEALTH = mapper(Health, pb.Health)
@@ -32,6 +33,7 @@ def node_to_pb(core: RegionCore, node: PoolNode) -> pb.Node:
     message = pb.Node(
         name=f"nodes/{node.id}",
         reachability=f"REACHABILITY_{node.reachability.value}",
+        availability=f"AVAILABILITY_{node_availability(node, core.health.store)}",
         seen_time=_timestamp(node.last_seen_ms),
         capability=capability_to_pb(changed(capability, performance=performance)),
         free_cpu_millis=max(0, free.cpu),
@@ -58,7 +60,7 @@ def node_to_pb(core: RegionCore, node: PoolNode) -> pb.Node:
     message.device_health.extend(map(_HEALTH.to_pb, devices))
     if health.quarantine is not None:
         message.quarantine.CopyFrom(message.health.quarantine)
-    message.reservation, message.is_reserved = core.pool.reservation_of(node.id)
+    message.reservation, message.is_reserved = core.pool.describe_reservations(node.id)
     message.next, due_ms = core.monitor.next_action(node.id)
     if due_ms:
         message.next_time.FromMilliseconds(due_ms)
@@ -68,12 +70,13 @@ def node_to_pb(core: RegionCore, node: PoolNode) -> pb.Node:
 def missing_node_to_pb(core: RegionCore, node: str) -> pb.Node:
     """Convert a node that has not connected since the scheduler started."""
     next_, due_ms = core.monitor.next_action(node)
-    reservation, is_reserved = core.pool.reservation_of(node)
+    reservation, is_reserved = core.pool.describe_reservations(node)
     return pb.Node(
         reservation=reservation,
         is_reserved=is_reserved,
         name=f"nodes/{node}",
         reachability="REACHABILITY_UNKNOWN",
+        availability="AVAILABILITY_UNREACHABLE",
         runs=len(core.pool.allocation(node).runs),
         next=next_,
         next_time=_timestamp(due_ms),

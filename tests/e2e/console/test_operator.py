@@ -69,7 +69,8 @@ async def repair_a_device(cluster: RealCluster, browser: Browser) -> None:
     await expect(page.get_by_text("Nothing runs on this node")).to_be_visible()
     await browser.check("operator-node")
     await submit(page, "Release")
-    await expect(page.get_by_role("heading", level=1)).not_to_contain_text("Quarantined")
+    await expect(page.get_by_role("heading", level=1)).to_contain_text("Healthy")
+    await expect(page.locator("#device-3")).to_contain_text("Healthy")
 
 
 async def lend_and_reclaim(browser: Browser) -> None:

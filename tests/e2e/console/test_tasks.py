@@ -32,6 +32,12 @@ resources: {cpu: 0.2, memory: 128MiB}
 estimate: {duration: 10m}
 budget: {total: 5 EUR}
 """
+ATTACHED = """\
+name: "{name}"
+run: {{command: [./run.sh]}}
+outputs: [{{path: "*.txt"}}]
+resources: {{cpu: 0.1, memory: 64MiB}}
+"""
 
 
 async def open_task(page: Page, name: str) -> None:
@@ -167,3 +173,39 @@ async def test_a_restricted_output_is_relayed_where_residency_allows_it(
     await browser.page.goto(urljoin(browser.page.url, f"/{task.name}"))
     async with browser.page.expect_download():
         await browser.page.get_by_role("link", name="result.txt").click()
+
+
+@pytest.mark.parametrize("name", ["微调", "évaluation #2"])
+async def test_an_attached_script_runs_under_a_name_in_any_script(
+    cluster: RealCluster, user: User, browser: Browser, name: str
+) -> None:
+    page = browser.page
+    await browser.sign_in(cluster)
+    await browser.open("/tasks/submit")
+    await page.get_by_label("Task file").fill(ATTACHED.format(name=name))
+    script = f'#!/bin/sh\necho "it ran" | tee "$INTERTIE_OUTPUT_DIR/{name}.txt"\n'
+
+    async def submit(text: str) -> None:
+        await page.get_by_label("Files for the work directory").set_input_files(
+            {"name": "run.sh", "mimeType": "text/plain", "buffer": text.encode()}
+        )
+        await page.get_by_role("button", name="Submit").click()
+
+    await submit(script.replace("\n", "\r\n"))
+    await expect(page.locator("#preview")).to_contain_text("Windows line ends")
+    await submit(script)
+    await expect(page.locator("h1")).to_contain_text(f"{name} Succeeded")
+    await expect(page.locator("log-tail pre")).to_contain_text("it ran")
+    async with page.expect_download() as download:
+        await page.get_by_role("link", name=f"{name}.txt").click()
+    assert (await download.value).suggested_filename == f"{name}.txt"
+
+    await page.get_by_role("link", name="Submit again").click()
+    await expect(page.get_by_label("Task file")).to_have_value(re.compile(name))
+    await browser.open("/tasks?group_by=name")
+    await page.get_by_role("link", name=name).click()
+    await expect(page.locator("td.name > a")).to_have_text([name])
+    await browser.open("/tasks")
+    await page.get_by_label("Name", exact=True).fill(name[0])
+    await page.keyboard.press("Enter")
+    await expect(page.locator("td.name > a")).to_have_text([name])

@@ -256,7 +256,9 @@ async def test_console(scene: Scene) -> None:
             response = await web.post(path, data=fields, files={"files": ("", b"")})
             return "OK" if "hx-redirect" in response.headers else "NOT_SUBMITTED"
         response = await (
-            web.get(path, params=fields) if verb == "GET" else web.post(path, data=fields)
+            web.get(path, params=fields)
+            if verb == "GET"
+            else web.post(path, params={"project": "demo"}, data=fields)
         )
         status = response.status_code
         return {200: "OK", 303: "OK", 403: "PERMISSION_DENIED"}.get(status, str(status))

@@ -33,6 +33,7 @@ from tests.support.federation_harness import FederationHarness, make_create, wai
 from tests.support.waiting import eventually
 
 HTML = "<script>alert(1)</script>"
+CANCEL = {"action": "cancel"}
 
 
 @dataclass
@@ -130,16 +131,17 @@ async def test_other_sites_and_other_projects_are_refused(
     )
     for url in ("/tasks?project=demo", *(f"/{name}{part}" for part in parts)):
         assert (await web.get(url)).status_code == 403, url
-    assert (await web.post(f"/{name}/cancel")).status_code == 403
+    assert (await web.post(f"/{name}", data=CANCEL)).status_code == 403
 
     await web.post("/login", data=await new_link(harness, web, "admin/root"))
     assert "ours" in (await web.get("/tasks")).text
     assert (await web.get("/tasks", headers={"host": "evil.example"})).status_code == 421
     for origin in ("https://evil.example", "http://127.0.0.1:1", "null", ""):
-        assert (await web.post(f"/{name}/cancel", headers={"origin": origin})).status_code == 403
-    assert (await web.get(f"/{name}/cancel")).status_code == 405
+        refused = await web.post(f"/{name}", data=CANCEL, headers={"origin": origin})
+        assert refused.status_code == 403
+    await web.get(f"/{name}", params=CANCEL)
     await wait_for_state(tasks, name, "PENDING")
-    assert (await web.post(f"/{name}/cancel")).status_code == 303
+    assert (await web.post(f"/{name}", data=CANCEL)).status_code == 303
     await wait_for_state(tasks, name, "CANCELLED")
 
 

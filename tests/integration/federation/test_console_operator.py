@@ -37,7 +37,7 @@ async def test_an_operator_drains_only_their_own_region(
 
         await sign_in("eu:operator/o1")
         assert (await web.get("/tasks?project=demo")).status_code == 403
-        foreign = {"action": "cancel", "name": "regions/us/drains/1", "reason": "mine"}
+        foreign = {"action": "cancel", "subject": "regions/us/drains/1", "reason": "mine"}
         assert (await web.post("/region", data=foreign)).status_code == 403
         assert (await web.post("/region", data=drain | {"deadline": "soon"})).status_code == 400
         assert (await web.post("/region", data=drain)).status_code == 303

@@ -93,7 +93,7 @@ async def test_a_project_sees_only_its_own_tasks_and_services(
         page = (await web.get("/overview")).text
         assert "eu → us" in page
         assert "no coordinates" in page
-        assert "0.00 XTS" in (await web.get("/overview/spending")).text
+        assert "Spent this month" in (await web.get("/overview/spending")).text
         assert "/projects/demo/services/web" in (await web.get("/services")).text
         await eventually(shows_traffic, what="the reported traffic")
         assert HTML not in (await web.get("/services", params={"project": HTML})).text
@@ -170,7 +170,7 @@ async def test_bills_are_limited_to_their_payer_and_escaped(
 
     page = (await web.get(own)).text
     assert "core hours" in page
-    assert "<td>0.0053 EUR<" in page
+    assert ">0.0053 EUR<" in page
 
     other_key = StatementSigner.from_seed(bytes(32)).key
     with patch("federation.console.pages.billing.parse_keys", return_value=[other_key]):

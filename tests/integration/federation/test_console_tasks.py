@@ -69,7 +69,7 @@ async def web(harness: FederationHarness, replica: Application) -> AsyncIterator
 async def send(
     web: httpx.AsyncClient, text: str, action: str = "submit", n: int = 1, **files: bytes
 ) -> httpx.Response:
-    data = {"text": text, "action": action, "request_id": make_request_id(n)}
+    data = {"text": text, "action": action, "form_id": make_request_id(n)}
     parts = [("files", (name, content)) for name, content in (files or {"": b""}).items()]
     response = await web.post("/tasks/submit", data=data, files=parts)
     assert response.status_code == 200
@@ -93,7 +93,7 @@ data: [{{name: table, uri: "file:table"}}]
 """
     files = {"script": b"echo hi", "packages": b"numpy", "table": b"1,2"}
     await eu.summarise()
-    assert '<td class="text-nowrap">eu<' in (await send(web, text, "preview", 1, **files)).text
+    assert '"text-nowrap">eu<' in (await send(web, text, "preview", 1, **files)).text
     assert not await stored(tasks)
     clicks = await asyncio.gather(*(send(web, text, "submit", 1, **files) for _ in range(2)))
     clicks.append(await send(web, text, "submit", 1, **files))
@@ -115,7 +115,7 @@ async def test_files_are_asked_for_only_after_the_check_of_the_text(
     await eu.summarise()
     text = "run: {command: [a], workdir: .}\ndata: [{name: table, uri: 'file:table'}]\n"
     for more, status in (("", 204), ("residency: {within: [BR]}", 200), ("oops: 1", 200)):
-        data = {"text": text + more, "action": "check", "request_id": make_request_id(1)}
+        data = {"text": text + more, "action": "check", "form_id": make_request_id(1)}
         response = await web.post("/tasks/submit", data=data, files=[("files", ("", b""))])
         assert response.status_code == status, response.text
     assert not await stored(tasks)
@@ -261,7 +261,7 @@ async def test_usage_combines_the_ranks_of_a_run(
     name = (await tasks.CreateTask(make_create())).name
     await wait_for_state(tasks, name, "RUNNING")
     page = (await web.get(f"/{name}/usage")).text
-    for text in (">2.5 <", ">50%<", ">2.0GiB<", "&lt;script"):
+    for text in (">2.5<", ">50%<", ">2.0GiB<", "&lt;script"):
         assert text in page
     assert "usage-memory" not in page, "one rank did not report it"
 

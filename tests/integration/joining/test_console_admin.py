@@ -55,17 +55,19 @@ def form_of(response: httpx.Response) -> dict[str, str]:
 
 
 def test_regions_are_invited_approved_and_rejected(harness: JoinHarness, web: httpx.Client) -> None:
+    invite = {"action": "invite", "role": "region", "subject": "region"}
     for region, decision, state in (("eu", "approve", "APPROVED"), ("us", "reject", "REJECTED")):
-        page = web.post("/admin/joins/token", data={"role": "region", "region": region}).text
+        page = web.post("/admin/joins/token", data=invite | {"region": region}).text
         (token,) = re.findall(r"intertie join (\S+)", page)
         printed = harness.join_region(token, harness.path / region, "--no-wait").output
         page = web.get("/admin/joins").text
         assert re.findall(r"fingerprint.*: (\w{64})", printed)[0] in page
-        (url,) = set(re.findall(r'action="(/admin/joins/.*?)"', page))
-        assert escapes(web.post(url, data={"decision": decision, "reason": HTML}))
+        (join,) = set(re.findall(r'name="subject" value="(.*?)"', page))
+        form = {"action": decision, "subject": join, "reason": HTML}
+        assert escapes(web.post("/admin/joins", data=form))
         joins = harness.json("region", "list", "--all")["joins"]
         assert joins[0]["state"].endswith(state)
-    refused = web.post("/admin/joins/token", data={"role": "region", "region": HTML})
+    refused = web.post("/admin/joins/token", data=invite | {"region": HTML})
     assert refused.status_code == 400
     assert escapes(refused)
 
@@ -73,16 +75,19 @@ def test_regions_are_invited_approved_and_rejected(harness: JoinHarness, web: ht
     sign_in(harness, web, "ann.toml")
     for path in ("joins", "rehearsals", "audit"):
         assert web.get(f"/admin/{path}").status_code == 403
-    assert web.post(url, data={"decision": "approve"}).status_code == 403
-    assert web.post("/admin/joins/token", data={"role": "admin", "member": "x"}).status_code == 403
-    assert web.post("/admin/projects/demo/edit", data={"weight": "9"}).status_code == 403
+    for url, form in (
+        ("joins", {"action": "approve", "subject": join}),
+        ("joins/token", invite | {"role": "admin", "member": "x"}),
+        ("projects/demo/edit", {"action": "save", "weight": "9"}),
+    ):
+        assert web.post(f"/admin/{url}", data=form).status_code == 403
 
 
 def test_a_project_form_changes_only_what_was_edited(
     harness: JoinHarness, web: httpx.Client
 ) -> None:
     new = form_of(web.get("/admin/projects/new"))
-    new |= {"id": "vision", "monthly_budget": "500 EUR", "stored_bytes": "1234567"}
+    new |= {"name": "vision", "monthly_budget": "500 EUR", "stored_bytes": "1234567"}
     assert "500.00 EUR" in web.post("/admin/projects/new", data=new).text
     assert "already exists" in web.post("/admin/projects/new", data=new | {"weight": "2"}).text
 
@@ -91,7 +96,7 @@ def test_a_project_form_changes_only_what_was_edited(
     harness.cli("project", "update", "vision", "--weight", "7")  # while the form is open
     for name in ("monthly_budget", "device_millis", "queued_tasks", "weight", "payer"):
         refused = web.post(url, data=form | {name: HTML})
-        assert refused.status_code == 400, name
+        assert 'aria-invalid="true"' in refused.text, name
         assert escapes(refused)
     web.post(url, data=form | {"device_millis": "2.5", "monthly_budget": ""})
     project = harness.json("project", "show", "vision")
@@ -107,7 +112,8 @@ def test_the_audit_log_is_filtered_and_paged_newest_first(
     monkeypatch.setattr("federation.console.pages.admin.AUDIT_PAGE_SIZE", 2)
     monkeypatch.setattr("serverlib.rpc.log.PAGE", 3)
     for weight, n in enumerate((1, 2, 3, 4, 4), 1):
-        web.post("/admin/projects/new", data={"id": f"p{n}", "weight": str(weight), "reason": HTML})
+        form = {"action": "save", "name": f"p{n}", "weight": str(weight), "reason": HTML}
+        web.post("/admin/projects/new", data=form)
 
     def read_pages() -> list[tuple[str, str]]:
         rows, links = [], ["?action=CreateProject"]

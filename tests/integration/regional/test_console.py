@@ -107,7 +107,7 @@ async def test_a_node_is_drained_and_capacity_is_reclaimed(
     form = {"action": "reclaim", "cpu": "1", "deadline": HTML, "reason": HTML}
     refused = await web.post("/reclaims", data=form)
     assert refused.status_code == 400
-    assert "deadline" in refused.text.partition("alert-danger")[2][:200]
+    assert "Free it within" in refused.text.partition("field-error")[2][:200]
     assert HTML not in refused.text
     assert (await web.post("/reclaims", data=form | {"deadline": "1m"})).status_code == 303
     for url in (*PAGES, f"/nodes?search={HTML}"):
@@ -135,7 +135,7 @@ async def test_lending_passes_the_gate_and_keeps_what_the_form_lacks(
     form = {"action": "lend", "lends": "on", "share": "62.5", "reason": "ours", "revision": "0"}
     assert (await web.post("/lending", data=form)).status_code == 400  # a stale revision
 
-    form |= {"revision": "1", "rehearse": "on", "models": f"H100, {HTML}"}
+    form |= {"revision": "1", "rehearse": "on", "models": "H100, RTX 4090"}
     refused = await web.post("/lending", data=form)
     assert "It strands 3 tasks." in refused.text
     assert 'value="62.5"' in refused.text
@@ -143,7 +143,6 @@ async def test_lending_passes_the_gate_and_keeps_what_the_form_lacks(
     assert (await web.post("/lending", data=form | {"force": "urgent"})).status_code == 303
     policy = await pool.GetLendingPolicy(pb.GetLendingPolicyRequest())
     assert (policy.share_millis, list(policy.hours)) == (625, hours)
-    assert list(policy.models) == ["H100", HTML]
-    page = (await web.get("/lending")).text
-    assert "Sat 01:00" in page
-    assert HTML not in page
+    assert list(policy.models) == ["H100", "RTX 4090"]
+    assert "Sat 01:00" in (await web.get("/lending")).text
+    assert HTML not in (await web.post("/lending", data=form | {"models": HTML})).text

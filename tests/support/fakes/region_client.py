@@ -93,6 +93,7 @@ class FakeRun:
     placements: int = 1
     image_digest: str = ""
     started_ms: int = 0
+    message: str = ""
 
 
 @dataclass(slots=True)
@@ -415,6 +416,7 @@ class FakeRegion(Peer[FromFederation]):
                 outputs=run.outputs,
                 image_digest=run.image_digest,
                 started_ms=run.started_ms,
+                message=run.message,
             )
         )
 

@@ -67,7 +67,7 @@ async def send(web: httpx.AsyncClient, request: PageRequest, task: TaskName) -> 
     path = re.sub(r"\{(\w+)[^}]*\}", lambda match: known.get(match[1], "a"), path)
     if request.place in _TASK_FILES:
         file = request.place.replace("QUOTED", json.dumps(text)).replace("TEXT", text)
-        form = {"text": (None, file), "request_id": (None, SystemIds().uuid7())}
+        form = {"text": (None, file), "form_id": (None, SystemIds().uuid7())}
         response = await web.post(path, files=form)
     elif method == "POST":
         response = await web.post(path, data={request.place: text})

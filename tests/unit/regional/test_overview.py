@@ -52,7 +52,9 @@ def test_a_project_sees_no_users_or_tasks_of_others(region: Region, start: Start
     week = DeviceHistory(users=(UserDeviceTime(project=project, user="zoe", time=DeviceTime()),))
     private = ("zoe", start.task.rpartition("/")[2], waiting.rpartition("/")[2])
     for reader in (None, project, "other"):
-        builder = OverviewBuilder(region="eu", reader=reader, idle={}, now_ms=NOW_MS)
+        builder = OverviewBuilder(
+            region="eu", reader=reader, idle={}, health=core.health.store, now_ms=NOW_MS
+        )
         overview = builder.build(core.pool, ["n2"], core.runs.values(), week)
         assert [node.id for node in overview.nodes] == ["n2", "n1"]
         assert (overview.free_count, overview.waiting_count) == (0, 1)

@@ -56,6 +56,10 @@ def ui(
         print_lines([url])
         if browser and sys.stdout.isatty():
             webbrowser.open(url)
+    region = urlsplit(links.get("region", ""))
+    if region.scheme == "http":  # Only a console on a loopback address has no certificate.
+        command = f"ssh -L {region.port}:{region.netloc} HOST"
+        print_notice(f"If the region runs on another machine than your browser, run: {command}")
 
 
 def _joint_link(links: dict[str, str]) -> str:

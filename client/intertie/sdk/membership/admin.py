@@ -84,6 +84,7 @@ class AdminClient(ServiceClient):
         location: str = "",
         manager: bool = False,
         read_only: bool = False,
+        request_id: str = "",
     ) -> JoinToken:
         """Create a join token.
 
@@ -97,6 +98,7 @@ class AdminClient(ServiceClient):
             location: Jurisdiction path from which a user reads results, for residency.
             manager: Make the user a manager of the project.
             read_only: Grant the role `billing-reader`, for a billing token.
+            request_id: A repeated call with this UUID fails, instead of creating a second token.
 
         Returns:
             The token with its secret, which cannot be retrieved again.
@@ -110,7 +112,7 @@ class AdminClient(ServiceClient):
             read_only=read_only,
             location=location,
             manager=manager,
-            request_id=self._ids.uuid7(),
+            request_id=request_id or self._ids.uuid7(),
         )
         if ttl_ms:
             fill_duration(ttl_ms, request.ttl)

@@ -10,7 +10,7 @@ from typing import Any
 from intertie.model.egress import GANG_PORTS, RENDEZVOUS_PORTS
 from intertie.model.site_network import default_data_port
 from intertie.model.unix_accounts import TRUST_NOTICE
-from intertie.sdk.membership.features import port_of
+from intertie.sdk.membership.features import host_of, port_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,6 +38,7 @@ _REGION: _Listeners = (
     ("gateway.services_listen", "tcp", "callers and other regions", "services (HAProxy)"),
     ("console.listen", "tcp", "browsers", "console"),
 )
+_LOCAL_CONSOLE = ("console.listen", "127.0.0.1")
 _NEEDED_BY = {
     "gateway": "tasks whose data must bypass the federation",
     "beacon": "tasks that limit measured latency",
@@ -109,5 +110,5 @@ def _listening(settings: Mapping[str, Any], listeners: _Listeners) -> list[Inbou
     return [
         InboundPort(ports=port_of(settings[name]), protocol=protocol, peers=peers, purpose=purpose)
         for name, protocol, peers, purpose in listeners
-        if settings.get(name)
+        if settings.get(name) and (name, host_of(settings[name])) != _LOCAL_CONSOLE
     ]

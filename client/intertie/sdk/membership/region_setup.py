@@ -280,6 +280,8 @@ def _config(plan: RegionSettings, region: str, access: FederationAccess) -> dict
         "identity_dir": str(base / "identity"),
         "listen": plan.listen,
         **lending,
+        # Any free port, because `intertie ui --pool` asks the region for the address.
+        "console": {"listen": "127.0.0.1:0"},
         "federation": {
             "endpoints": list(access.endpoints),
             "grant_keys": list(access.grant_keys),

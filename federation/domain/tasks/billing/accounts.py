@@ -12,7 +12,7 @@ from federation.domain.routing.router import Router
 from federation.domain.tasks.billing.payers import project_name_error
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import month_of
-from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.model.account import (
     COMPUTE_UNITS,
     AccountEvent,
@@ -68,11 +68,13 @@ class Accounts:
         """Return an account, or the defaults if it has no record."""
         return self.records.get(name) or BillingAccount(id=name)
 
-    def not_found(self, name: str) -> IntertieError:
-        """Return the error for an account that does not exist."""
+    def not_found(self, name: str, field: str = "") -> IntertieError:
+        """Return the error for an account that does not exist, which `field` has named."""
+        message = f"There is no billing account {name}{suggestion(name, self.records)}."
         return error(
             Reason.NOT_FOUND,
-            f"There is no billing account {name}{suggestion(name, self.records)}.",
+            message,
+            fields=[FieldViolation(field, message)] if field else (),
             remedy=f"Create it: intertie bill account create {name}",
             metadata={"resource": f"accounts/{name}"},
         )

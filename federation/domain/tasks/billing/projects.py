@@ -158,7 +158,7 @@ class Projects:
             remedy = f"Change it with: intertie project update {event.id}"
             raise error(Reason.ALREADY_EXISTS, message, remedy=remedy)
         if after.payer != event.id and not accounts.exists(after.payer):
-            raise accounts.not_found(after.payer)
+            raise accounts.not_found(after.payer, "payer")
         if settings.monthly_budget is not None:
             accounts.check_currency("monthly_budget", settings.monthly_budget.currency)
         self._quotas[event.id] = after.quotas.over(self._default_quotas)

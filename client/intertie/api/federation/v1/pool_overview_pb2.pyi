@@ -21,6 +21,11 @@ class Availability(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     AVAILABILITY_DISK_PROBLEM: _ClassVar[Availability]
     AVAILABILITY_MISSING_DEVICES: _ClassVar[Availability]
     AVAILABILITY_UNSCHEDULABLE: _ClassVar[Availability]
+    AVAILABILITY_MAINTENANCE: _ClassVar[Availability]
+    AVAILABILITY_FAILED_DEVICES: _ClassVar[Availability]
+    AVAILABILITY_SUSPECT: _ClassVar[Availability]
+    AVAILABILITY_PROBATION: _ClassVar[Availability]
+    AVAILABILITY_RESERVED: _ClassVar[Availability]
 AVAILABILITY_UNSPECIFIED: Availability
 AVAILABILITY_READY: Availability
 AVAILABILITY_OWNER_USE: Availability
@@ -30,6 +35,11 @@ AVAILABILITY_UNHEALTHY: Availability
 AVAILABILITY_DISK_PROBLEM: Availability
 AVAILABILITY_MISSING_DEVICES: Availability
 AVAILABILITY_UNSCHEDULABLE: Availability
+AVAILABILITY_MAINTENANCE: Availability
+AVAILABILITY_FAILED_DEVICES: Availability
+AVAILABILITY_SUSPECT: Availability
+AVAILABILITY_PROBATION: Availability
+AVAILABILITY_RESERVED: Availability
 
 class PoolOverview(_message.Message):
     __slots__ = ("region", "nodes", "node_count", "problem_count", "device_count", "free_count", "idle_count", "waiting", "waiting_count", "week")

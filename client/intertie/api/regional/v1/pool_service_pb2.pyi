@@ -7,6 +7,7 @@ from intertie.api.federation.v1 import failure_pb2 as _failure_pb2
 from intertie.api.federation.v1 import files_pb2 as _files_pb2
 from intertie.api.federation.v1 import forecast_pb2 as _forecast_pb2
 from intertie.api.federation.v1 import pool_pb2 as _pool_pb2
+from intertie.api.federation.v1 import pool_overview_pb2 as _pool_overview_pb2
 from intertie.api.federation.v1 import restore_pb2 as _restore_pb2
 from intertie.api.federation.v1 import run_conditions_pb2 as _run_conditions_pb2
 from intertie.api.federation.v1 import states_pb2 as _states_pb2
@@ -44,7 +45,7 @@ HEALTH_STATE_PROBATION: HealthState
 HEALTH_STATE_QUARANTINED: HealthState
 
 class Node(_message.Message):
-    __slots__ = ("name", "reachability", "seen_time", "capability", "free_cpu_millis", "free_memory_bytes", "free_disk_bytes", "free_devices", "runs", "incarnation", "unfenced_runs", "quarantine", "next", "next_time", "device_users", "topology_error", "telemetry", "owner_devices", "saturated", "health", "device_health", "version", "missing_devices", "reservation", "is_reserved")
+    __slots__ = ("name", "reachability", "seen_time", "capability", "free_cpu_millis", "free_memory_bytes", "free_disk_bytes", "free_devices", "runs", "incarnation", "unfenced_runs", "quarantine", "next", "next_time", "device_users", "topology_error", "telemetry", "owner_devices", "saturated", "health", "device_health", "version", "missing_devices", "reservation", "is_reserved", "availability")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REACHABILITY_FIELD_NUMBER: _ClassVar[int]
     SEEN_TIME_FIELD_NUMBER: _ClassVar[int]
@@ -70,6 +71,7 @@ class Node(_message.Message):
     MISSING_DEVICES_FIELD_NUMBER: _ClassVar[int]
     RESERVATION_FIELD_NUMBER: _ClassVar[int]
     IS_RESERVED_FIELD_NUMBER: _ClassVar[int]
+    AVAILABILITY_FIELD_NUMBER: _ClassVar[int]
     name: str
     reachability: _states_pb2.Reachability
     seen_time: _timestamp_pb2.Timestamp
@@ -95,7 +97,8 @@ class Node(_message.Message):
     missing_devices: _containers.RepeatedScalarFieldContainer[str]
     reservation: str
     is_reserved: bool
-    def __init__(self, name: _Optional[str] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., free_devices: _Optional[int] = ..., runs: _Optional[int] = ..., incarnation: _Optional[str] = ..., unfenced_runs: _Optional[int] = ..., quarantine: _Optional[_Union[Quarantine, _Mapping]] = ..., next: _Optional[str] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., device_users: _Optional[_Iterable[_Union[DeviceUser, _Mapping]]] = ..., topology_error: _Optional[str] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., owner_devices: _Optional[_Iterable[int]] = ..., saturated: _Optional[_Iterable[str]] = ..., health: _Optional[_Union[Health, _Mapping]] = ..., device_health: _Optional[_Iterable[_Union[Health, _Mapping]]] = ..., version: _Optional[str] = ..., missing_devices: _Optional[_Iterable[str]] = ..., reservation: _Optional[str] = ..., is_reserved: bool = ...) -> None: ...
+    availability: _pool_overview_pb2.Availability
+    def __init__(self, name: _Optional[str] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., free_devices: _Optional[int] = ..., runs: _Optional[int] = ..., incarnation: _Optional[str] = ..., unfenced_runs: _Optional[int] = ..., quarantine: _Optional[_Union[Quarantine, _Mapping]] = ..., next: _Optional[str] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., device_users: _Optional[_Iterable[_Union[DeviceUser, _Mapping]]] = ..., topology_error: _Optional[str] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., owner_devices: _Optional[_Iterable[int]] = ..., saturated: _Optional[_Iterable[str]] = ..., health: _Optional[_Union[Health, _Mapping]] = ..., device_health: _Optional[_Iterable[_Union[Health, _Mapping]]] = ..., version: _Optional[str] = ..., missing_devices: _Optional[_Iterable[str]] = ..., reservation: _Optional[str] = ..., is_reserved: bool = ..., availability: _Optional[_Union[_pool_overview_pb2.Availability, str]] = ...) -> None: ...
 
 class DeviceUser(_message.Message):
     __slots__ = ("index", "task", "share_millis")
