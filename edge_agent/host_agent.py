@@ -89,6 +89,7 @@ class HostAgent(Application):
             had_sandbox=not self.node.support.sandbox,
             needs_full_test=self._needs_full_test,
             failed_devices=failed,
+            failed_in_image=self.node.readiness.image_failures,
             host_faults=self._faults,
         )
 
@@ -142,7 +143,8 @@ class HostAgent(Application):
 
     def _offered_state(self) -> NodeState:
         node = self.node
-        return NodeState(node.monitor.devices, node.support, frozenset(node.readiness.failures))
+        support = node.readiness.limit(node.support)
+        return NodeState(node.monitor.devices, support, frozenset(node.readiness.failures))
 
     async def _node_changed(self) -> None:
         offered = self._offered_state()
@@ -177,7 +179,7 @@ class HostAgent(Application):
             trials = changed(trials, is_full=True)
         support = await check_node(trials, devices, self.directories.selftest)
         self._needs_full_test = support.needs_full_test
-        return NodeState(devices, support, frozenset(readiness.failures))
+        return NodeState(devices, readiness.limit(support), frozenset(readiness.failures))
 
     def _release(self, effects: Sequence[ExternalEffect], logged: Sequence[LogEntry]) -> None:
         messages = (effect.message for effect in effects if isinstance(effect, ToRegion))

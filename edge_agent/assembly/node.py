@@ -65,7 +65,9 @@ class LocalNode:
             devices=settings.fake_gpus, node=settings.node, state_dir=settings.state_dir
         )
         self.monitor = DeviceMonitor(clock, simulation if settings.fake_gpus else None)
-        self.readiness = DeviceReadiness(self._compute, settings.failed_devices)
+        self.readiness = DeviceReadiness(
+            self._compute, settings.failed_devices, settings.failed_in_image
+        )
         self.proxy = NodeProxy(settings, runs.running)
         mounts_file = self.directories.volume_mounts
         host_paths = settings.sandbox.host_paths

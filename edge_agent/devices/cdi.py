@@ -151,6 +151,11 @@ def library_directories(edits: Iterable[ContainerEdits]) -> list[str]:
     return [LIBRARY_DIRECTORY] if f"{LIBRARY_DIRECTORY}/libcuda.so.1" in targets else []
 
 
+def has_forward_compatibility(device: Device) -> bool:
+    """Return whether a device works with an image's driver libraries that are newer."""
+    return not _WITHOUT_FORWARD_COMPATIBILITY.search(device.model)
+
+
 def _needs_host_libraries(device: Device) -> bool:
     return device.vendor in _NEED_HOST_LIBRARIES and not is_simulated(device)
 
@@ -168,7 +173,7 @@ def _described_edits(
             )
             raise OSError(errno.ENOENT, message)
         edits += found
-    if any(_WITHOUT_FORWARD_COMPATIBILITY.search(device.model) for device in devices):
+    if not all(map(has_forward_compatibility, devices)):
         edits = [_without_compatibility_hook(each) for each in edits]
     return tuple(_usable(each, hook_timeout_s) for each in dict.fromkeys(edits))
 

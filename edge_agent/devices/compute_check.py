@@ -10,10 +10,11 @@
 
 The exit status is 1 if a check failed. NVIDIA needs only its driver, and other vendors need
 PyTorch. VENDOR `cpu` tests the PyTorch checks themselves. A third argument `quick` runs only
-`compute`, as the agent does.
+`compute`, as the agent does. With `image`, that check has the name `image`, and runs in this
+process. It fails if a fourth argument is `host-driver`, and CUDA loads the image's own driver.
 
-This file runs in a task's sandbox, so it imports nothing from Intertie. All vendor code runs in
-child processes, so that a crash or a hang also gives a result.
+This file runs in a task's sandbox, so it imports nothing from Intertie. Except for `image`, vendor
+code runs in child processes, so that a crash or a hang also gives a result.
 """
 
 import ctypes
@@ -31,11 +32,13 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import suppress
 from ctypes import byref, c_char_p, c_int, c_size_t, c_uint64, c_void_p
 from itertools import islice
+from pathlib import Path
 from typing import Any, Literal, NamedTuple, TypedDict
 
 TIMEOUT_S = 300
 """The limit for one child process."""
 QUICK_TIMEOUT_S = 90
+COMPATIBILITY_DIRECTORY = "/usr/local/cuda/compat"
 
 
 class CheckResult(TypedDict):
@@ -99,6 +102,10 @@ PTX = b"""
 }
 """
 _TOO_MANY_PEERS = 711
+_WITHOUT_COMPATIBILITY = (
+    "this GPU cannot use an image's forward compatibility libraries, so run `nvidia-ctk cdi "
+    "generate --disable-hook enable-cuda-compat --output=/etc/cdi/nvidia.yaml`"
+)
 _CUDA_REMEDIES = {
     2: "stop the other programs that use the GPU",
     46: "stop the other programs that use the GPU, or run `nvidia-smi -c DEFAULT`",
@@ -106,6 +113,7 @@ _CUDA_REMEDIES = {
     221: "install the driver's libnvidia-ptxjitcompiler",
     802: "start nvidia-fabricmanager, in the same version as the driver",
     803: "reload the driver or reboot, because its library and kernel module differ in version",
+    804: _WITHOUT_COMPATIBILITY,
     999: "run `nvidia-modprobe -u -c 0` as root, and look for XIDs in `dmesg`",
 }
 """By CUresult."""
@@ -233,6 +241,25 @@ def _check_cuda(count: int) -> Iterator[CheckResult]:
             yield _result("peer", [source, *targets], "passed", f"from GPU {source}: {paths}")
 
 
+def _check_image(count: int, *, needs_host_driver: bool) -> CheckResult:
+    try:
+        library = ctypes.CDLL("libcuda.so.1")
+        is_images = COMPATIBILITY_DIRECTORY in Path("/proc/self/maps").read_text(encoding="utf-8")
+        if is_images and needs_host_driver:
+            raise CheckError(f"a CDI hook selects the image's libcuda: {_WITHOUT_COMPATIBILITY}")
+        cuda = _Cuda(library)
+        _require_count("CUDA", cuda.count(), count)
+        for position in range(count):
+            cuda.compute(position)
+    except OSError as error:
+        remedy = "check the container toolkit, and generate its CDI file again"
+        return _result("image", range(count), "failed", f"{error}: {remedy}")
+    except CheckError as error:
+        return _result("image", range(count), "failed", str(error))
+    driver = "the image's forward compatibility library" if is_images else "the host's library"
+    return _result("image", range(count), "passed", f"with {driver}")
+
+
 # PyTorch.
 
 
@@ -335,6 +362,10 @@ def _child_main(vendor: str, count: int, stage: str, *arguments: str) -> None:
     try:
         if stage == "all-reduce":
             _all_reduce(vendor, count, int(arguments[0]), arguments[1])
+            return
+        if stage == "image":
+            result = _check_image(count, needs_host_driver="host-driver" in arguments)
+            print(json.dumps(result), file=output, flush=True)
             return
         results = _check_cuda(count) if stage == "cuda" else _check_torch(vendor, count)
         for result in islice(results, count if "quick" in arguments else None):

@@ -147,6 +147,8 @@ class AgentSettings(Value, frozen=True, kw_only=True):
     """By run, what had stopped working under it when the agent restarted itself."""
     failed_devices: Mapping[str, str] = field(default_factory=dict)
     """Why devices failed their computation before the agent restarted itself, by UUID."""
+    failed_in_image: Mapping[str, str] = field(default_factory=dict)
+    """Likewise, for the devices that failed only in an image."""
     network: SiteNetwork = SiteNetwork()
     """The node's own table, which overrides its region's."""
     sandbox: SandboxSettings

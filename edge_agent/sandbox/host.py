@@ -65,11 +65,15 @@ def program_directories(directories: Iterable[str]) -> Iterator[str]:
             program = Path(os.path.normpath(program.parent / program.readlink()))
 
 
-def program_files(path: str) -> list[str]:
-    """Return a dynamically linked program, its libraries, and last its loader. Blocks."""
+def program_files(path: str, *modules: str) -> list[str]:
+    """Return a dynamically linked program, its libraries, and last its loader. Blocks.
+
+    `modules` are shared objects that the program loads later. Their libraries are included.
+    """
     command = [path]
     # See ld.so(8).
     environment = {**python_variables(), "LD_TRACE_LOADED_OBJECTS": "1"}
+    environment["LD_PRELOAD"] = ":".join(modules)
     real = BUNDLED / "lib" / Path(path).name
     if Path(path).is_relative_to(BUNDLED) and real.exists():
         path = str(real)

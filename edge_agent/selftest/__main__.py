@@ -17,7 +17,7 @@ from edge_agent.domain.settings import AgentSettings, SandboxSettings
 from edge_agent.run_files.directories import TRAVERSABLE, UMASK
 from edge_agent.sandbox import toolbox
 from edge_agent.selftest.checks import check_node
-from edge_agent.selftest.computation import check_computation
+from edge_agent.selftest.computation import IN_IMAGE, check_computation, with_image_failures
 from edge_agent.selftest.remedies import host_notes, missing_compiler
 from edge_agent.selftest.result import Support, describe_site_access, needs_sandbox, usable_network
 from edge_agent.selftest.trials import TrialSettings
@@ -101,6 +101,8 @@ async def _report(
     checks = []
     if mode == "compute" and not support.parts["tasks"]:
         checks = await check_computation(settings, devices, support, directory)
+        failed = (c.detail for c in checks if (c.check, c.status) == (IN_IMAGE, "failed"))
+        support = with_image_failures(support, failed)
     return {
         "parts": support.parts,
         "installation": support.installation,

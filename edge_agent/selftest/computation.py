@@ -14,13 +14,16 @@ import msgspec
 import edge_agent.devices
 from edge_agent.devices.inventory import NodeDevices
 from edge_agent.run_files.steps import Mount
+from edge_agent.selftest.cuda_image import image_trial
 from edge_agent.selftest.result import Support, restrict
-from edge_agent.selftest.trials import Trial, TrialResult, TrialSettings, open_trials
+from edge_agent.selftest.trials import Trial, TrialResult, Trials, TrialSettings, open_trials
 from intertie.base.logs import logger
 from intertie.base.values import Value, changed
 from intertie.model.pool import Device
 from intertie.rules.capability.simulated import is_simulated
 
+IN_IMAGE = "image"
+"""The check whose failure affects only tasks with an image."""
 _PROGRAM = Path(edge_agent.devices.__file__).with_name("compute_check.py")
 _MEMORY_PER_DEVICE = 4 << 30
 _TIMEOUT_MS = 30 * 60_000
@@ -50,6 +53,7 @@ async def check_computation(
         restrict(trials.sandbox, support)
         for group in _groups(usable):
             checks += _parse(await trials.run(_trial(group)), [each.index for each in group])
+        checks += await _compute_in_image(trials, support, usable, checks)
     return checks
 
 
@@ -60,7 +64,7 @@ async def quick_computation(
     directory: Path,
     idle: Sequence[Device],
 ) -> list[DeviceCheck]:
-    """Run only the `compute` check on `idle`. Results that prove nothing are logged instead."""
+    """Run only the checks `compute` and `image` on `idle`. What proves nothing is only logged."""
 
     async def compute(group: Sequence[Device]) -> list[DeviceCheck]:
         found = _parse(await trials.run(_trial(group, "quick")), [each.index for each in group])
@@ -80,14 +84,43 @@ async def quick_computation(
             restrict(trials.sandbox, support)
             for group in _groups(idle):
                 checks += await compute(group)
+            checks += await _compute_in_image(trials, support, idle, checks)
     except OSError as error:
         _log.warning("cannot compute on the devices", reason=str(error))
     # This host's libraries say nothing about the devices in a copy of another machine's files.
-    conclusive = ("compute", "library") if devices.host_path("/") == Path("/") else ("compute",)
+    conclusive = ["compute", IN_IMAGE]
+    if devices.host_path("/") == Path("/"):
+        conclusive.append("library")
     for check in checks:
         if check.status != "passed":
             _log.warning("no successful computation", devices=check.devices, reason=check.detail)
     return [check for check in checks if check.check in conclusive]
+
+
+async def _compute_in_image(
+    trials: Trials, support: Support, devices: Sequence[Device], on_host: Sequence[DeviceCheck]
+) -> list[DeviceCheck]:
+    """Try the NVIDIA GPUs that have computed on the host, so that only the image can be at fault.
+
+    Other vendors need PyTorch, which the image lacks.
+    """
+    if support.images or support.device_images:
+        return []
+    passed = [each for each in on_host if (each.check, each.status) == ("compute", "passed")]
+    indexes = {index for each in passed for index in each.devices}
+    checks = []
+    for group in _groups(d for d in devices if d.vendor == "nvidia" and d.index in indexes):
+        trial = await asyncio.to_thread(image_trial, group)
+        checks += _parse(await trials.run(trial), trial.devices)
+    return checks
+
+
+def with_image_failures(support: Support, details: Iterable[str]) -> Support:
+    """Return the result of a self-test, with the first failed computation in an image."""
+    detail = min(details, default="")
+    if support.device_images or not detail:
+        return support
+    return changed(support, device_images=f"a computation in an image failed: {detail}")
 
 
 def _with_python(settings: TrialSettings) -> TrialSettings:

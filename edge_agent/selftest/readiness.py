@@ -2,9 +2,11 @@
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 
-from edge_agent.selftest.computation import DeviceCheck
+from edge_agent.selftest.computation import IN_IMAGE, DeviceCheck, with_image_failures
+from edge_agent.selftest.result import Support
 from intertie.base.values import changed
 from intertie.model.pool import Device, NodeCapability
+from intertie.model.requires import DEVICE_IMAGES
 from intertie.rules.capability.simulated import is_simulated
 
 
@@ -14,9 +16,11 @@ class DeviceReadiness:
     Args:
         compute: Runs the computation on some devices.
         failures: The attribute's value before the agent restarted itself.
+        image_failures: Likewise.
 
     Attributes:
         failures: Why each device has failed its last computation, by UUID.
+        image_failures: Likewise, for the devices that fail only in an image. They stay in service.
         pending: The indexes of the devices that need a computation as soon as they are idle.
         busy: The indexes of the devices that compute now. A run must wait for them.
     """
@@ -25,9 +29,11 @@ class DeviceReadiness:
         self,
         compute: Callable[[Sequence[Device]], Awaitable[list[DeviceCheck]]],
         failures: Mapping[str, str],
+        image_failures: Mapping[str, str],
     ) -> None:
         self._compute = compute
         self.failures = dict(failures)
+        self.image_failures = dict(image_failures)
         self.pending: set[int] = set()
         self.busy: set[int] = set()
 
@@ -37,7 +43,8 @@ class DeviceReadiness:
 
     async def check(self, devices: Iterable[Device], idle: Collection[int]) -> None:
         """Compute on the idle devices that are pending or have failed before."""
-        due = [d for d in devices if d.index in self.pending or d.uuid in self.failures]
+        failed = self.failures | self.image_failures
+        due = [d for d in devices if d.index in self.pending or d.uuid in failed]
         due = [device for device in due if device.index in idle]
         if not due:
             return
@@ -49,14 +56,26 @@ class DeviceReadiness:
             self.busy.clear()
         uuids = {device.index: device.uuid for device in due}
         for check in checks:
-            for index in check.devices:
-                self.failures.pop(uuids[index], None)
-                if check.status == "failed":
-                    self.failures[uuids[index]] = f"a computation failed: {check.detail}"
+            for uuid in (uuids[index] for index in check.devices):
+                self.failures.pop(uuid, None)
+                self.image_failures.pop(uuid, None)
+                if check.status != "failed":
+                    continue
+                if check.check == IN_IMAGE:
+                    self.image_failures[uuid] = check.detail
+                else:
+                    self.failures[uuid] = f"a computation failed: {check.detail}"
+
+    def limit(self, support: Support) -> Support:
+        """Add the failures in an image to the result of a self-test."""
+        return with_image_failures(support, self.image_failures.values())
 
     def withhold(self, node: NodeCapability) -> NodeCapability:
         """Mark the failed devices as unhealthy, and add the reasons to the node's problems."""
         failed = [device for device in node.devices if device.uuid in self.failures]
         problems = {f"device {device.index}": self.failures[device.uuid] for device in failed}
+        if problem := self.limit(Support()).device_images:
+            problems[DEVICE_IMAGES] = problem
+            node = changed(node, sandbox_tags={**node.sandbox_tags, DEVICE_IMAGES: "false"})
         devices = (changed(d, healthy=False) if d in failed else d for d in node.devices)
         return changed(node, devices=tuple(devices), problems={**node.problems, **problems})

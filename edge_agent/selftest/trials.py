@@ -264,6 +264,7 @@ class Trials:
         root = self.directories.trees / "image"
         (root / "etc" / "ld.so.conf.d").mkdir(parents=True, exist_ok=True)
         (root / "etc" / "ld.so.conf").write_text("include /etc/ld.so.conf.d/*.conf\n")
+        (root / "etc" / "ld.so.cache").touch()  # Some hooks skip an image without it.
         return str(root)
 
 

@@ -227,6 +227,7 @@ async def test_computation_withholds_only_the_idle_device_that_fails(
 
     async def run(trial: Trial) -> TrialResult:
         assert set(trial.devices) <= readiness.busy
+        assert not (trial.has_image and broken.intersection(trial.devices))
         status = "failed" if broken.intersection(trial.devices) else "passed"
         positions = list(range(len(trial.devices)))
         result = {"check": "compute", "devices": positions, "status": status, "detail": "cuInit"}
@@ -241,7 +242,7 @@ async def test_computation_withholds_only_the_idle_device_that_fails(
         return await computation.quick_computation(*arguments, idle)
 
     monkeypatch.setattr(computation, "open_trials", open_trials)
-    readiness = DeviceReadiness(compute, {})
+    readiness = DeviceReadiness(compute, {}, {})
     readiness.request(node.devices)
     await readiness.check(node.devices, idle=[0, 1])
     offered = readiness.withhold(node)
