@@ -41,6 +41,12 @@ _UNPRIVILEGED = {
     "seccompProfile": {"type": "RuntimeDefault"},
 }
 """Meets the `restricted` Pod Security Standard."""
+_KEEP_ALLOCATION = ("env", "NVIDIA_VISIBLE_DEVICES=$(NVIDIA_VISIBLE_DEVICES)")
+"""A privileged pod sees all GPUs, and only this variable of the device plug-in names its own.
+
+NVIDIA's runtime overwrites it with `void` since version 1.18, but the kubelet expands the command
+before that.
+"""
 
 Manifest = dict[str, Any]
 
@@ -234,10 +240,11 @@ def _container(section: KubernetesSection, request: PilotRequest) -> Manifest:
     }
     token = {"secretKeyRef": {"name": request.name, "key": "token"}}
     privileged = {"privileged": True, "runAsUser": 0, "runAsGroup": 0}
+    prefix = _KEEP_ALLOCATION if section.privileged and request.devices else ()
     return {
         "name": "agent",
         "image": section.image,
-        "command": [_literal(argument) for argument in request.command],
+        "command": [*prefix, *map(_literal, request.command)],
         "env": [address, *variables, {"name": TOKEN_VARIABLE, "valueFrom": token}],
         "resources": {"requests": resources, "limits": limits},
         "securityContext": privileged if section.privileged else _UNPRIVILEGED,

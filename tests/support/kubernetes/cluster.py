@@ -25,6 +25,7 @@ from tests.support.waiting import eventually_sync
 
 PROGRAMS = Path(__file__).parents[3] / ".tools" / "conda" / "bin"
 START_S = 300.0
+NVIDIA_RUNTIME = "nvidia-container-runtime"
 _DIE_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL")
 _CONTAINERD = f"""
 version = 2
@@ -36,6 +37,12 @@ disable_hugetlb_controller = true
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = "/usr/lib/cni"
 conf_dir = "{{directory}}/cni"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+runtime_type = "io.containerd.runc.v2"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.nvidia]
+runtime_type = "io.containerd.runc.v2"
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.nvidia.options]
+BinaryName = "{{directory}}/{NVIDIA_RUNTIME}"
 """
 _VOLUME: dict[str, object] = {"accessModes": ["ReadWriteOnce"]}
 

@@ -9,7 +9,7 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -96,7 +96,9 @@ class Deployment:
         pods = self.kubernetes.get("pods", "-n", NAMESPACE, "-l", "intertie.io/pilot")
         return [pod["metadata"]["name"] for pod in pods]
 
-    def install_region(self, pilots: dict[str, Any]) -> None:
+    def install_region(
+        self, pilots: dict[str, Any], tariff: Mapping[str, object] = TARIFF, **values: str
+    ) -> None:
         """Install the region with pilots, in a namespace that enforces the restricted standard."""
         self.kubernetes.kubectl("create", "namespace", NAMESPACE)
         self.kubernetes.kubectl("label", "namespace", NAMESPACE, f"{POD_SECURITY}=restricted")
@@ -112,10 +114,11 @@ class Deployment:
             "tokenSecret": "join",
             "jurisdiction": JURISDICTION,
             "lending": {"share": 1, "notice": "30s"},
-            "tariff": TARIFF,
+            "tariff": tariff,
             "resources": {"requests": {"cpu": 0}},
         }
-        self.install(NAMESPACE, {"region": region, "pilots": {"enabled": True, "config": pilots}})
+        parts = {"region": region, "pilots": {"enabled": True, "config": pilots}}
+        self.install(NAMESPACE, parts | values)
 
 
 @contextlib.contextmanager

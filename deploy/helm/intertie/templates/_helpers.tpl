@@ -29,6 +29,42 @@ spec:
   tolerations: {{ toJson $values.tolerations }}
 {{- end }}
 
+{{/* What every pod that runs tasks needs: permanent agents, and both kinds of pilots. Takes $. */}}
+{{- define "intertie.taskPod" -}}
+pod:
+  automountServiceAccountToken: false
+  {{- with .Values.runtimeClassName }}
+  runtimeClassName: {{ quote . }}
+  {{- end }}
+# The default of 64 MiB is too small for data loaders and NCCL. This one can hold the pod's memory.
+volumes:
+  - {name: intertie-shm, emptyDir: {medium: Memory}}
+volumeMounts:
+  - {name: intertie-shm, mountPath: /dev/shm}
+env:
+  - {name: NVIDIA_DRIVER_CAPABILITIES, value: "compute,utility,video"}
+{{- end }}
+
+{{/* The provider of pilots, as JSON: intertie.taskPod with the operator's settings. Takes $. */}}
+{{- define "intertie.pilotProvider" -}}
+{{- $shared := include "intertie.taskPod" . | fromYaml }}
+{{- $provider := dict "kind" "kubernetes" "image" (include "intertie.image" .)
+  "namespace" (default .Release.Namespace .Values.pilots.namespace)
+  "priority_class" (printf "%s-%s-pilots" .Release.Namespace .Release.Name)
+  "pod" (set $shared.pod "imagePullSecrets" .Values.imagePullSecrets) "container" dict }}
+{{- $provider = mergeOverwrite $provider (deepCopy .Values.pilots.config) }}
+{{- $container := $provider.container }}
+{{- $_ := set $container "env" (concat $shared.env (default list $container.env)) }}
+{{- $mounts := default list $container.volumeMounts }}
+{{- $hasShm := false }}
+{{- range $mounts }}{{ $hasShm = or $hasShm (eq .mountPath "/dev/shm") }}{{ end }}
+{{- if not $hasShm }}
+{{- $_ := set $container "volumeMounts" (concat $shared.volumeMounts $mounts) }}
+{{- $_ := set $provider.pod "volumes" (concat $shared.volumes (default list $provider.pod.volumes)) }}
+{{- end }}
+{{- toJson $provider }}
+{{- end }}
+
 {{- define "intertie.unprivilegedPod" -}}
 securityContext:
   runAsNonRoot: true

@@ -1,4 +1,5 @@
 {{- with .Values.agents }}{{- if .enabled }}
+{{- $shared := include "intertie.taskPod" $ | fromYaml }}
 {{- $endpoint := .endpoint }}
 {{- if $.Values.region.enabled }}
 {{- $endpoint = default (printf "%s:7172" (include "intertie.regionHost" $)) .endpoint }}
@@ -14,15 +15,12 @@ spec:
     matchLabels: {{- include "intertie.labels" (list $ "agent") | nindent 6 }}
   template:
     {{- include "intertie.pod" (list $ . "agent") | nindent 4 }}
-      automountServiceAccountToken: false
-      {{- with $.Values.runtimeClassName }}
-      runtimeClassName: {{ quote . }}
-      {{- end }}
+      {{- toYaml $shared.pod | nindent 6 }}
       # The longest drain. The agent exits as soon as its tasks have saved their work.
       terminationGracePeriodSeconds: 900
       securityContext: {runAsUser: 0, runAsGroup: 0}
       volumes:
-        - {name: shm, emptyDir: {medium: Memory}}
+        {{- toYaml $shared.volumes | nindent 8 }}
         - name: data
           hostPath: {path: {{ quote .hostPath }}, type: DirectoryOrCreate}
         - name: token
@@ -61,11 +59,11 @@ spec:
           env:
             # NVIDIA's runtime adds the driver's libraries only to a container that asks for GPUs.
             - {name: NVIDIA_VISIBLE_DEVICES, value: all}
-            - {name: NVIDIA_DRIVER_CAPABILITIES, value: "compute,utility,video"}
+            {{- toYaml $shared.env | nindent 12 }}
             {{- include "intertie.settings" (list "AGENT" dict .) | indent 12 }}
           ports:
             - {name: metrics, containerPort: 9464}
           volumeMounts:
             - {name: data, mountPath: /data}
-            - {name: shm, mountPath: /dev/shm}
+            {{- toYaml $shared.volumeMounts | nindent 12 }}
 {{- end }}{{- end }}

@@ -5,12 +5,7 @@
 {{- $_ := set $defaults "gateway" (dict "listen" "0.0.0.0:7174" "advertise" (printf "%s:7174" .host)) }}
 {{- end }}
 {{- if $.Values.pilots.enabled }}
-{{- $provider := dict "kind" "kubernetes" "image" (include "intertie.image" $)
-  "namespace" (default $.Release.Namespace $.Values.pilots.namespace)
-  "priority_class" (printf "%s-%s-pilots" $.Release.Namespace $.Release.Name)
-  "pod" (dict "imagePullSecrets" $.Values.imagePullSecrets) }}
-{{- with $.Values.runtimeClassName }}{{ $_ := set $provider.pod "runtimeClassName" . }}{{ end }}
-{{- $_ := set $defaults "providers" (dict "kubernetes" (mergeOverwrite $provider $.Values.pilots.config)) }}
+{{- $_ := set $defaults "providers" (dict "kubernetes" (include "intertie.pilotProvider" $ | fromJson)) }}
 {{- end }}
 {{- if not .lending }}{{ fail "region.lending is required: for example {share: 1} lends everything" }}{{ end }}
 {{- if not .tariff }}{{ fail "region.tariff is required: give a tariff, or the word free" }}{{ end }}
