@@ -731,7 +731,12 @@ class Snapshotter:
             stopped_ms = status.st_mtime_ns / NS_PER_MS
             kill_ms = stopped_ms + (notice["kill_boot_ns"] - notice["term_boot_ns"]) / NS_PER_MS
             out_of_time = end.at_ms >= kill_ms - 100  # The notice is written a little late.
-            return changed(end, stopped_ms=stopped_ms, forced=end.forced or out_of_time)
+            # A killed process writes nothing more, however long its GPU's driver delays the exit.
+            now = self._clock.now()
+            killed_ms = now.utc_ms - (now.boot_ns - notice["kill_boot_ns"]) / NS_PER_MS
+            at_ms = min(end.at_ms, max(kill_ms, killed_ms))
+            forced = end.forced or out_of_time
+            return changed(end, at_ms=at_ms, stopped_ms=stopped_ms, forced=forced)
         return end
 
     # -- storing -----------------------------------------------------------------------------------

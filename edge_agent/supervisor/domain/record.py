@@ -26,6 +26,12 @@ from edge_agent.supervisor.report import (
 from edge_agent.supervisor.spec import FencingToken, Limits
 
 MS: Final = 1_000_000
+SLOW_EXIT_MS: Final = 120_000
+"""How long a killed process may take to exit before anything is given up for it.
+
+A GPU's driver can need over 30 s to release a process's memory. The process runs no code of its own
+in that time, so leases allow only for T_kill.
+"""
 
 NEXT: Final[dict[str, tuple[str, ...]]] = {
     STARTING: (RUNNING, STOPPING, ENDED),

@@ -51,7 +51,7 @@ from edge_agent.supervisor.domain.events import (
     WorkFailed,
 )
 from edge_agent.supervisor.domain.outcome import build_outcome, disk_violation
-from edge_agent.supervisor.domain.record import MS, ProcessExit, SupervisedRun
+from edge_agent.supervisor.domain.record import MS, SLOW_EXIT_MS, ProcessExit, SupervisedRun
 from edge_agent.supervisor.report import (
     BY_DEADLINE,
     BY_DISK,
@@ -431,11 +431,13 @@ class RunTable:
             self._emit(Poll(run.key))
         if run.killing_since is None:
             return
+        give_up_at = run.killing_since + SLOW_EXIT_MS * MS
         verify_due_at = run.verify_due_at(self.t_kill_ns)
         if not run.unkillable and verify_due_at is not None and verify_due_at <= now:
             run = run._replace(unkillable=True)
             self._put(run)
             self._emit(Notify("unkillable", run.key))
+        if run.unkillable and give_up_at <= now:
             self._fail_waiting(task_of(run.key.run), now)
         if run.sweep_at is not None and run.sweep_at <= now:
             self._put(run._replace(sweep_at=None))

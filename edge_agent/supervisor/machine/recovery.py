@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from edge_agent.supervisor.domain.outcome import mark_lost
-from edge_agent.supervisor.domain.record import SupervisedRun
+from edge_agent.supervisor.domain.record import SLOW_EXIT_MS, SupervisedRun
 from edge_agent.supervisor.machine import linux, members, tmpdir
 from edge_agent.supervisor.machine.cgroup import Backend, RunCgroup
 from edge_agent.supervisor.machine.members import RunIdentity
@@ -81,10 +81,10 @@ def kill_remaining(
     groups: Iterable[RunCgroup],
     kill_others: Callable[[], int],
     clock: Callable[[], int],
-    t_kill_ms: int,
+    timeout_ms: int,
 ) -> int:
-    """Kill repeatedly for at most T_kill. Return the number of surviving processes."""
-    give_up = clock() + t_kill_ms * 1_000_000
+    """Kill repeatedly until the timeout. Return the number of surviving processes."""
+    give_up = clock() + timeout_ms * 1_000_000
     while True:
         left = sum(len(group.kill()) for group in groups) + kill_others()
         if left == 0 or clock() > give_up:
@@ -110,7 +110,8 @@ def recover(
         groups.values(),
         lambda: len(members.kill_marked(marks)) if marks else 0,
         clock,
-        t_kill_ms,
+        # Nothing watches the processes of a lost run, so only a reboot would free its resources.
+        max(t_kill_ms, SLOW_EXIT_MS) if marks else t_kill_ms,
     )
     lost = []
     for run in runs:

@@ -33,7 +33,7 @@ from edge_agent.supervisor.domain.events import (
     Terminate,
     TimerDue,
 )
-from edge_agent.supervisor.domain.record import NEXT, SupervisedRun
+from edge_agent.supervisor.domain.record import NEXT, SLOW_EXIT_MS, SupervisedRun
 from edge_agent.supervisor.domain.table import MAX_IDLE_FENCES, MAX_RUNS, RunTable
 from edge_agent.supervisor.report import ENDED, RUNNING, STARTING, STOPPING, StartFailure, Usage
 from edge_agent.supervisor.spec import FencingToken, Limits, StopRequest
@@ -154,16 +154,32 @@ def test_unkillable_run_is_reported_and_fails_successor() -> None:
     effects = table.handle(TimerDue(), 10_000 * MS)
     assert Notify("unkillable", old) in effects
     assert Sweep(old) in effects
+    table.handle(Swept(old, 1, 0, None), 10_000 * MS)
+    assert table.next_due() is not None
+    table.handle(TimerDue(), SLOW_EXIT_MS * MS)
     ended = table.runs[new].ended
     assert ended is not None
     assert ended.start_failure == StartFailure(
         "predecessor", "EBUSY", "the previous run of the task could not be killed"
     )
-    table.handle(Exited(old, None, 9, 0, 0), 20_000 * MS)
-    table.handle(Swept(old, 0, 0, FINAL), 20_000 * MS)
+    table.handle(Exited(old, None, 9, 0, 0), 200_000 * MS)
+    table.handle(Swept(old, 0, 0, FINAL), 200_000 * MS)
     late = table.runs[old].ended
     assert late is not None
     assert late.unkillable
+
+
+def test_successor_starts_after_a_slow_exit() -> None:
+    table = new_table()
+    old, new = key_of(1), key_of(2)
+    running(table, old)
+    table.handle(StartRequested(admission(new), 2), 0)
+    for seconds in range(45):
+        table.handle(Swept(old, 1, 0, None), seconds * 1_000 * MS)
+        table.handle(TimerDue(), (seconds + 1) * 1_000 * MS)
+
+    table.handle(Exited(old, None, 9, 0, 0), 45_000 * MS)
+    assert Spawn(new) in table.handle(Swept(old, 0, 0, FINAL), 45_000 * MS)
 
 
 def test_stop_sends_notice_then_term_then_kill() -> None:

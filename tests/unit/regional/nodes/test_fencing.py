@@ -13,7 +13,7 @@ from intertie.model.federation_session import CancelRun, Offer, OfferRequest
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from serverlib.runtime.effects import Tick
-from tests.support.regional import Region, gpu_spec, gpus, move_spec, sent
+from tests.support.regional import CAPABILITY, Region, gpu_spec, gpus, move_spec, sent
 
 KILL_FAILED = {Evidence.UNKILLABLE: "1", Evidence.LOST: "1"}
 LEASE_EXPIRY_MS = 8_000
@@ -97,6 +97,29 @@ def test_slowly_killed_run_frees_its_resources(connected: Region, spec: TaskSpec
     )
     assert _unfenced(connected) == []
     assert _free(connected) == 4_000
+
+
+def test_slow_exit_fails_no_task_and_no_device(region: Region) -> None:
+    """A GPU's driver holds a helper process for 45 s after the program has succeeded."""
+    region.attach("n1", capability=changed(CAPABILITY, devices=gpus(1)))
+    region.connect_federation()
+    task, out = region.assign(gpu_spec(1))
+    (start,) = sent(out, StartRun)
+    region.report_running("n1", start)
+    waiting, _ = region.assign(gpu_spec(1))
+    slow = {Evidence.UNKILLABLE: "1"}
+    update = AgentRunUpdate(task=task, token=start.token, state=RunState.RUNNING, evidence=slow)
+    region.from_node("n1", update)
+    for _ in range(45):
+        region.advance_ms(1_000)
+        region.renew()
+        region.heartbeat("n1")
+        region.handle(Tick())
+
+    out = region.report_ended("n1", start, exit_code=0, evidence=slow | {Evidence.LEFTOVERS: "1"})
+
+    assert region.run(task).result.outcome is Outcome.SUCCEEDED
+    assert [each.task for each in sent(out, StartRun, "n1")] == [waiting]
 
 
 def test_unfenced_placement_survives_a_restart(connected: Region) -> None:
