@@ -34,12 +34,18 @@ _VIRTUAL_HOSTED_DOMAINS = (
     *(".volces.com", ".ivolces.com"),  # Volcengine TOS
     *(".cwobject.com", ".cwlota.com"),  # CoreWeave
 )
+_PARTITION_DOMAINS = {"cn": "amazonaws.com.cn", "eusc": "amazonaws.eu"}
+"""By the first part of a region's name. obstore would look for these regions at amazonaws.com."""
 _BUCKET_HOST = re.compile(r"([a-z0-9-]{1,63}\.)+[a-z][a-z0-9-]*\.?")
 
 
 def endpoint_of(env: Mapping[str, str]) -> str:
-    """Return the URL of the S3 server, or "" for Amazon's."""
-    return env.get("AWS_ENDPOINT_URL_S3") or env.get("AWS_ENDPOINT_URL", "")
+    """Return the URL of the S3 server, or "" for Amazon's global one. Raises INVALID_FIELD."""
+    if endpoint := env.get("AWS_ENDPOINT_URL_S3") or env.get("AWS_ENDPOINT_URL"):
+        return endpoint
+    region = region_of(env)
+    domain = _PARTITION_DOMAINS.get(region.partition("-")[0])
+    return f"https://s3.{region}.{domain}" if domain else ""
 
 
 def region_of(env: Mapping[str, str]) -> str:

@@ -17,7 +17,12 @@ _HUB_REMEDIES = {
 }
 """By `X-Error-Code`, or by the exception of huggingface_hub. A missing repository can give 401."""
 _STALE_TOKEN_CODES = ("ExpiredToken", "InvalidToken", "TokenRefreshRequired")
-"""Amazon S3 sends these, and `RequestTimeout`, with the status 400."""
+"""Amazon S3 sends these, and some of the following, with the status 400."""
+_RETRIED_CODES = ("RequestTimeout", "Throttl", "SlowDown", "PriorRequestNotComplete")
+"""Parts of the codes that the AWS SDK retries, whatever their status."""
+_WRONG_REGION_CODES = ("AuthorizationHeaderMalformed", "IllegalLocationConstraint")
+"""After these, the AWS SDK looks for the bucket's region."""
+WRONG_REGION_REMEDY = "Correct AWS_REGION, or remove it."
 
 
 def changed_error(what: str = "the source changed during the download") -> IntertieError:
@@ -57,8 +62,12 @@ def status_error(status: int, detail: str, retry_after_ms: int = 0) -> IntertieE
     if any(code in detail for code in _STALE_TOKEN_CODES):
         remedy = "Store new credentials, with their AWS_SESSION_TOKEN, in run.secrets."
         return error(Reason.PERMISSION_DENIED, message, remedy=remedy)
-    if "RequestTimeout" in detail:
+    if any(code in detail for code in _RETRIED_CODES):
         return error(Reason.UNREACHABLE, message)
+    if any(code in detail for code in _WRONG_REGION_CODES):
+        return error(Reason.INVALID_FIELD, message, remedy=WRONG_REGION_REMEDY)
+    if "RequestTimeTooSkewed" in detail:  # It has the status 403, but another node may succeed.
+        return error(Reason.UNREACHABLE, message, remedy="The operator must set the node's clock.")
     if status in (401, 403):
         remedy = "Check the credentials in run.secrets (docs/tasks/datasets.md)."
         return error(Reason.PERMISSION_DENIED, message, remedy=remedy)

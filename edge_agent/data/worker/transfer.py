@@ -33,7 +33,12 @@ from edge_agent.data.jobs import (
 )
 from edge_agent.data.listing import FILES, ListedFile, read_listing, write_listing
 from edge_agent.data.worker import exports
-from edge_agent.data.worker.errors import name_error, response_error, status_error
+from edge_agent.data.worker.errors import (
+    WRONG_REGION_REMEDY,
+    name_error,
+    response_error,
+    status_error,
+)
 from edge_agent.data.worker.mounts import check_mount
 from edge_agent.data.worker.prune import superseded_keys
 from edge_agent.data.worker.sources import CHUNK_BYTES, RemoteFile, Sources
@@ -412,7 +417,7 @@ def explain(exc: Exception) -> IntertieError:
     if isinstance(exc, exceptions.InvalidPathError):
         return name_error(line)
     if "incorrectly configured region" in text:
-        remedy = "Correct AWS_REGION, or remove it."
+        remedy = WRONG_REGION_REMEDY
         return error(Reason.INVALID_FIELD, "the bucket is in another region.", remedy=remedy)
     if type(exc).__name__ == "TooManyRedirects":  # S3 jobs do not import httpx.
         return error(Reason.INVALID_FIELD, "the server redirects in a loop.")

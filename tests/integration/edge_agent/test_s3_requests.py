@@ -3,8 +3,10 @@
 import os
 import threading
 from collections.abc import Iterator
+from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
+import obstore
 import pytest
 from obstore.exceptions import BaseError
 
@@ -57,6 +59,8 @@ def test_another_payer_is_refused(requests: Requests) -> None:
     [
         ("ExpiredToken", Reason.PERMISSION_DENIED),
         ("RequestTimeout", Reason.UNREACHABLE),
+        ("RequestThrottled", Reason.UNREACHABLE),
+        ("RequestTimeTooSkewed", Reason.UNREACHABLE),
         ("InvalidArgument", Reason.INVALID_FIELD),
     ],
 )
@@ -64,3 +68,29 @@ def test_the_code_of_a_bad_request_decides_its_reason(code: str, reason: Reason)
     with pytest.raises(BaseError) as raised:
         open_bucket("data", os.environ).get(code)
     assert explain(raised.value).reason is reason
+
+
+@pytest.mark.usefixtures("requests")
+def test_a_signature_for_another_region_names_the_variable() -> None:
+    with pytest.raises(BaseError) as raised:
+        open_bucket("data", os.environ).get("AuthorizationHeaderMalformed")
+    assert "AWS_REGION" in explain(raised.value).remedy
+
+
+@pytest.mark.usefixtures("requests")
+@pytest.mark.parametrize(
+    ("region", "host"),
+    [
+        ("eu-west-1", "s3.eu-west-1.amazonaws.com"),
+        ("us-gov-west-1", "s3.us-gov-west-1.amazonaws.com"),
+        ("cn-north-1", "s3.cn-north-1.amazonaws.com.cn"),
+        ("eusc-de-east-1", "s3.eusc-de-east-1.amazonaws.eu"),
+    ],
+)
+def test_a_region_has_the_host_that_the_aws_sdk_gives_it(
+    monkeypatch: pytest.MonkeyPatch, region: str, host: str
+) -> None:
+    monkeypatch.delenv("AWS_ENDPOINT_URL")
+    bucket = open_bucket("data", {**os.environ, "AWS_REGION": region})
+    url = obstore.sign(bucket, "GET", "key", timedelta(minutes=1))
+    assert url.startswith(f"https://{host}/data/key?")
