@@ -43,6 +43,8 @@ class WebServer:
                 with suppress(OSError):
                     server.respond(self)
 
+            do_HEAD = do_GET  # noqa: N815 - named by http.server
+
             def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - inherited
                 pass
 

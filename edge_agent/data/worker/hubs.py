@@ -1,7 +1,7 @@
 """List and read the repositories of Hugging Face and ModelScope. All calls block.
 
-The hubs' own clients download into a cache of their own, which knows neither the site cache nor the
-node's limits. The requests for ModelScope are those of its client, modelscope_hub 0.5.
+The hubs' own clients lack the checks that a shared node needs (docs/internals/adr/0078-hubs.md).
+The requests for ModelScope are those of its client, modelscope_hub 0.7.
 """
 
 import hashlib

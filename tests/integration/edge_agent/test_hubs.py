@@ -3,9 +3,10 @@
 import os
 import random
 import subprocess
+import threading
 from collections.abc import Iterator
 from contextlib import closing
-from http.server import BaseHTTPRequestHandler
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -243,3 +244,29 @@ def test_the_client_of_modelscope_gets_the_same_files(
     subprocess.run(command, cwd=tmp_path, env=env, check=True)
     own = {name: data for name, data in files_in(tmp_path / "own").items() if name[0] != "."}
     assert own == fetch(f"modelscope://{kind}s/team/model@{revision}", tmp_path) == FILES
+
+
+@pytest.mark.heavy
+@pytest.mark.skipif(not MODELSCOPE_PYTHON, reason="needs a Python that has modelscope")
+def test_the_client_of_modelscope_follows_a_redirect_to_http(hub: Hub, tmp_path: Path) -> None:
+    """So it does not list or download for us (docs/internals/adr/0078-hubs.md)."""
+    respond, received = hub.web.respond, []
+
+    class Plain(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            received.append(self.path)
+            respond(self)
+
+    env = {**os.environ, "HOME": str(tmp_path), "REQUESTS_CA_BUNDLE": str(hub.web.certificate)}
+    code = "import modelscope; modelscope.snapshot_download('team/model', revision='master')"
+    with ThreadingHTTPServer(("127.0.0.1", 0), Plain) as plain:
+        threading.Thread(target=plain.serve_forever, daemon=True).start()
+        url = f"http://127.0.0.1:{plain.server_port}"
+        hub.web.respond = lambda request: answer(request, 302, {"Location": url + request.path})
+        subprocess.run([MODELSCOPE_PYTHON, "-c", code], cwd=tmp_path, env=env, check=False)
+        plain.shutdown()
+
+    assert any("/repo/files" in path for path in received)
+    assert any("FilePath" in path for path in received)
+    with pytest.raises(IntertieError, match="from HTTPS to HTTP"):
+        resolve("modelscope://team/model")
