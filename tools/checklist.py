@@ -150,7 +150,7 @@ def _slow(check: Check) -> Check:
         "INTERTIE_CHAOS_S": "180",
         "PATH": f"{os.environ.get('PATH', os.defpath)}:{CONDA_PREFIX / 'bin'}",
     }
-    return replace(check, limit_s=10_800, environment=environment)
+    return replace(check, limit_s=10_800, environment={**environment, **check.environment})
 
 
 def _seeds(name: str, count: int, first: int) -> Check:
@@ -393,6 +393,17 @@ _HEAVY_ALONE_PARTS: Parts = {
 }
 PROPERTIES_PART = "properties"
 _PROPERTY_FILES = [file for file in _TEST_FILES if b"hypothesis" in (ROOT / file).read_bytes()]
+_POSTGRES_FILES = [
+    file
+    for file in _TEST_FILES
+    if file.startswith(("tests/contract/store/", "tests/integration/replicas/"))
+    or b"running_postgres" in (ROOT / file).read_bytes()
+]
+_PGBOUNCER = replace(
+    _pytest("pgbouncer", "the tests of PostgreSQL, behind PgBouncer", "not hosts", _POSTGRES_FILES),
+    environment={"INTERTIE_TEST_PGBOUNCER": "1"},
+    alone=True,
+)
 _HEAVY = (
     *_divide(_HEAVY_PARTS, "heavy and not hosts and not alone"),
     *(_seeds(f"more-seeds-{first}", 245, first) for first in range(20, 1_000, 245)),
@@ -405,6 +416,7 @@ _HEAVY = (
         _PROPERTY_FILES,
     ),
     *map(_only_alone, _divide(_HEAVY_ALONE_PARTS, "heavy and not hosts and alone")),
+    _PGBOUNCER,
 )
 _PROPERTIES = Check(
     "properties",

@@ -179,7 +179,8 @@ for package in "$@"; do
         etcd-server) systemctl disable --quiet --now etcd || true ;;
         containerd | munge | slurmctld | slurmd | squid)
             systemctl disable --quiet --now "$package" || true ;;
-        postgresql | prometheus) systemctl disable --quiet --now "$package" || true ;;
+        pgbouncer | postgresql | prometheus)
+            systemctl disable --quiet --now "$package" || true ;;
     esac
 done
 """
@@ -322,7 +323,7 @@ def missing_packages(purpose: str) -> list[str]:
         programs |= {"node": ("nodejs",), "npm": ("npm",)}
     if purpose == "heavy":
         programs |= BROWSER_PROGRAMS | {"mmdebstrap": ("mmdebstrap",), "squid": ("squid",)}
-        programs["tmux"] = ("tmux",)
+        programs |= {"pgbouncer": ("pgbouncer",), "tmux": ("tmux",)}
     if purpose == "hosts":
         programs |= SLURM_PROGRAMS | KUBERNETES_PROGRAMS | GUEST_PROGRAMS | BROWSER_PROGRAMS
     search = f"{os.environ.get('PATH', '')}:/usr/sbin"  # Only root has it in PATH on Debian.

@@ -9,7 +9,7 @@ import asyncpg
 import grpc.aio
 import pytest
 
-from devcluster.postgres import postgres_programs
+from devcluster.postgres import LocalPostgres, postgres_programs
 from tests.support.postgres import make_standby, running_postgres
 from tests.support.replicas_harness import Load, Replicas
 from tests.support.waiting import eventually
@@ -80,6 +80,7 @@ async def test_federation_acknowledges_nothing_while_connections_are_exhausted(
         load = replicas.load()
         await wait_for_acks(load, 20, "tasks before")
         others: list[asyncpg.Connection] = []
+        direct_url = LocalPostgres.url(server)  # Not through a pooler.
 
         async def all_taken() -> bool:
             """Terminate the federation's connections and take their slots before it reconnects.
@@ -89,7 +90,7 @@ async def test_federation_acknowledges_nothing_while_connections_are_exhausted(
             """
             with suppress(asyncpg.TooManyConnectionsError):
                 while True:
-                    others.append(await asyncpg.connect(server.url()))
+                    others.append(await asyncpg.connect(direct_url))
             own_pids = [standby.get_server_pid() for standby in others]
             ended = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity"
             foreign = f"{ended} WHERE backend_type = 'client backend' AND pid <> ALL($1::int[])"

@@ -24,7 +24,7 @@ from serverlib.store.sql.postgres.errors import UnknownOutcomeError
 from serverlib.store.sql.postgres.server import PostgresServer as Database
 from serverlib.store.sql.postgres.store import PostgresStore
 from tests.support.fault_proxy import FaultProxy
-from tests.support.postgres import make_standby, running_postgres
+from tests.support.postgres import IS_POOLED, make_standby, running_postgres
 from tests.support.waiting import WAIT_TIMEOUT_S, consistently, eventually
 
 SLOW_COMMIT = """
@@ -121,7 +121,7 @@ async def test_connection_limit_is_reported_as_unavailable(
     postgres.sql("DROP ROLE IF EXISTS app; CREATE ROLE app LOGIN CONNECTION LIMIT 0")
     database = Database(postgres.url().replace("intertie@", "app@"))
     refused = PostgresStore(database, None)
-    with pytest.raises(StoreUnavailableError, match="53300"):
+    with pytest.raises(StoreUnavailableError, match="too many connections"):
         await refused.last_seq(0)
     postgres.sql("ALTER ROLE app CONNECTION LIMIT 5")
     postgres.sql("GRANT SELECT ON shards TO app; GRANT USAGE ON SCHEMA public TO app")
@@ -191,11 +191,13 @@ async def test_database_lock_is_reacquired_after_a_restart(
     await second.close()
 
 
-async def test_synchronous_commit_is_never_weaker_than_on(postgres_url: str) -> None:
+async def test_synchronous_commit_is_never_weaker_than_on(
+    postgres: LocalPostgres, postgres_url: str
+) -> None:
     for weak, expected in (("off", "on"), ("local", "on"), ("remote_apply", "remote_apply")):
-        admin = await Database(postgres_url).connect()
-        await admin.execute(f"ALTER DATABASE postgres SET synchronous_commit = {weak}")
-        await admin.close()
+        postgres.sql(f"ALTER DATABASE postgres SET synchronous_commit = {weak}")
+        postgres.stop()  # A pooler would reuse a session with the earlier default.
+        postgres.start()
         session = await Database(postgres_url).connect()
         assert await session.fetchval("SHOW synchronous_commit") == expected
         await session.execute("ALTER DATABASE postgres RESET synchronous_commit")
@@ -230,8 +232,14 @@ def test_concurrent_migrations_succeed(postgres_url: str) -> None:
 def test_rejected_url_is_a_configuration_error(
     postgres: LocalPostgres, corrupt: Callable[[str], str]
 ) -> None:
+    url = corrupt(postgres.url())
+    if IS_POOLED and "sslmode" not in url:
+        # PgBouncer has one SQLSTATE for a refusal and for an outage, so only its text differs.
+        with pytest.raises(StoreUnavailableError, match=r"does not exist|authentication failed"):
+            open_store(url)
+        return
     with pytest.raises(IntertieError) as caught:
-        open_store(corrupt(postgres.url()))
+        open_store(url)
     assert caught.value.reason is Reason.CONFIG_INVALID
     assert "secret" not in str(caught.value)
 
