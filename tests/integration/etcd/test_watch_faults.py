@@ -3,10 +3,12 @@
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import structlog.testing
 
+from serverlib.etcd import watch
 from serverlib.etcd.client import EtcdClient
 from serverlib.etcd.interface import KeyWritten, Resync, WriteKey
 from tests.support.etcd_server import EtcdServers
@@ -161,3 +163,18 @@ async def test_progress_notifications_keep_an_idle_watch_open(
             await put(direct, root + "a", 0)
             await watcher.until(lambda watcher: values(watcher) == [0])
     assert logs == []
+
+
+async def test_a_watch_starts_at_a_revision_that_exists(
+    direct: EtcdClient, root: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Until it does, etcd 3.5.30 answers no progress request, and an idle watch would time out."""
+    batches = Mock(wraps=watch._batches)
+    monkeypatch.setattr(watch, "_batches", batches)
+    newest = await put(direct, root + "a", 0)
+    async with EtcdWatcher(direct, root) as watcher:
+        await eventually(lambda: batches.called)
+        await put(direct, root + "a", 1)
+        await watcher.until(lambda watcher: values(watcher) == [1])
+    _, _, start_revision, _ = batches.call_args_list[0].args
+    assert start_revision <= newest
