@@ -32,7 +32,7 @@ logfile = pgbouncer.log
 auth_type = trust
 auth_file = users
 pool_mode = session
-default_pool_size = 90
+default_pool_size = 60
 ; Tests restart the server, and the default would keep it out of use for 15 seconds.
 server_login_retry = 0
 """
