@@ -1,6 +1,8 @@
 """An agent offers a GPU only while a task can compute on it."""
 
 import json
+import shutil
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -8,6 +10,7 @@ import pytest
 
 from intertie.formats.specfile import spec_from_dict
 from tests.support import fake_nvml, native
+from tests.support.cdi import install_toolkit, misname_compatibility_hook
 from tests.support.cluster import RealCluster, connect, make_cluster
 from tests.support.waiting import eventually_sync
 
@@ -54,3 +57,42 @@ async def test_agent_computes_at_its_start_and_after_an_environment_failure(
     async with connect(cluster) as user:
         await user.create(spec_from_dict(task))
         eventually_sync(lambda: state() == "unhealthy", 120, 2, what="the second computation")
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(400)
+def test_a_gpu_that_fails_only_in_an_image_stays_in_service() -> None:
+    cluster = make_cluster(agents=1)
+    driver = cluster.layout.root / "driver"
+    on_host = Path(tempfile.mkdtemp(prefix="it-"))
+    try:
+        driver.parent.mkdir(parents=True, exist_ok=True)
+        install_toolkit(driver, ["GPU-0"], str(driver / "nvidia-host"))
+        hook = (driver / "nvidia-cdi-hook").read_text()
+        misname_compatibility_hook(driver)
+        gpu = fake_nvml.FakeGpu("GPU-0", "00000000:10:00.0", "NVIDIA GeForce RTX 4090")
+        fake_nvml.write_state(driver / "state", [gpu])
+        library = driver / fake_nvml.LIBRARY
+        cluster.processes.environment = fake_nvml.environment(library, driver / "state")
+        # An image lacks the directories of task_path, so only the hooks give it the driver.
+        shutil.copytree(
+            driver, on_host, ignore=shutil.ignore_patterns("nvidia-host"), dirs_exist_ok=True
+        )
+        env = {"LD_LIBRARY_PATH": str(on_host)}
+        cluster.change("agent-1", "sandbox", env=env)
+        cluster.change("agent-1", "", task_path=str(on_host))
+        cluster.change("agent-1", "images", cdi_directories=[str(driver)])
+        cluster.up(1)
+
+        def has_problem() -> bool:
+            return "--disable-hook" in cluster.cli("pool", "node", "show", "agent-1").stdout
+
+        assert has_problem()
+        (row,) = json.loads(cluster.cli("pool", "devices", "-o", "json").stdout)["devices"]
+        assert row["state"] == "free"
+
+        (driver / "nvidia-cdi-hook").write_text(hook)
+        eventually_sync(lambda: not has_problem(), 120, 2, what="the recovery")
+    finally:
+        cluster.end()
+        shutil.rmtree(on_host)
