@@ -183,6 +183,7 @@ nav:
           - Archives and retention: billing/retention.md
   - Reference:
       - Task file: reference/task-file.md
+      - Input and its limits: reference/limits.md
       - Stored formats: reference/stored-formats.md
       - Stable and preview features: reference/stability.md
       - reference/differences.md

@@ -42,6 +42,7 @@ from pydantic import (
     model_validator,
 )
 
+from intertie.base.text_input import read_start
 from intertie.billing.pricing.prices import DEFAULT_CREDIT_PERCENT, PriceList
 from intertie.errors import IntertieError, Reason, error
 from intertie.formats.policy_file import load_policy
@@ -202,7 +203,7 @@ def read_plan(path: Path) -> ClusterPlan:
         IntertieError: CONFIG_INVALID with the field name, or an error from `load_policy`.
     """
     try:
-        text, values = parse_toml(path.read_bytes(), str(path))
+        text, values = parse_toml(read_start(path), str(path))
         plan = ClusterPlan.model_validate(values)
     except OSError as exc:
         raise _invalid(str(path), str(exc.strerror).lower()) from None

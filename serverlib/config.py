@@ -34,6 +34,7 @@ from pydantic_settings import (
     SettingsConfigDict,
 )
 
+from intertie.base.text_input import read_start
 from intertie.base.values import changed
 from intertie.errors import FieldViolation, IntertieError, Reason, error
 from intertie.formats.toml_file import parse_toml, toml_place
@@ -519,7 +520,7 @@ def load(
     flags: Sequence[str] = (),
     environment: Mapping[str, str] | None = None,
     defaults: Mapping[str, Any] | None = None,
-    read: Callable[[Path], bytes] = Path.read_bytes,
+    read: Callable[[Path], bytes] = read_start,
 ) -> S:
     """Load and validate a configuration.
 

@@ -33,6 +33,7 @@ GENERATED = (
     Document("docs/reference/api.md", "tools.docs.api"),
     Document("docs/reference/protocol.md", "tools.docs.protocol"),
     Document("docs/reference/codes.md", "tools.docs.codes"),
+    Document("docs/reference/limits.md", "tools.docs.limits"),
     Document("docs/reference/task-file.md", "tools.docs.tasks"),
     Document("docs/reference/stability.md", "tools.docs.stability"),
     Document("docs/reference/metrics.md", "tools.docs.metrics"),

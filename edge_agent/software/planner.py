@@ -21,7 +21,7 @@ from intertie.errors import IntertieError, invalid
 from intertie.model.spec import PythonSpec
 from intertie.tree.paths import local_name
 
-_MAX_INPUT_BYTES = 32 << 20
+MAX_INPUT_BYTES = 32 << 20
 _MAX_PLAN_BYTES = 64 << 10
 
 
@@ -100,7 +100,7 @@ def _list_files(work: Path, excluded: Collection[Path]) -> set[str]:
 
 def _read(work: Path, name: str) -> str:
     path = work / name
-    if path.is_symlink() or path.stat().st_size > _MAX_INPUT_BYTES:
+    if path.is_symlink() or path.stat().st_size > MAX_INPUT_BYTES:
         raise invalid("run.python", f"{name} must be a regular file of at most 32 MiB")
     return decode_text(path.read_bytes(), name, "replace")
 

@@ -96,6 +96,12 @@ class Model:
 assert [Model(10).add.remote(1), *Model(10).add.map([1, 1])] == [11, 12, 13]
 assert failure(Model(10).nap.remote, 600).startswith("TimeoutError")
 assert Model(10).add.remote(1) == 11
+try:
+    Model(10).add.remote(intertie.FunctionCall("spawned"))
+except ModuleNotFoundError as exc:
+    assert "pass its result()" in exc.__notes__[-1] and "requirements" not in str(exc.__notes__)
+else:
+    raise AssertionError("a worker has no intertie")
 
 @functools.cache
 def fibonacci(n):

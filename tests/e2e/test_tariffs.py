@@ -141,3 +141,23 @@ async def test_published_tariff_prices_and_credits_a_run(
         "bill", "verify", "--trust", tmp_path / "logs/trust.policy", tmp_path / "logs"
     )
     assert verified.returncode == 0, verified.stdout + verified.stderr
+
+
+def test_a_model_that_no_device_has_needs_a_confirmation(cluster: RealCluster, tmp_path: Path):
+    contexts = load_contexts(cluster.layout.context_file).by_name
+    (context,) = (name for name in contexts if name.endswith("-operator"))
+    tariff, policy = tmp_path / "tariff.yaml", tmp_path / "lending.yaml"
+    tariff.write_text(TARIFF.format(low=3).replace("model: A100", "model: A100 PCIe 12GB"))
+    eventually_sync(lambda: "A100" in cluster.cli("region", "list", "-o", "json").stdout)
+    refused = cluster.cli("--context", context, "bill", "tariff", "publish", tariff)
+    assert refused.returncode != 0
+    assert ": 1.00 EUR per hour" in refused.stderr
+    assert "No device matches 'A100 PCIe 12GB'" in refused.stderr
+
+    lend = ("--context", context, "pool", "lend", policy, "--reason", "test")
+    policy.write_text("models: [a100]")
+    assert "No device" not in cluster.cli(*lend).stderr
+    policy.write_text("models: [A10]")
+    refused = cluster.cli(*lend)
+    assert (refused.returncode != 0, "No device matches 'A10'" in refused.stderr) == (True, True)
+    assert cluster.cli(*lend, "--yes").returncode == 0

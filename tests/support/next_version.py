@@ -50,7 +50,7 @@ def _pool() -> Any:
         proto = FileDescriptorProto.FromString(file.serialized_pb)
         if file.package.startswith("intertie."):
             _extend(proto)
-        pool.Add(proto)  # type: ignore[no-untyped-call] # the type stubs lack its types
+        pool.Add(proto)  # the type stubs lack its types
 
     for file in api_files():
         add(file)

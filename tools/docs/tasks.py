@@ -33,17 +33,14 @@ A task is one YAML document; a file with several is a [pipeline](../tasks/pipeli
 ```yaml
 {EXAMPLE}```
 
-- Write sizes as `512MiB`, `1.5GiB` or `2GB`; a bare number means bytes. Write durations as `90s`,
-  `5m` or `1h30m`; a bare number is an error. Write cores as `0.5`, `2` or `1500m`. A value that is
-  not a whole number of its base unit is rejected, never rounded.
-- `16Gi`, `64G`, `01:59:00` and `2-12:00:00` work too, with a few
+- Write sizes as `512MiB`, durations as `1h30m`, and cores as `0.5` or `1500m`. A value is never
+  rounded. [Input and its limits](limits.md) has all spellings, and there are a few
   [differences](differences.md#task-files) from Kubernetes and Slurm.
 - Text needs no quotes if it looks like a number: `1.10`, `010` and `1e-4` stay as they are written.
 - The syntax is a strict subset of YAML 1.2: `on`, `NO` and dates are strings, and duplicate keys
-  and tags are errors. The maximum file size is 1 MiB.
+  and tags are errors. A file may also be JSON.
 - An unknown field is an error that suggests the closest valid name. Several errors are reported at
   once, each with its field path and line.
-- An unknown field is rejected, never ignored.
 - Some fields are marked as [preview, or as untested on hardware](stability.md).
 - A contradictory spec is rejected. A valid task that no region can run now waits. `intertie task
   explain` shows the reason for each region and what would let the task run.

@@ -30,8 +30,7 @@ _SHAPES = dict.fromkeys(("submit", "eligible", "start", "end"), _TIME) | {
     "alloctres": r".+=.+|",
 }
 """What the cells look like if a row is split correctly."""
-_DAYS = re.compile(r"[0-9]+[.,][0-9]+|[45][0-9]{4}")
-"""With a fraction, or a whole day from 2009 to 2064."""
+_DAYS = re.compile(r"[0-9]{1,6}([.,][0-9]+)?")
 _TRES_ENTRY = re.compile(r"([a-z][\w/:.+-]*=)[\d.]+[KMGTP]?")
 
 

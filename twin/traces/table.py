@@ -5,7 +5,6 @@ it, empty rows, rules and repeated headers are skipped. Names of columns have no
 """
 
 import csv
-import io
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import islice
@@ -18,6 +17,7 @@ NameCells = Callable[[Sequence[str], Sequence[str], str], Mapping[str, str]]
 
 MAX_TITLE_LINES = 20
 _DELIMITERS = "|,;\t"
+_LINE = re.compile(r"[^\r\n]*+(?:\r\n?|\n)|.+")
 _RULE = re.compile(r"-[- ]*")
 """In fixed-width output, the dashes below the header mark the columns."""
 _MAX_HEADER_CHARS = 10_000
@@ -84,7 +84,7 @@ class TraceTable:
         return len(known.intersection(self.header)) >= 2
 
     def _lines(self) -> Iterator[str]:
-        return io.StringIO(self._text, newline="")
+        return (match[0] for match in _LINE.finditer(self._text))
 
     def _records(self) -> Iterator[tuple[int, list[str]]]:
         """Yield the cells of each record below the header, with its first line."""

@@ -7,6 +7,7 @@ them, and a file without one is UTF-8. No other encoding is guessed.
 import sys
 from collections.abc import Generator
 from functools import partial
+from itertools import islice
 from pathlib import Path
 
 import webencodings
@@ -36,12 +37,20 @@ def decode_text(data: bytes, source: str, errors: str = "strict") -> str:
 def read_bytes(path: Path, max_bytes: int = MAX_FILE_BYTES) -> bytes:
     """Return the content of a file. Raises NOT_FOUND, or TOO_LARGE without reading all of it."""
     try:
-        with path.open("rb") as file:
-            data = file.read(max_bytes + 1)
+        if path.stat().st_size > max_bytes:
+            raise _too_large(str(path), max_bytes)
+        data = read_start(path, max_bytes)
     except OSError as exc:
         raise _unreadable(path, exc) from None
     check_size(data, str(path), max_bytes)
     return data
+
+
+def read_start(path: Path, max_bytes: int = MAX_FILE_BYTES) -> bytes:
+    """Return a file, or enough of it for `check_size` to refuse it. Raises OSError."""
+    with path.open("rb") as file:
+        blocks = iter(partial(file.read, _BLOCK_BYTES), b"")
+        return b"".join(islice(blocks, max_bytes // _BLOCK_BYTES + 1))
 
 
 def read_text(path: Path, max_bytes: int = MAX_FILE_BYTES) -> str:
@@ -89,7 +98,11 @@ def read_lines(path: Path, errors: str = "strict") -> Generator[str]:
 def check_size(data: bytes, source: str, max_bytes: int = MAX_FILE_BYTES) -> None:
     """Raise TOO_LARGE if `data`, which may be only the start of a file, exceeds the limit."""
     if len(data) > max_bytes:
-        raise error(Reason.TOO_LARGE, f"{source} has more than {max_bytes} bytes, the limit.")
+        raise _too_large(source, max_bytes)
+
+
+def _too_large(source: str, max_bytes: int) -> IntertieError:
+    return error(Reason.TOO_LARGE, f"{source} has more than {max_bytes} bytes, the limit.")
 
 
 def _unreadable(path: Path, exc: OSError) -> IntertieError:

@@ -56,10 +56,11 @@ def read_file(path: Path) -> bytes:
         if not data.startswith(b"\x1f\x8b"):
             return data
         with gzip.open(io.BytesIO(data)) as packed:
-            if len(data := packed.read(MAX_UNPACKED + 1)) > MAX_UNPACKED:
+            packed.seek(MAX_UNPACKED)  # This unpacks without keeping anything.
+            if packed.read(1):
                 remedy = "Export a shorter period."
                 raise invalid(str(path), "is larger than 1 GiB when unpacked", remedy=remedy)
-        return data
+        return gzip.decompress(data)
     except (EOFError, zlib.error, gzip.BadGzipFile) as exc:
         raise invalid(str(path), f"is truncated or corrupt: {exc}") from exc
 

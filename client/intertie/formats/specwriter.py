@@ -1,5 +1,6 @@
 """Write a spec as a task file that `intertie.formats.specfile` reads back to the same spec."""
 
+import re
 from collections.abc import Callable, Mapping
 from enum import StrEnum
 from types import UnionType
@@ -21,16 +22,20 @@ _UNITS: Mapping[Unit, Callable[[int], str]] = {
     Unit.MILLIS: format_millis,
     Unit.MILLI: format_milli,
 }
+_OTHER_LINE_ENDS = re.compile("[\x85\u2028\u2029]")
+_NEEDS_QUOTES = re.compile("^0o|[\N{FULLWIDTH COMMA}\N{IDEOGRAPHIC COMMA}]")
 
 
 class _Dumper(yaml.SafeDumper):
-    """Writes scripts as blocks, and quotes `0o17`, which only YAML 1.2 reads as a number."""
+    """Writes scripts as blocks, and quotes what the reader would refuse or take for a number."""
 
     def represent_str(self, data: str) -> yaml.ScalarNode:
         style = None
-        if "\n" in data:
+        if _OTHER_LINE_ENDS.search(data):
+            style = '"'
+        elif "\n" in data:
             style = "|"
-        elif data.startswith("0o"):
+        elif _NEEDS_QUOTES.search(data):
             style = "'"
         return self.represent_scalar("tag:yaml.org,2002:str", data, style)
 

@@ -32,7 +32,7 @@ _HOURS = re.compile(rf"(?:({_DAY})(?:-({_DAY}))?(?: |$))?(?:{_TIME}-{_TIME})?", 
 _ZONE_DAYS = range(1_577_836_800, 2_840_140_800, 86_400)
 """Unix times of the days from 2020 to 2060, for which a tariff contains its zone's offsets."""
 
-_MAX_PERIODS = 24
+MAX_PERIODS = 24
 
 
 class _DeviceUse(StrEnum):
@@ -126,8 +126,8 @@ def _schedule(file: _File) -> Schedule:
         raise invalid("time_zone", "set both periods and a zone such as Europe/Berlin, or neither")
     if not file.periods:
         return Schedule()
-    if len(file.periods) > _MAX_PERIODS:
-        raise invalid("periods", f"a tariff has at most {_MAX_PERIODS} periods")
+    if len(file.periods) > MAX_PERIODS:
+        raise invalid("periods", f"a tariff has at most {MAX_PERIODS} periods")
     names, week = tuple(sorted(file.periods)), _week(file.periods)
     starts = [at for at in range(WEEK_MINUTES) if at == 0 or week[at] != week[at - 1]]
     changes_ms, offsets = _offsets(file.time_zone)

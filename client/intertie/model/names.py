@@ -46,7 +46,7 @@ HOME_LABEL = "intertie:home"
 """Names the home that the project had when a run was assigned. It is empty if it had none."""
 LABEL_KEY = re.compile(rf"({_LABEL_PREFIX})?[A-Za-z0-9][A-Za-z0-9_.-]{{0,62}}")
 """Matches every key that Kubernetes allows, such as `app.kubernetes.io/name`."""
-_MAX_DISPLAY_NAME = 63
+MAX_DISPLAY_NAME = 63
 _MAX_DNS_LABEL = 63
 _ASCII_WORD = re.compile(r"[A-Za-z0-9][A-Za-z0-9 _.#-]*")
 _JOINERS = "\N{ZERO WIDTH NON-JOINER}\N{ZERO WIDTH JOINER}"
@@ -67,7 +67,7 @@ def is_display_name(text: str) -> bool:
 
     Other punctuation has a meaning in a reference to a task, such as `task:NAME[3]/PATH`.
     """
-    if not 0 < len(text) <= _MAX_DISPLAY_NAME:
+    if not 0 < len(text) <= MAX_DISPLAY_NAME:
         return False
     if text.isascii():
         return _ASCII_WORD.fullmatch(text) is not None
@@ -207,4 +207,4 @@ def rerun_name(name: str, seed: str) -> str:
     """
     suffix = f"-rerun-{hashlib.sha256(seed.encode()).hexdigest()[:6]}"
     stem = re.sub(r"-rerun-[0-9a-f]{6}$", "", name)
-    return name and stem[: _MAX_DISPLAY_NAME - len(suffix)] + suffix
+    return name and stem[: MAX_DISPLAY_NAME - len(suffix)] + suffix

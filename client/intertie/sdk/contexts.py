@@ -27,6 +27,7 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+from intertie.base.text_input import read_start
 from intertie.errors import Reason, error
 from intertie.formats.toml_file import parse_toml
 from intertie.identity.files import file_error, make_private_directory, write_private
@@ -165,7 +166,7 @@ def load_contexts(path: Path | None = None, *, missing_ok: bool = False) -> Cont
     """
     path = path or config_path()
     try:
-        data = parse_toml(path.read_bytes(), str(path))[1]
+        data = parse_toml(read_start(path), str(path))[1]
     except FileNotFoundError:
         if missing_ok or os.environ.get(CREDENTIAL_VARIABLE):
             return Contexts(path)

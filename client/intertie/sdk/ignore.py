@@ -12,7 +12,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from intertie.base.text_input import decode_text
+from intertie.base.text_input import check_size, decode_text, read_start
 from intertie.errors import invalid
 from intertie.model.secrets import CREDENTIAL_PATHS
 from intertie.sdk.git import exclude_files, repository_of, tracked_files
@@ -20,6 +20,7 @@ from intertie.sdk.git import exclude_files, repository_of, tracked_files
 if TYPE_CHECKING:
     from pathspec import GitIgnoreSpec
 
+MAX_IGNORE_BYTES = 16 << 20
 IGNORE_FILE = ".intertieignore"
 _CREDENTIALS = tuple(f"/{path}" for path in CREDENTIAL_PATHS)
 _END = "\0"
@@ -111,9 +112,10 @@ def _rules_of(directory: Path) -> list[_Rule]:
 
 def _read(file: Path, base: Path) -> list[_Rule]:
     try:
-        data = file.read_bytes() if file.is_file() else b""
+        data = read_start(file, MAX_IGNORE_BYTES) if file.is_file() else b""
     except OSError as exc:
         raise invalid("run.workdir", f"{file} cannot be read: {exc.strerror}") from None
+    check_size(data, str(file), MAX_IGNORE_BYTES)
     text = decode_text(data, str(file), "surrogateescape").replace("\r\n", "\n")
     if "\0" in text:
         raise invalid("run.workdir", f"{file} cannot be read as text", remedy="Save it as UTF-8.")

@@ -58,10 +58,10 @@ async def unmatched_token(client: Client, *, project: str = "", region: str = ""
         known = tuple([each.id async for each in ProjectClient(client.connection).list()])
         if known and project not in known:
             hint = suggestion(project, known)
-            doubts.append(f"There is no project {project}, so this token starts a new one{hint}")
+            doubts.append(f"There is no project {project}, so this token starts a new one{hint}.")
     if region and region in [each.id async for each in client.list_regions()]:
-        doubts.append(f"The region {region} has already joined. Another region needs another ID")
-    return [doubt if doubt.endswith("?") else f"{doubt}." for doubt in doubts]
+        doubts.append(f"The region {region} has already joined. Another region needs another ID.")
+    return doubts
 
 
 async def unmatched_holders(client: PoolClient, found: Sequence[NodeReservation]) -> list[str]:

@@ -25,7 +25,7 @@ AGENT = """trust_domain = "t.test"
 region = "eu"
 node = "n1"
 scheduler = "localhost:1"
-state_dir = "state"
+state_dir = "/var/lib/agent"
 identity_dir = "identity"
 """
 SAVED = {
@@ -127,14 +127,12 @@ def test_an_error_in_json_has_its_line(text, expected, tmp_path):
 
 def test_an_error_in_a_configuration_has_its_line(tmp_path):
     (tmp_path / "c.toml").write_text(f"{AGENT}\n[capacity]\n# in GB?\ndisk_reserve = 500\n")
-    with pytest.raises(
-        IntertieError, match=r"c.toml:10: .*500 has no unit: write 500MiB or 500GiB"
-    ):
+    with pytest.raises(IntertieError, match=r"c.toml:10: .*500 has no unit: write 500MiB"):
         load(AgentConfig, file=tmp_path / "c.toml", environment={})
 
 
 def test_a_setting_that_is_text_keeps_what_looks_like_a_number(tmp_path):
     (tmp_path / "c.toml").write_text(AGENT)
-    flags = ["node=2024", "state_dir=1e3"]
+    flags = ["node=2024", "identity_dir=1e3"]
     config = load(AgentConfig, file=tmp_path / "c.toml", flags=flags, environment={})
-    assert (config.node, config.state_dir) == ("2024", Path("1e3"))
+    assert (config.node, config.identity_dir) == ("2024", Path("1e3"))

@@ -16,6 +16,7 @@ from intertie.rules.scheduling.snapshot import TwinSnapshot
 from tests.support.datasets import data_file
 from twin.traces.convert import ImportOptions, import_trace
 
+T0 = 1_770_000_000
 T = "2026-03-02T"
 SACCT = f"""\
 State|JobName|End|JobID|Start|Submit|Timelimit|AllocTRES|
@@ -113,7 +114,7 @@ def test_notes_name_a_cut_last_row_and_jobs_that_fit_nowhere(tmp_path: Path) -> 
 def test_sacct_resources_of_other_versions(
     tmp_path: Path, columns: str, cells: str, expected: tuple[int, ...]
 ) -> None:
-    text = f"JobID|Submit|Start|Elapsed|{columns}\n1|1000|1000|1-02:03:04|{cells}\n"
+    text = f"JobID|Submit|Start|Elapsed|{columns}\n1|{T0}|{T0}|1-02:03:04|{cells}\n"
     assert sizes(imported(tmp_path, text)) == {"1": (*expected, 93_784)}
 
 
@@ -157,7 +158,8 @@ def test_bad_values_are_located(tmp_path: Path, text: str, message: str) -> None
 
 
 def test_a_long_job_from_before_the_export_is_pointed_out(tmp_path: Path) -> None:
-    text = "JobID|Submit|Start|End|NCPUS\n1|0|0|900000|1\n2|880000|880000|890000|1\n"
+    text = f"JobID|Submit|Start|End|NCPUS\n1|{T0}|{T0}|{T0 + 900_000}|1\n"
+    text += f"2|{T0 + 880_000}|{T0 + 880_000}|{T0 + 890_000}|1\n"
     assert "No job ends in the first 10d" in " ".join(imported(tmp_path, text).notes)
     assert "No job ends" not in " ".join(imported(tmp_path, text, since="10d").notes)
 
@@ -277,7 +279,8 @@ def test_a_small_file_cannot_exhaust_memory(
     ],
 )
 def test_parts_of_a_gpu(tmp_path: Path, tres: str, old: str, gpus: float) -> None:
-    text = f"JobID|Submit|Start|End|AllocTRES|ReqGRES\n1|0|0|60|cpu=1,node=1,{tres}|{old}\n"
+    text = f"JobID|Submit|Start|End|AllocTRES|ReqGRES\n1|{T0}|{T0}|{T0 + 60}|"
+    text += f"cpu=1,node=1,{tres}|{old}\n"
     assert sizes(imported(tmp_path, text, nodes="1xA100:2:shard=32"))["1"][1] == gpus
 
 

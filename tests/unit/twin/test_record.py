@@ -11,6 +11,7 @@ from tests.unit.twin.test_rehearse import metric, run
 from twin.rehearsal.compare import rehearse
 from twin.workload.tasks import tasks_of
 
+T0 = 1_770_000_000
 HEADER = "JobID|JobName|Account|Submit|Start|End|AllocTRES\n"
 NODES = "1xA100:1:cpu=16:mem=64G,4xcpu:16:mem=64G"
 PRICES = ("--price=2EUR", "--price=0.05EUR/core")
@@ -18,10 +19,11 @@ PRICES = ("--price=2EUR", "--price=0.05EUR/core")
 
 def log(wait_s: int = 0, hours: int = 48) -> str:
     """Return a log with one job that holds a GPU throughout, and one of 8 cores in each hour."""
-    rows = [f"999|train|ml|0|0|{hours * 3600}|cpu=1,gres/gpu=1,mem=1G,node=1\n"]
+    rows = [f"999|train|ml|{T0}|{T0}|{T0 + hours * 3600}|cpu=1,gres/gpu=1,mem=1G,node=1\n"]
     for n in range(hours):
-        start = n * 3600 + wait_s
-        rows.append(f"{n}|solve|cfd|{n * 3600}|{start}|{start + 3600}|cpu=8,mem=31G,node=1\n")
+        submit = T0 + n * 3600
+        start = submit + wait_s
+        rows.append(f"{n}|solve|cfd|{submit}|{start}|{start + 3600}|cpu=8,mem=31G,node=1\n")
     return HEADER + "".join(rows)
 
 
@@ -60,7 +62,12 @@ def test_a_wait_that_the_baseline_does_not_reproduce_is_not_estimated(tmp_path: 
         (log(), NODES, PRICES[:1], "--price AMOUNT/core"),
         (log(hours=12), NODES, PRICES, "too few"),
         (log().rstrip(), NODES, PRICES, "truncated"),
-        (log().replace("|0|0|172800", "|0|0|999999"), NODES, PRICES, "seems incomplete"),
+        (
+            log().replace("1770172800", "1770999999", 1),
+            NODES,
+            PRICES,
+            "seems incomplete",
+        ),
         (log().replace("gres/gpu", "gres/shard"), NODES, PRICES, ":shard="),
         (log().replace("gres/gpu=1,", ""), NODES, PRICES, "AccountingStorageTRES"),
     ],
@@ -76,7 +83,8 @@ def test_no_estimate_without_the_input_for_it(
 
 
 def test_mig_jobs_of_seven_accounts_share_a_gpu_and_keep_their_names(tmp_path: Path) -> None:
-    rows = (f"{n}|fit|lab{n}|0|0|3600|cpu=1,gres/gpu:1g.10gb=1,node=1\n" for n in range(7))
+    times = f"{T0}|{T0}|{T0 + 3600}"
+    rows = (f"{n}|fit|lab{n}|{times}|cpu=1,gres/gpu:1g.10gb=1,node=1\n" for n in range(7))
     snapshot = imported(tmp_path, HEADER + "".join(rows), nodes="1xa100_1g.10gb:7")
     first = tasks_of(snapshot, 1, 0)[0]
     assert (first.project, first.spec.name) == ("lab0", "fit")

@@ -10,9 +10,9 @@ from intertie.model.spec import Kind
 from intertie.model.units import format_millis
 
 MAX_DURATION_MS = 366 * 86_400_000
-_MAX_LIST = 1_000
+MAX_LIST = 1_000
 _MAX_NAME = 128
-_MAX_WINDOWS = 32
+MAX_WINDOWS = 32
 """Finding the next opening takes time that is quadratic in this."""
 _DAYS_PER_WEEK = 7
 PSEUDONYM = re.compile("p-[0-9a-f]{24}")
@@ -29,8 +29,8 @@ def check_policy(policy: Lending, prefix: str = "policy.") -> None:
     if policy.network not in ("", "none", "internet"):
         raise invalid(f"{prefix}network", f"{policy.network[:40]!r} is not none or internet")
     _check_caps(f"{prefix}caps", policy.caps)
-    if len(policy.hours) > _MAX_WINDOWS:
-        raise invalid(f"{prefix}hours", f"has more than {_MAX_WINDOWS} windows")
+    if len(policy.hours) > MAX_WINDOWS:
+        raise invalid(f"{prefix}hours", f"has more than {MAX_WINDOWS} windows")
     for i, hours in enumerate(policy.hours):
         _check_hours(f"{prefix}hours[{i}]", hours)
     for name in ("longest_run", "longest_home_run", "default_run", "notice"):
@@ -49,8 +49,8 @@ def check_policy(policy: Lending, prefix: str = "policy.") -> None:
 def _check_names(policy: Lending, prefix: str) -> None:
     for name in ("models", "projects", "kinds", "data_classes", "banned_users", "home_projects"):
         names: tuple[str, ...] = getattr(policy, name)
-        if len(names) > _MAX_LIST or any(not 0 < len(w) <= _MAX_NAME for w in names):
-            raise invalid(f"{prefix}{name}", f"is not a list of up to {_MAX_LIST} names")
+        if len(names) > MAX_LIST or any(not 0 < len(w) <= _MAX_NAME for w in names):
+            raise invalid(f"{prefix}{name}", f"is not a list of up to {MAX_LIST} names")
     _check_projects(f"{prefix}home_projects", policy.home_projects, PROJECT)
     _check_projects(f"{prefix}projects", policy.projects, QUALIFIED_PROJECT)
     _check_pseudonyms(f"{prefix}banned_users", policy.banned_users)

@@ -32,7 +32,7 @@ from intertie.model.texts import relative_path_error
 
 CHECKPOINT, CURSOR, GRANTED = "checkpoint", "cursor.json", "granted"
 TRUST, GRANTS = "trust.policy", "grants"
-MAX_SAVED_BYTES = 1 << 30
+MAX_SAVED_BYTES = 256 << 20
 """The limit of an invoice, a receipt or a file of keys."""
 _HIDDEN_BYTES = 33
 
