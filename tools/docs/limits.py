@@ -39,8 +39,8 @@ is refused, with its place and the right spelling.
 - **A list** is `vision, chem`, and in YAML `[vision, chem]`. In YAML's brackets, put quotes around
   a value with a comma, such as `"0,1"`.
 - **A task's name** has words in any script, spaces and `_.#-`.
-- **A table** has commas, semicolons, tabs, bars or fixed columns. Titles and empty rows are
-  skipped. Dates and numbers that a spreadsheet has rewritten are refused.
+- **A table** has commas, semicolons, tabs, bars or fixed columns. Titles, totals and empty rows
+  are skipped. Dates and numbers that a spreadsheet has rewritten are refused.
 
 A device model that matches no device needs a confirmation in a tariff or a lending policy. So does
 an unknown holder of a reservation, and on a terminal a token for a new project.

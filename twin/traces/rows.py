@@ -16,7 +16,7 @@ NEVER_STARTED = "never started"
 STILL_RUNNING = -1
 _MAX_NUMBER = 1e11
 _THOUSANDS = re.compile(r"[1-9][0-9]{0,2}\.[0-9]{3}")
-_SHORTENED = re.compile(r"[0-9][.,][0-9]{1,5}E\+[0-9]+")
+_SHORTENED = re.compile(r"[0-9][.,][0-9]{1,5}E\+(09|10)")
 """How a spreadsheet saves a long number after it has dropped the last digits."""
 
 
@@ -65,7 +65,8 @@ class TraceRow(Value, frozen=True):
     def number(self, column: str, scale: int = 1, part: str | None = None) -> int:
         """Return a cell, or a part of it, as a number times `scale`. Raises INVALID_FIELD."""
         text = self.text(column) if part is None else part
-        if self.has_decimal_comma and _THOUSANDS.fullmatch(text):
+        may_have_decimals = column.endswith(("_s", "_time")) and not self.has_decimal_comma
+        if _THOUSANDS.fullmatch(text) and not may_have_decimals:
             raise self.error(column, "may have a thousands separator; save the numbers without one")
         if _SHORTENED.fullmatch(text):
             raise self.error(column, "was rounded by a spreadsheet; import the original file")

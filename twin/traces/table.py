@@ -1,7 +1,7 @@
 """Read a table as a program prints it, or as a spreadsheet has saved it again.
 
 The header is the first line that names known columns, and it decides the delimiter. Titles above
-it, empty rows, rules and repeated headers are skipped. Names of columns have no letter case.
+it, empty rows, rules, totals and repeated headers are skipped. Names of columns have no letter case.
 """
 
 import csv
@@ -16,6 +16,7 @@ NameCells = Callable[[Sequence[str], Sequence[str], str], Mapping[str, str]]
 """Takes the header, a row and the delimiter. It returns nothing if the row does not fit."""
 
 MAX_TITLE_LINES = 20
+_TOTALS = frozenset({"total", "totals", "sum", "grand total", "summe", "合计", "总计"})
 _DELIMITERS = "|,;\t"
 _LINE = re.compile(r"[^\r\n]*+(?:\r\n?|\n)|.+")
 _RULE = re.compile(r"-[- ]*")
@@ -61,7 +62,7 @@ class TraceTable:
             raise invalid(self.place, f"the header has the column {repeated[0]} twice")
         for number, cells in self._records():
             is_blank = not any(cell.strip("-= ") for cell in cells)
-            if is_blank or _names(cells) == self.header:
+            if is_blank or _names(cells[:1])[0] in _TOTALS or _names(cells) == self.header:
                 continue
             named = name_cells(self.header, cells, self._delimiter)
             yield TraceRow(

@@ -20,7 +20,7 @@ from intertie.base.text_input import read_bytes
 from intertie.base.values import fields, is_value
 from intertie.errors import CallerError, FieldViolation, Reason
 from intertie.formats.field_hints import field_hint
-from intertie.formats.strictyaml import Scalar, YamlNode, parse
+from intertie.formats.strictyaml import Scalar, YamlNode, bare_scalar, parse
 from intertie.model import money, units
 from intertie.model.lookalikes import with_lookalike_hint
 from intertie.model.sharing import MERGE_REMOVED
@@ -285,6 +285,8 @@ class Converter:
             return node.typed or str(node.value)
         expected = {bool: "true or false", int: "an integer"}[hint]
         text = describe(node)
+        if isinstance(node.value, str) and type(bare_scalar(node.value).value) is hint:
+            return self._reject(path, f"{text!r} is a text, not {expected}: remove its quotes")
         return self._reject(path, f"{text} is not {expected}{units.number_hint(text)}")
 
 

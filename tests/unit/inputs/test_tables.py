@@ -45,6 +45,7 @@ SAVED = {
     "header again": lambda rows: written([*rows[:2], rows[0], *rows[2:]]),
     "upper case": lambda rows: written([[name.upper() for name in rows[0]], *rows[1:]]),
     "line break": lambda rows: written([[*rows[0], "Comment"], *([*r, "a\nb"] for r in rows[1:])]),
+    "total": lambda rows: written([*rows, ["Total", *rows[1][1:]]]),
     "empty column": lambda rows: written([[*row, ""] for row in rows]),
 }
 
