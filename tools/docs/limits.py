@@ -73,7 +73,7 @@ ROWS = {
     "A path": f"{texts.MAX_PATH_BYTES:,} bytes",
     "An ignore file": size(ignore.MAX_IGNORE_BYTES),
     "Entries of `outputs`": limits.MAX_OUTPUTS,
-    "Entries of `python.requirements`": limits.MAX_REQUIREMENTS,
+    "Entries of `run.python.requirements`": limits.MAX_REQUIREMENTS,
     "A requirements file or a lock file": size(planner.MAX_INPUT_BYTES),
     "Variants": limits.MAX_VARIANTS,
     "Links": links.MAX_LINKS,

@@ -1,7 +1,7 @@
 """Read a table as a program prints it, or as a spreadsheet has saved it again.
 
 The header is the first line that names known columns, and it decides the delimiter. Titles above
-it, empty rows, rules, totals and repeated headers are skipped. Names of columns have no letter case.
+it, empty rows, rules, totals and repeated headers are skipped. Letter case does not count there.
 """
 
 import csv
