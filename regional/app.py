@@ -75,7 +75,7 @@ from regional.server.node_blobs import live_pilot
 from regional.server.partner_health import PartnerHealth
 from regional.server.pool.service import PoolServicer
 from regional.server.pool.snapshot import RegionSnapshots
-from regional.server.services import REGION_METHODS, add_services
+from regional.server.services import add_services
 from regional.server.status import FederationState, add_status
 from regional.task_access import TaskAccess
 from serverlib.audit.wiring import Auditing
@@ -93,6 +93,7 @@ from serverlib.gate.service import ChangeServicer
 from serverlib.gate.settings import RuntimeSettings
 from serverlib.gate.store import GateStore
 from serverlib.rpc.audit_trail import AuditTrail
+from serverlib.rpc.methods import REGION_METHODS
 from serverlib.rpc.server import Server
 from serverlib.rpc.snapshots import SnapshotServicer
 from serverlib.runtime.application import BaseApplication

@@ -2,7 +2,7 @@
 
 `proto/intertie/api/x/v1/y.proto` becomes `client/intertie/api/x/v1/y_pb2.py`. Stubs for
 `proto/google` come from googleapis-common-protos. `y_pb2.py` also has what `y_internal.proto`
-defines (see `tools.proto_tree`).
+defines (see `tools.proto_tree`). The tables of `tools.declared` are written with the stubs.
 """
 
 import argparse
@@ -14,11 +14,14 @@ from pathlib import Path
 
 from grpc_tools import protoc
 
+from tools import declared
+from tools.docs.definitions import compile_files
 from tools.environment import ROOT
+from tools.markers import MARKER_LINE
 from tools.proto_tree import all_files, write_whole
 
 CLIENT = ROOT / "client"
-STUB_PATTERNS = ("*_pb2.py", "*_pb2.pyi", "*_pb2_grpc.py")
+STUB_PATTERNS = ("*_pb2.py", "*_pb2.pyi", "*_pb2_grpc.py", "declared*.py")
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -41,6 +44,13 @@ def generate(target: Path) -> None:
     whole = target / "proto"
     write_whole(whole)
     sources = all_files(whole)
+    try:
+        tables = declared.modules(declared.Protocol(compile_files(whole, sources)))
+    except ValueError as exc:
+        sys.exit(str(exc))
+    for name in sources:  # Comments become docstrings.
+        text = (whole / name).read_text(encoding="utf-8")
+        (whole / name).write_text(MARKER_LINE.sub("", text), encoding="utf-8")
     includes = [f"-I{whole}", f"-I{files('grpc_tools') / '_proto'}"]
     outputs = [f"--{kind}_out={target}" for kind in ("python", "pyi", "grpc_python")]
     status = protoc.main(["protoc", *includes, *outputs, *sources])
@@ -48,6 +58,8 @@ def generate(target: Path) -> None:
         sys.exit(f"protoc failed with status {status}")
     for stub in [path for path in target.rglob("*_pb2_grpc.py") if defines_no_service(path)]:
         stub.unlink()
+    for name, text in tables.items():
+        (target / f"intertie/api/{name}.py").write_text(text, encoding="utf-8")
 
 
 def defines_no_service(grpc_stub: Path) -> bool:

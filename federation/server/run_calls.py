@@ -21,23 +21,14 @@ from intertie.identity.spiffe import parse
 from intertie.model.names import REQUEST_ID, TaskName
 from intertie.model.run_identity import CallingRun
 from serverlib.rpc.audit_trail import AuditTrail
-from serverlib.rpc.audited_methods import AuditRule
 from serverlib.rpc.call import Call, Context, caller
 from serverlib.rpc.call_budget import CallBudget
 from serverlib.rpc.fields import check_field_count
 from serverlib.rpc.layers.authorization import denied_to_run
 from serverlib.rpc.links import call_requests
 from serverlib.rpc.local import LocalChannel
-from serverlib.rpc.methods import RUN_METHODS
+from serverlib.rpc.methods import RUN_AUDIT_RULES, RUN_METHODS
 from serverlib.rpc.tunnels import Requests, Responses
-
-_CHANGES = {
-    "CreateTask": AuditRule(),
-    "SubmitTask": AuditRule("task"),
-    "BatchCreateTasks": AuditRule("parent"),
-    "CancelTask": AuditRule(),
-    "BatchCancelTasks": AuditRule("parent"),
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +77,7 @@ class RunCalls:
             await self._check_statement(call.request, identity)
         invoke = self.channel(identity).stream_stream(call.method)
         response: Any
-        if rule := _CHANGES.get(method.name):
+        if rule := RUN_AUDIT_RULES.get(call.method):
             response = await self.trail.record(call, rule, lambda: invoke(call.request))
             yield DebugResponse(call_response=response.SerializeToString())
         else:

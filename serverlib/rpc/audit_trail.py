@@ -24,9 +24,9 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.spiffe import Role
 from intertie.rules.audit.entry import AuditEntry, AuditEntryKind
-from serverlib.rpc.audited_methods import AUDIT_RULES, AuditRule
 from serverlib.rpc.call import Call
 from serverlib.rpc.log import AuditLog
+from serverlib.rpc.methods import AUDIT_RULES, AuditRule
 from serverlib.rpc.refusals import Refusal, RefusalCounter
 
 EVERY_S = 5.0

@@ -1,4 +1,4 @@
-"""The authorization table: the roles that may call each method.
+"""Who may call each method, and which calls are audited, as the markers in proto/ declare it.
 
 A server refuses to register a method that is missing here. Access to individual projects and
 regions is checked in `layers.authorization`, and access within a project in
@@ -6,236 +6,90 @@ regions is checked in `layers.authorization`, and access within a project in
 """
 
 from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple
 
-from intertie.identity.spiffe import BILLING_READ_ROLES, RENEWED_BY_FEDERATION, SPENDING_ROLES, Role
+from intertie.api.declared_calls import CALLS
+from intertie.identity.spiffe import Role
+from intertie.model.gateway import Scope
 
-_PEOPLE = frozenset({Role.PROJECT, Role.ADMIN})
-_PROJECT = frozenset({Role.PROJECT})
-_ADMIN = frozenset({Role.ADMIN})
-_SCHEDULER = frozenset({Role.SCHEDULER})
-_OPERATOR = frozenset({Role.OPERATOR})
-_LOG_READERS = BILLING_READ_ROLES | {Role.PROJECT, Role.WITNESS, Role.SCHEDULER, Role.OPERATOR}
-_GATEWAY_ONLY = frozenset[Role]()
-_CERTIFIED = frozenset(Role) - {Role.ANONYMOUS}
-_JOINING = frozenset({Role.ANONYMOUS})
-"""Peers without a certificate, on a join port. The token in the request authenticates them."""
 
-_FEDERATION = "/intertie.api.federation.v1."
-_REGIONAL = "/intertie.api.regional.v1."
-_AGENT = "/intertie.api.agent.v1."
-_METERING = "/intertie.api.metering.v1."
+class GatewayRule(NamedTuple):
+    """The roles that may call a method of a gateway, and the capabilities that permit it."""
 
-METHODS: Mapping[str, frozenset[Role]] = {
-    _FEDERATION + "TaskService/CreateTask": _PROJECT,
-    _FEDERATION + "TaskService/SubmitTask": _PROJECT,
-    _FEDERATION + "TaskService/BatchCreateTasks": _PROJECT,
-    _FEDERATION + "TaskService/CheckResidency": _PROJECT,
-    _FEDERATION + "TaskService/GetTask": _PEOPLE,
-    _FEDERATION + "TaskService/ListTasks": _PEOPLE,
-    _FEDERATION + "TaskService/CancelTask": _PEOPLE,
-    _FEDERATION + "TaskService/BatchCancelTasks": _PEOPLE,
-    _FEDERATION + "TaskService/DeleteTasks": _PEOPLE,
-    _FEDERATION + "TaskService/RetryTask": _PEOPLE,
-    _FEDERATION + "TaskService/UpdateTask": _PROJECT,
-    _FEDERATION + "TaskService/FenceRun": _PEOPLE,
-    _FEDERATION + "TaskService/ShareTask": _PROJECT,
-    _FEDERATION + "TaskService/PlanTask": _PEOPLE,
-    _FEDERATION + "TaskService/ExplainTask": _PEOPLE,
-    _FEDERATION + "TaskService/ListTaskEvents": _PEOPLE,
-    _FEDERATION + "TaskService/WatchTasks": _PEOPLE,
-    _FEDERATION + "TaskService/GetRun": _PEOPLE,
-    _FEDERATION + "TaskService/ListRuns": _PEOPLE,
-    _FEDERATION + "TaskService/ReadTaskLogs": _PEOPLE | _SCHEDULER,
-    _FEDERATION + "TaskService/ListTaskOutputs": _PEOPLE,
-    _FEDERATION + "TaskService/ReadTaskOutput": _PEOPLE | _SCHEDULER,
-    _FEDERATION + "TaskService/ReadTaskCheckpoint": _PEOPLE | _SCHEDULER,
-    _FEDERATION + "TaskService/IssueCapability": _PEOPLE | _SCHEDULER,
-    _FEDERATION + "TaskService/LocatePayload": _PEOPLE | _SCHEDULER,
-    _FEDERATION + "SecretService/SetSecret": _PROJECT,
-    _FEDERATION + "SecretService/ListSecrets": _PEOPLE,
-    _FEDERATION + "SecretService/DeleteSecret": _PEOPLE,
-    _FEDERATION + "SecretService/LocateSecret": _PROJECT,
-    _FEDERATION + "SecretService/GetRunSecrets": _SCHEDULER,
-    _FEDERATION + "SecretService/PutCiphertext": _GATEWAY_ONLY,
-    _FEDERATION + "SecretService/GetCiphertext": _GATEWAY_ONLY,
-    _FEDERATION + "NotificationService/GetNotificationTarget": _PROJECT,
-    _FEDERATION + "NotificationService/SetNotificationTarget": _PROJECT,
-    _FEDERATION + "ServingService/GetService": _PEOPLE,
-    _FEDERATION + "ServingService/ListServices": _PEOPLE,
-    _FEDERATION + "ServingService/UpdateService": _PROJECT,
-    _FEDERATION + "ServingService/DeleteService": _PEOPLE,
-    _FEDERATION + "DebugService/Debug": _PEOPLE,
-    _FEDERATION + "DebugService/DialBack": _SCHEDULER,
-    _FEDERATION + "DebugService/OpenLink": _SCHEDULER,
-    _FEDERATION + "DebugService/GetLinkRoute": _SCHEDULER,
-    _FEDERATION + "TaskService/CheckPayloads": _SCHEDULER,
-    _FEDERATION + "TaskService/CheckCheckpoints": _SCHEDULER,
-    _FEDERATION + "TaskService/ListRunLocations": _SCHEDULER,
-    _FEDERATION + "TaskService/ListProducers": _SCHEDULER,
-    _FEDERATION + "BlobService/UploadBlob": _PROJECT,
-    _FEDERATION + "BlobService/StatBlobs": _PROJECT | _SCHEDULER,
-    _FEDERATION + "BlobService/ReadBlob": _PROJECT | _SCHEDULER,
-    _FEDERATION + "BlobService/ReserveSpace": frozenset({Role.NODE}),
-    _FEDERATION + "StatusService/GetStatus": _PEOPLE | _OPERATOR,
-    _FEDERATION + "StatusService/GetStorage": _PEOPLE,
-    _FEDERATION + "StatusService/GetPoolOverview": _PROJECT,
-    _FEDERATION + "SnapshotService/ReadSnapshot": _PEOPLE,
-    _FEDERATION + "RegionService/GetRegion": _PEOPLE | _OPERATOR | _SCHEDULER,
-    _FEDERATION + "RegionService/ListRegions": _PEOPLE | _OPERATOR | _SCHEDULER,
-    _FEDERATION + "RegionService/ListRtts": _PEOPLE | _OPERATOR | _SCHEDULER,
-    _FEDERATION + "RegionService/ListJoinRequests": _ADMIN,
-    _FEDERATION + "RegionService/ApproveJoinRequest": _ADMIN,
-    _FEDERATION + "RegionService/RejectJoinRequest": _ADMIN,
-    _FEDERATION + "RegionService/CordonRegion": _ADMIN | _OPERATOR,
-    _FEDERATION + "RegionService/UncordonRegion": _ADMIN | _OPERATOR,
-    _FEDERATION + "RegionService/CreateDrain": _ADMIN | _OPERATOR,
-    _FEDERATION + "RegionService/GetDrain": _ADMIN | _OPERATOR,
-    _FEDERATION + "RegionService/ListDrains": _ADMIN | _OPERATOR,
-    _FEDERATION + "RegionService/CancelDrain": _ADMIN | _OPERATOR,
-    _FEDERATION + "RegionService/RemoveRegion": _ADMIN,
-    _FEDERATION + "RegionService/GetCircuitBreaker": _ADMIN | _OPERATOR,
-    _FEDERATION + "RegionService/GetRestorePause": _ADMIN,
-    _FEDERATION + "RegionService/ConfirmRestore": _ADMIN,
-    _FEDERATION + "RegionService/AcknowledgeCircuitBreaker": _ADMIN,
-    _FEDERATION + "EnrollmentService/CreateJoinToken": _PEOPLE,
-    _FEDERATION + "EnrollmentService/RequestJoin": _JOINING,
-    _FEDERATION + "EnrollmentService/GetJoin": _JOINING,
-    _FEDERATION + "EnrollmentService/RenewCertificate": RENEWED_BY_FEDERATION,
-    _FEDERATION + "EnrollmentService/RevokeIdentity": _ADMIN,
-    _FEDERATION + "EnrollmentService/ListIdentities": _ADMIN,
-    _FEDERATION + "EnrollmentService/WhoAmI": _CERTIFIED,
-    _FEDERATION + "EnrollmentService/ListMembers": _PEOPLE,
-    _FEDERATION + "EnrollmentService/UpdateMember": _PEOPLE,
-    _FEDERATION + "EnrollmentService/RemoveMember": _PEOPLE,
-    _FEDERATION + "CredentialService/GetLoginSettings": _JOINING,
-    _FEDERATION + "CredentialService/Login": _JOINING,
-    _FEDERATION + "CredentialService/Refresh": _JOINING,
-    _FEDERATION + "CredentialService/CreateServiceAccount": _PEOPLE,
-    _FEDERATION + "CredentialService/ListCredentials": _PEOPLE | BILLING_READ_ROLES,
-    _FEDERATION + "CredentialService/RevokeCredential": _PEOPLE | BILLING_READ_ROLES,
-    _FEDERATION + "ConsoleService/CreateConsoleLink": _OPERATOR | _PEOPLE | BILLING_READ_ROLES,
-    _FEDERATION + "AuditService/ListAuditEntries": _ADMIN,
-    _FEDERATION + "AuditService/ExportLogs": _ADMIN,
-    _FEDERATION + "AuditService/ExchangeHeads": _SCHEDULER,
-    _FEDERATION + "ProjectService/GetProject": _PEOPLE | BILLING_READ_ROLES,
-    _FEDERATION + "ProjectService/GetProjectTrust": _PEOPLE,
-    _FEDERATION + "ProjectService/SetProjectTrust": _PEOPLE,
-    _FEDERATION + "ProjectService/SetProjectHome": _PEOPLE,
-    _FEDERATION + "ProjectService/ListProjects": _PEOPLE | BILLING_READ_ROLES,
-    _FEDERATION + "ProjectService/GetActivity": _PEOPLE,
-    _FEDERATION + "ProjectService/CreateProject": _ADMIN,
-    _FEDERATION + "ProjectService/UpdateProject": _PEOPLE,
-    _FEDERATION + "AccountService/GetAccount": _PEOPLE | BILLING_READ_ROLES,
-    _FEDERATION + "AccountService/ListAccounts": _PEOPLE | BILLING_READ_ROLES,
-    _FEDERATION + "AccountService/CreateAccount": SPENDING_ROLES,
-    _FEDERATION + "AccountService/UpdateAccount": SPENDING_ROLES,
-    _FEDERATION + "AccountService/AddPackage": SPENDING_ROLES,
-    _FEDERATION + "PolicyService/GetPolicy": _PEOPLE | _OPERATOR | _SCHEDULER,
-    _FEDERATION + "PolicyService/SetPolicy": _ADMIN,
-    _FEDERATION + "PolicyService/ListPolicyVersions": _PEOPLE | _OPERATOR | _SCHEDULER,
-    _FEDERATION + "ChangeService/GetSettings": _ADMIN,
-    _FEDERATION + "ChangeService/UpdateSettings": _ADMIN,
-    _FEDERATION + "ChangeService/GetRehearsal": _ADMIN | _OPERATOR,
-    _FEDERATION + "ChangeService/ListRehearsals": _ADMIN | _OPERATOR,
-    _FEDERATION + "FederationSessionService/Attach": _SCHEDULER,
-    _REGIONAL + "PoolService/ListNodes": _OPERATOR,
-    _REGIONAL + "PoolService/GetNode": _OPERATOR,
-    _REGIONAL + "PoolService/RemoveNode": _OPERATOR,
-    _REGIONAL + "PoolService/QuarantineNode": _OPERATOR,
-    _REGIONAL + "PoolService/ReleaseNode": _OPERATOR,
-    _REGIONAL + "PoolService/FenceRun": _OPERATOR,
-    _REGIONAL + "PoolService/GetCircuitBreaker": _OPERATOR,
-    _REGIONAL + "PoolService/GetRestorePause": _OPERATOR,
-    _REGIONAL + "PoolService/ConfirmRestore": _OPERATOR,
-    _REGIONAL + "PoolService/AcknowledgeCircuitBreaker": _OPERATOR,
-    _REGIONAL + "PoolService/ListRuns": _OPERATOR,
-    _REGIONAL + "PoolService/CreateNativeTask": _OPERATOR,
-    _REGIONAL + "PoolService/EvictRun": _OPERATOR,
-    _REGIONAL + "PoolService/CreateAdjustment": _OPERATOR,
-    _REGIONAL + "PoolService/RotateLogKey": _OPERATOR,
-    _REGIONAL + "PoolService/AddPartner": _OPERATOR,
-    _REGIONAL + "PoolService/ListPartners": _OPERATOR,
-    _REGIONAL + "PoolService/RemovePartner": _OPERATOR,
-    _REGIONAL + "PoolService/GetQueue": _OPERATOR,
-    _REGIONAL + "PoolService/ListForecasts": _OPERATOR,
-    _REGIONAL + "PoolService/ListProviders": _OPERATOR,
-    _REGIONAL + "PoolService/GetLendingPolicy": _OPERATOR,
-    _REGIONAL + "PoolService/SetLendingPolicy": _OPERATOR,
-    _REGIONAL + "PoolService/CreateReclaim": _OPERATOR,
-    _REGIONAL + "PoolService/GetReclaim": _OPERATOR,
-    _REGIONAL + "PoolService/ListReclaims": _OPERATOR,
-    _REGIONAL + "PoolService/CancelReclaim": _OPERATOR,
-    _REGIONAL + "PoolService/PlanReservation": _OPERATOR,
-    _REGIONAL + "PoolService/CreateReservation": _OPERATOR,
-    _REGIONAL + "PoolService/ListReservations": _OPERATOR,
-    _REGIONAL + "PoolService/DeleteReservation": _OPERATOR,
-    _REGIONAL + "EnrollmentService/CreateNodeToken": _OPERATOR,
-    _REGIONAL + "EnrollmentService/ListNodeTokens": _OPERATOR,
-    _REGIONAL + "EnrollmentService/RevokeNodeToken": _OPERATOR,
-    _REGIONAL + "EnrollmentService/Enroll": _JOINING,
-    _REGIONAL + "EnrollmentService/Refresh": _JOINING,
-    _REGIONAL + "EnrollmentService/RevokeIdentity": _OPERATOR,
-    _REGIONAL + "EnrollmentService/ListBans": _OPERATOR,
-    _REGIONAL + "EnrollmentService/Renew": frozenset({Role.NODE, Role.OPERATOR}),
-    _REGIONAL + "PayloadService/StorePayload": _PROJECT,
-    _REGIONAL + "PayloadService/GetPayload": _PEOPLE | _SCHEDULER,
-    _AGENT + "AgentSessionService/AwaitRanks": frozenset({Role.NODE}),
-    _AGENT + "AgentSessionService/Attach": frozenset({Role.NODE}),
-    _AGENT + "SiteCacheService/ClaimInput": frozenset({Role.NODE}),
-    _AGENT + "SiteCacheService/ReleaseInput": frozenset({Role.NODE}),
-    _AGENT + "LogService/AppendLog": frozenset({Role.NODE}),
-    _AGENT + "InputService/ListInputFiles": frozenset({Role.NODE}),
-    _METERING + "MeteringService/PullEntries": _LOG_READERS,
-    _METERING + "MeteringService/GetLogCheckpoint": _LOG_READERS,
-    _METERING + "MeteringService/GetReceipt": _LOG_READERS,
-    _METERING + "MeteringService/ArchiveLogs": SPENDING_ROLES,
-    _METERING + "MeteringService/GetWitnessed": _SCHEDULER,
-    _METERING + "MeteringService/AddLogCheckpoint": _SCHEDULER,
-    _METERING + "MeteringService/PushEntries": _SCHEDULER,
-    _METERING + "MeteringService/GetTrustFile": _LOG_READERS,
-    _METERING + "MeteringService/GetGrants": _LOG_READERS,
-    _METERING + "MeteringService/PublishTariff": _ADMIN | _OPERATOR,
-    _METERING + "MeteringService/GetPriceLists": _LOG_READERS,
-    _METERING + "MeteringService/ClosePeriod": SPENDING_ROLES,
-    _METERING + "MeteringService/ImportInvoice": SPENDING_ROLES,
-    _METERING + "MeteringService/PullInvoices": BILLING_READ_ROLES | _PROJECT,
-    _METERING + "MeteringService/GetStatement": BILLING_READ_ROLES | _PROJECT,
-    _METERING + "MeteringService/FollowEntries": _LOG_READERS,
-    _METERING + "FeedService/ReadFeed": BILLING_READ_ROLES | _PROJECT | _OPERATOR,
-    _METERING + "KeyService/GetSigningKeys": _ADMIN,
-    _METERING + "KeyService/RotateSigningKeys": _ADMIN,
-    _METERING + "KeyService/ExchangeKeys": _SCHEDULER,
-    _METERING + "DisputeService/OpenDispute": SPENDING_ROLES | _PROJECT,
-    _METERING + "DisputeService/PullDisputes": BILLING_READ_ROLES | _PROJECT | _OPERATOR,
-    _METERING + "DisputeService/RejectDispute": SPENDING_ROLES | _PROJECT | _OPERATOR,
-    _METERING + "DisputeService/IssueCredit": SPENDING_ROLES | _OPERATOR,
-    _METERING + "ReportService/ReadReport": BILLING_READ_ROLES | _PROJECT | _OPERATOR,
-    "/grpc.health.v1.Health/Check": _CERTIFIED,
-    "/grpc.health.v1.Health/List": _CERTIFIED,
-    "/grpc.health.v1.Health/Watch": _CERTIFIED,
-    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": _CERTIFIED,
-}
+    roles: frozenset[Role]
+    scopes: frozenset[Scope]
 
-RUN_METHODS = frozenset(
-    {
-        *(
-            f"{_FEDERATION}TaskService/{name}"
-            for name in (
-                *("CreateTask", "SubmitTask", "BatchCreateTasks", "CheckResidency", "PlanTask"),
-                *("GetTask", "ListTasks", "WatchTasks", "ExplainTask", "ListTaskEvents"),
-                *("GetRun", "ListRuns", "ReadTaskLogs", "ListTaskOutputs", "ReadTaskOutput"),
-                *("ReadTaskCheckpoint", "IssueCapability", "LocatePayload", "CancelTask"),
-                "BatchCancelTasks",
-            )
-        ),
-        _FEDERATION + "BlobService/UploadBlob",
-        _FEDERATION + "BlobService/StatBlobs",
-        _FEDERATION + "PolicyService/GetPolicy",
-        _METERING + "MeteringService/GetStatement",
-    }
+
+@dataclass(frozen=True, slots=True)
+class AuditRule:
+    """What to record for one method. Only listed fields are, so a secret never is by accident.
+
+    Attributes:
+        subject: The request field that names the target. If it is empty, the response's field is
+            used.
+        reason: The request field with the caller's reason.
+        details: Additional request fields.
+        exempt_role: Calls with this role are not audited.
+        on_success_only: Record only successful calls. Used where anyone could flood the log.
+        results: With `on_success_only`, response fields to record instead of `details`.
+    """
+
+    subject: str = "name"
+    reason: str = "reason"
+    details: tuple[str, ...] = ()
+    exempt_role: Role | None = None
+    on_success_only: bool = False
+    results: tuple[str, ...] = ()
+
+
+def _having(marker: str) -> dict[str, Any]:
+    return {method: call[marker] for method, call in CALLS.items() if marker in call}
+
+
+def _roles(marker: str) -> dict[str, frozenset[Role]]:
+    return {method: frozenset(map(Role, names)) for method, names in _having(marker).items()}
+
+
+def _audit_rule(values: Mapping[str, Any]) -> AuditRule:
+    exempt_role = values["exempt_role"] and Role(values["exempt_role"])
+    return AuditRule(**{**values, "exempt_role": exempt_role})
+
+
+STANDARD_METHODS: Mapping[str, frozenset[Role]] = dict.fromkeys(
+    (
+        "/grpc.health.v1.Health/Check",
+        "/grpc.health.v1.Health/List",
+        "/grpc.health.v1.Health/Watch",
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+    ),
+    frozenset(Role) - {Role.ANONYMOUS},
 )
-"""All that a run may call for its user (ADR 45). Each must hide what the run has not submitted."""
-RUN_GATEWAY_METHODS = RUN_METHODS | {
-    _REGIONAL + "PayloadService/StorePayload",
-    _REGIONAL + "PayloadService/GetPayload",
+"""The services of gRPC itself, which every server has."""
+
+METHODS: Mapping[str, frozenset[Role]] = {**_roles("roles"), **STANDARD_METHODS}
+REGION_METHODS: Mapping[str, frozenset[Role]] = {**METHODS, **_roles("region_roles")}
+"""A region serves some methods of the federation to other roles, such as blobs to its nodes."""
+GATEWAY_RULES: Mapping[str, GatewayRule] = {
+    method: GatewayRule(roles, frozenset(map(Scope, CALLS[method]["gateway_scopes"])))
+    for method, roles in _roles("gateway_roles").items()
 }
+"""A gateway refuses all other methods."""
+
+RUN_GATEWAY_METHODS = frozenset(_having("from_run"))
+RUN_METHODS = frozenset(method for method in RUN_GATEWAY_METHODS if ".regional." not in method)
+"""All that a run may call for its user (ADR 45). Each must hide what the run has not submitted."""
+PARTNER_METHODS = frozenset(_having("at_partner"))
+"""All that a region calls at a partner, and at the gateways of a partner's regions."""
+
+AUDIT_RULES: Mapping[str, AuditRule] = {
+    method: _audit_rule(values)
+    for method, values in _having("audit").items()
+    if "audit_only_runs" not in CALLS[method]
+}
+RUN_AUDIT_RULES: Mapping[str, AuditRule] = {
+    method: AuditRule(values["subject"])
+    for method, values in _having("audit").items()
+    if method in RUN_METHODS
+}
+"""No change is exempt if a run makes it, because the operator of its node could be the caller."""

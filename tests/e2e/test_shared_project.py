@@ -16,8 +16,7 @@ from intertie.model.states import TaskState
 from intertie.sdk.client import Client
 from intertie.sdk.connection import Connection
 from intertie.transport.gateways import Target
-from regional.server.gateway.listener import GATEWAY_RULES
-from serverlib.rpc.methods import METHODS
+from serverlib.rpc.methods import GATEWAY_RULES, METHODS
 from tests.e2e.test_bad_peers import identity
 from tests.e2e.test_workspaces import Lab
 from tests.integration.federation.test_access import OF_REGIONS

@@ -8,8 +8,9 @@ from google.protobuf.message import Message
 
 import regional.app  # noqa: F401 - it imports the stubs of every service that a region calls
 from intertie.api.federation.v1.task_spec_pb2 import TaskSpec
-from regional.adapters.edge.fields import PARTNER_METHODS
-from regional.adapters.edge.translator import REPORTS, inner_type
+from regional.adapters.edge.rules import inner_type
+from regional.adapters.edge.translator import REPORTS
+from serverlib.rpc.methods import PARTNER_METHODS
 
 
 def partner_methods() -> dict[str, MethodDescriptor]:

@@ -9,6 +9,7 @@ from google.protobuf import descriptor_pb2 as pb
 from intertie.identity.spiffe import Role
 from tools.docs.callers import callers
 from tools.docs.definitions import Definition, definitions
+from tools.markers import Markers
 
 PACKAGES = {
     "intertie.api.federation.v1": "Federation",
@@ -98,6 +99,8 @@ class Reference:
                 note = ""
                 if field.HasField("oneof_index") and not field.proto3_optional:
                     note = f" (one of `{of.proto.oneof_decl[field.oneof_index].name}`)"
+                if "payload" in Markers(field.name, of.marked_comment(_MEMBERS, i)):
+                    note += " (payload)"
                 yield f"`{field.name}`", self._type(field) + note, _cell(of.comment(_MEMBERS, i))
         else:
             yield "value", "meaning"

@@ -3,8 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from intertie.identity.spiffe import Role
-from regional.server.services import REGION_METHODS
-from serverlib.rpc.methods import METHODS
+from serverlib.rpc.methods import METHODS, REGION_METHODS
 
 COLUMNS: Sequence[Role] = tuple(role for role in Role if role is not Role.ANONYMOUS)
 REGIONAL_PACKAGES = ("intertie.api.regional.", "intertie.api.agent.")

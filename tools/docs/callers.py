@@ -1,9 +1,7 @@
 """Who may call a method at which server, according to the servers' own tables."""
 
 from intertie.identity.spiffe import Role
-from regional.server.gateway.listener import GATEWAY_RULES
-from regional.server.services import REGION_METHODS
-from serverlib.rpc.methods import METHODS
+from serverlib.rpc.methods import GATEWAY_RULES, METHODS, REGION_METHODS
 from tools.docs.authorization import REGIONAL_PACKAGES
 
 

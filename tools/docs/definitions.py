@@ -10,6 +10,7 @@ from pathlib import Path
 from google.protobuf import descriptor_pb2 as pb
 from grpc_tools import protoc
 
+from tools.markers import MARKER_LINE
 from tools.proto_tree import PROTO, public_files
 
 _File = pb.FileDescriptorProto
@@ -29,6 +30,10 @@ class Definition:
 
     def comment(self, *below: int) -> str:
         """Return the comment on this definition or on one of its parts."""
+        return MARKER_LINE.sub("", self.marked_comment(*below))
+
+    def marked_comment(self, *below: int) -> str:
+        """Like `comment`, but with its markers."""
         return self.comments.get((*self.location, *below), "")
 
 
@@ -37,18 +42,23 @@ def definitions(sources: Sequence[str] = ()) -> dict[str, Definition]:
 
     The default is all public files.
     """
-    sources = sources or public_files()
+    compiled = compile_files(PROTO, sources or public_files())
+    return {found.name: found for file in compiled for found in defined_in(file)}
+
+
+def compile_files(root: Path, sources: Sequence[str]) -> Sequence[_File]:
+    """Compile files with their comments. Each comes after those that it imports."""
     with tempfile.TemporaryDirectory() as directory:
         output = Path(directory) / "descriptors"
-        includes = [f"-I{PROTO}", f"-I{files('grpc_tools') / '_proto'}"]
+        includes = [f"-I{root}", f"-I{files('grpc_tools') / '_proto'}"]
         options = ["--include_source_info", "--include_imports", f"-o{output}"]
         if protoc.main(["protoc", *includes, *options, *sources]):
             sys.exit("protoc failed")
-        compiled = pb.FileDescriptorSet.FromString(output.read_bytes())
-    return {found.name: found for file in compiled.file for found in _defined_in(file)}
+        return pb.FileDescriptorSet.FromString(output.read_bytes()).file
 
 
-def _defined_in(file: _File) -> Iterator[Definition]:
+def defined_in(file: _File) -> Iterator[Definition]:
+    """Yield the definitions of one file, with the nested ones."""
     comments = {
         tuple(location.path): location.leading_comments + location.trailing_comments
         for location in file.source_code_info.location

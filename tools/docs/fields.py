@@ -26,7 +26,7 @@ def descriptions(
     """Yield `Class.field` and its description, for `model` and all classes that it contains."""
     definition = known[f".{message.full_name}"]
     for match in match_fields(model, message):
-        comment = definition.comments[(*definition.location, _FIELDS, match.descriptor.index)]
+        comment = definition.comment(_FIELDS, match.descriptor.index)
         text = " ".join(comment.partition("\n\n")[0].split())
         if not text:
             sys.exit(f"{match.descriptor.full_name} needs a comment in proto/")

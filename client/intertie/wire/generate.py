@@ -66,7 +66,7 @@ class EnumTable(dict[int, Any]):
     def __missing__(self, number: int) -> StrEnum | None:
         if number == 0:
             raise FieldError("is required")
-        if STATE_ENUMS.fullmatch(self._name):
+        if self._name in STATE_ENUMS:
             raise UnknownStateError(f"has the unknown value {number}")
         if self._name not in DESCRIPTIVE_ENUMS:
             # It has the type of the enum, but equals none of its members.

@@ -64,24 +64,8 @@ class Match:
 
 
 _ALIASES: Mapping[str, str] = {
-    "size": "size_bytes",
-    "full_size": "full_size_bytes",
-    "memory": "memory_bytes",
-    "disk": "disk_bytes",
-    "shm": "shm_bytes",
     "delivered_ms": "delivery_time",
-    "cpu": "cpu_millis",
-    "fraction": "fraction_millis",
-    "speed": "speed_millis",
     "currency": "currency_code",
-    "memory_peak": "memory_peak_bytes",
-    "device_memory": "device_memory_bytes",
-    "max_cpu": "max_cpu_millis",
-    "free_cpu": "free_cpu_millis",
-    "max_memory": "max_memory_bytes",
-    "free_memory": "free_memory_bytes",
-    "max_disk": "max_disk_bytes",
-    "free_disk": "free_disk_bytes",
     "created_ms": "create_time",
     "updated_ms": "update_time",
     "assigned_ms": "assign_time",
@@ -100,12 +84,8 @@ _ALIASES: Mapping[str, str] = {
     "returned_ms": "return_time",
     "retry_ms": "retry_time",
     "until_ms": "until_time",
-    "share": "share_millis",
-    "left_cpu": "left_cpu_millis",
-    "left_memory": "left_memory_bytes",
 }
-"""Protobuf field names that differ from the model's: they include units, and times end in `_time`.
-"""
+"""Protobuf field names that differ from the model's by more than a unit."""
 
 MESSAGE_NAMES: Mapping[str, str] = {
     "When": "VariantCondition",
@@ -159,7 +139,8 @@ def unset_is_default(model: type[Any]) -> bool:
 
 def pb_name(name: str, message: Descriptor) -> str:
     """Return the name of the message field that matches a model field."""
-    candidates = (name, _ALIASES.get(name, ""), name.removesuffix("_ms"))
+    with_units = (f"{name}_bytes", f"{name}_millis")
+    candidates = (name, _ALIASES.get(name, ""), name.removesuffix("_ms"), *with_units)
     for candidate in candidates:
         if candidate in message.fields_by_name:
             return candidate

@@ -8,12 +8,12 @@ from typing import Any
 
 from google.protobuf.message import DecodeError
 
+from intertie.api.declared import PAYLOAD
 from intertie.api.federation.v1 import task_spec_pb2 as pb
 from intertie.errors import Reason, error, invalid
 from intertie.model.spec import TaskSpec
 from intertie.model.validate.counts import check_counts
 from intertie.rules.residency.payload import (
-    PAYLOAD,
     payload_features,
     with_payload,
     without_payload,
@@ -21,8 +21,6 @@ from intertie.rules.residency.payload import (
 from intertie.wire.canonical import check_size
 from intertie.wire.strictness import check_known
 from intertie.wire.tasks import spec_from_pb, spec_to_pb
-
-_PAYLOAD_FIELDS = {cls.__name__: names for cls, names in PAYLOAD.items()}
 
 
 def encode_payload(spec: TaskSpec) -> bytes:
@@ -59,11 +57,11 @@ def metadata_message(data: bytes, spec: TaskSpec, region: str) -> pb.TaskSpec:
 
 
 def _replace_payload(message: Any, placeholders: Any) -> None:  # noqa: ANN401 - any part of a spec
-    names = _PAYLOAD_FIELDS[message.DESCRIPTOR.name]
+    names = PAYLOAD[message.DESCRIPTOR.name]
     for field, value in message.ListFields():
         if field.name in names:
             message.ClearField(field.name)
-        elif field.message_type and field.message_type.name in _PAYLOAD_FIELDS:
+        elif field.message_type and field.message_type.name in PAYLOAD:
             other = getattr(placeholders, field.name)
             for pair in zip(value, other, strict=True) if field.is_repeated else [(value, other)]:
                 _replace_payload(*pair)

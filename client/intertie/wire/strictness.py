@@ -1,14 +1,12 @@
 """What a reader does with the fields and enum values of a newer version (ADR 66).
 
 A server refuses an unknown part of a strict message, because it may be a constraint. It skips one
-of a tolerant message. A nested message that is not listed has the class of the one around it.
+of a tolerant message. A message without a marker in proto/ has the class of the one around it.
 
-Every request, session message and enum must be listed; a test fails otherwise. Responses are
-tolerant. A client shows the known part of a strict message in a response, but never writes it back
-(`intertie.base.partial`).
+Responses are tolerant. A client shows the known part of a strict message in a response, but never
+writes it back (`intertie.base.partial`).
 """
 
-import re
 from collections.abc import Mapping
 from functools import cache
 from typing import Any
@@ -16,63 +14,15 @@ from typing import Any
 from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
+from intertie.api.declared import IS_STRICT, UNKNOWN_VALUES
 from intertie.errors import FieldViolation, IntertieError, Reason, error
 
-
-def _names(*patterns: str) -> re.Pattern[str]:
-    return re.compile("|".join(" ".join(patterns).split()).replace("*", r"\w*"))
-
-
-STRICT = _names(
-    # Specs, and the parts of them that other messages carry.
-    "TaskSpec Residency Placement Resources Replicas WorkspaceChanges UpdateSettings",
-    "StartRun ServiceRoute",
-    # Policies, bans, grants and metering.
-    "PolicyUpdate Lending ProjectTrust Quotas BanList GrantRenewal UsageSample PushEntriesRequest",
-    # What a client asks a server to change.
-    "(Acknowledge|Add|Approve|Archive|BatchCreate|Close|Cordon|Create|Delete|Evict|Fence)*Request",
-    "(Import|Publish|Put|Quarantine|Reject|Remove|Retry|Revoke|Rotate|Set|Share|Store)*Request",
-    "(Submit|Uncordon|Update|Upload)*Request",
-    "(CancelDrain|CancelReclaim|Enroll|IssueCredit|Login|OpenDispute|ReleaseNode)Request",
-    "ConfirmRestoreRequest RequestJoinRequest DebugStart",
-)
-TOLERANT = _names(
-    # Requests that change nothing.
-    "(Check|Explain|Export|Follow|Get|List|Locate|Plan|Pull|Read|Stat|Watch|WhoAmI)*Request",
-    "IssueCapabilityRequest",
-    # Stopping a task and renewing a certificate must work with any version.
-    "CancelTaskRequest BatchCancelTasksRequest Renew*Request RefreshRequest",
-    # The envelopes of streams, and the routine calls of regions and nodes.
-    "(Attach|Debug|DialBack|AppendLog|AwaitRanks|ClaimInput|ReleaseInput|ReserveSpace)Request",
-    "Exchange(Heads|Keys)Request",
-    # Session messages.
-    "*Hello AgentWelcome Heartbeat Lease(Renew|Grant) (Agent|Partner)Lease",
-    "ExtendHomeLease HomeLeaseStatus",
-    "Summary Offer OfferRequest OfferRelease Assign AssignAck GrantRequest Ack(Run|Usage)",
-    "(Cancel|Change|Launch|Prepare|Stop)Run StartMove ScheduleStop Set(IdleTimeout|TimeLimit)",
-    "TimeLimitSet RunUpdate AgentRunUpdate RunClosed RunInventory InventoryRequest",
-    "Resync(Request|Page|Done) Preparation(Request|Ended|Update) (Cancel|Stop)Preparation",
-    "Checkpoint(Offer|Verdict) KeepSnapshots Copy(Request|Status) ReleaseCopy DeleteData",
-    "DataDeleted PurgeCache ReadBytes AgentRead ByteChunk AgentByteChunk DialBack Beacons",
-    "(Rtt|Bandwidth|ServiceLoad|Device)Report CheckDevices PilotStatus ServiceRoutes",
-    # Information inside strict messages.
-    "Token CheckpointRef AcceptedUrls WindowSize",
-)
-
-STATE_ENUMS = _names("(Task|Run|Join|Drain|Reclaim|Revision|Dispute|Partner)State Outcome Party")
+STATE_ENUMS = frozenset(name for name, rule in UNKNOWN_VALUES.items() if rule == "refuse")
 """Callers wait for these values, or bill by them. Clients refuse an unknown one too."""
-CHOICE_ENUMS = _names(
-    "Kind Objective Priority Isolation GangDirectories IfUnavailable RestoreScope OnDisconnect",
-    "Service(Protocol|Affinity) JoinPurpose MemberRole AuditKind ReportKind SnapshotStep",
-    "(Region|Home|Health|Replica)State Reachability Availability ScalingRule ClaimOutcome",
-)
-"""A server refuses an unknown value. A client shows it as `UNRECOGNIZED_` and its number."""
 DESCRIPTIVE_ENUMS: Mapping[str, str | None] = {
-    "FailureClass": "UNKNOWN",
-    "DiskProblem": "NOT_WRITABLE",  # No value would mean that the disk can take runs.
-    **dict.fromkeys(("ConditionKind", "ProgressStep", "WaitReason", "CheckReason", "UseKind")),
-    **dict.fromkeys(("EvidenceSource", "PackageOrigin", "ScalingReason")),
-    **dict.fromkeys(("ItemKind", "LocationState")),
+    name: None if rule == "skip" else rule
+    for name, rule in UNKNOWN_VALUES.items()
+    if rule not in ("refuse", "show")
 }
 """The member that an unknown value becomes. Without one, the value is skipped. If its field is
 required, the message that it describes, such as a condition, is skipped with it."""
@@ -80,7 +30,7 @@ required, the message that it describes, such as a condition, is skipped with it
 
 def is_strict(name: str, *, inherited: bool = False) -> bool:
     """Return whether a message is strict, given its name and the class of the one around it."""
-    return STRICT.fullmatch(name) is not None or (inherited and not TOLERANT.fullmatch(name))
+    return IS_STRICT.get(name, inherited)
 
 
 def check_known(message: Message, field: str = "") -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 
 from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.tasks.lifecycle import spec_of
+from intertie.api.declared import FROM_RUN
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.inputs import VOLUME, WRITE, items_of, volume_of
@@ -26,41 +27,6 @@ MAX_DEPTH = 5
 MAX_SUBMITTERS = 100
 """The descendants of one root that may submit in turn. Money does not limit free regions."""
 _FROM_OUTSIDE = "submit the task from your own machine"
-
-ALLOWED_FIELDS: Mapping[str, str] = {
-    "TaskSpec": "name project labels array indexes matrix max_parallel depends_on connect kind run "
-    "allow_failed_members resources gang requires placement latency data model_weights checkpoint "
-    "resume_from accept_writers allow_submit outputs residency tolerance objective budget estimate "
-    "priority payload annotations",
-    "RunSpec": "command shell image entrypoint image_pull_secret python setup variants workdir "
-    "files env secrets secret_scope network timeout cwd user caches build public_env",
-    "Variant": "when command image resources name python setup env gang speed build",
-    "BuildSpec": "script files cache_key",
-    "PythonSpec": "requirements file version extras groups cache_key",
-    "Resources": "cpu memory disk shm architecture accelerators",
-    "Accelerators": "count memory model vendor fraction isolation min_bandwidth min_tflops "
-    "min_memory_bandwidth runtime",
-    "Gang": "nodes topology rdma shared directories end_with_rank0 independent",
-    "Placement": "only never prefer spill_after spread only_nodes never_nodes",
-    "Link": "task port local_port max_rtt keep_running",
-    "DataItem": "name uri size at data_class mode path",
-    "CheckpointSpec": "uri interval settle write_time size portable if_unavailable copies restore "
-    "shards ignore max_requeues always_restore",
-    "OutputSpec": "path uri",
-    "Residency": "within not_within data_class transfer_basis allow_relay",
-    "Tolerance": "interruptible on_disconnect move_after max_attempts retry_on_exit_codes deadline "
-    "hang_timeout max_memory reclaimable",
-    "Budget": "total per_hour",
-    "PayloadRef": "sha256 regions salt features",
-    "TransferBasis": "basis reference expires",
-    "Latency": "origin max_rtt allow_estimated measured",
-    "MeasuredRtt": "region p95",
-    "When": "vendor architecture software requires",
-    "Topology": "required preferred",
-    "Parameter": "name values",
-    "Estimate": "duration on",
-}
-"""The fields that a run may set, by class. Limit one that gives access in `child_spec` too."""
 
 
 def task_of_run(
@@ -165,8 +131,8 @@ def child_spec(spec: TaskSpec, parent: TaskSpec, policy: Policy) -> TaskSpec:
 
 
 def _check_allowed(section: Value, path: str = "") -> None:
-    """Refuse each field that is set and is not in `ALLOWED_FIELDS`."""
-    allowed = ALLOWED_FIELDS.get(type(section).__name__, "").split()
+    """Refuse each field that is set and is not marked `+from_run`."""
+    allowed = FROM_RUN.get(type(section).__name__, ())
     for name in section.__struct_fields__:
         value = getattr(section, name)
         if name not in allowed and value:

@@ -18,11 +18,10 @@ from intertie.model.partners import OWN_FEDERATION
 from intertie.transport.channels import Channels
 from intertie.transport.metadata import EXTEND_METHOD
 from intertie.transport.rpc_errors import preserve_status
-from regional.adapters.edge.fields import PARTNER_METHODS
 from regional.adapters.edge.rules import NodeNames
 from regional.adapters.edge.translator import Translator
 from serverlib.rpc.channels import monitored_channels
-from serverlib.rpc.methods import RUN_GATEWAY_METHODS
+from serverlib.rpc.methods import PARTNER_METHODS, RUN_GATEWAY_METHODS
 from serverlib.telemetry.registry import Metrics
 
 _OPAQUE_METHODS = RUN_GATEWAY_METHODS | {EXTEND_METHOD}

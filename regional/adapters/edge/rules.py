@@ -1,9 +1,15 @@
-"""What the edge does with each class of field. `fields` assigns the classes."""
+"""What the edge does with each field that passes between a region and a federation.
+
+A field declares its class in proto/, as in `+partner=task`. Region IDs are not translated: each
+federation has its own, and a run stores this region's.
+"""
 
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
+
+from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
 from intertie.errors import IntertieError, PeerError, Reason
 from intertie.model.copies import COPY_CONSUMERS
@@ -56,6 +62,49 @@ class Rule(Enum):
 
 
 NAME_RULES = frozenset({Rule.PROJECT, Rule.TASK, Rule.RESOURCE, Rule.CONSUMER})
+ENVELOPES = frozenset({"RegionMessage", "FederationMessage"})
+"""The messages of a session. Each member needs a class, and is refused alone."""
+
+_HARMLESS = (
+    # The region looks it up only within the project of a translated field of the same call. It
+    # never uses `TaskSpec.project`, and refuses a `volume:` URI at admission.
+    "in_project",
+    # A session message that has its task in a translated field, or concerns only that session.
+    "session",
+    # What a task has read or written, or what its user does in it.
+    "task_data",
+    # It is signed, so it keeps the federation's own names.
+    "signed",
+    # The region keeps or selects it for each federation separately, or only echoes it.
+    "per_federation",
+    # The ID or address of that federation's regions. No caller is accepted because of it.
+    "region",
+    # It is checked against the residency policy of the same federation, for its own tasks.
+    "residency",
+    # Nodes of a task's home. A partner's task is never at home here, so they are not looked at.
+    "home_nodes",
+    # What the pool is and who operates it, which every borrower needs.
+    "pool",
+    # It only narrows down where the sender's own run is placed.
+    "hardware",
+    # A word from a fixed list, a date, or the details of an error about the receiver's request.
+    "code",
+    # It occurs only inside a withheld message.
+    "in_withheld",
+    # Only the task's own federation acts on it. The region admits no partner's service or link.
+    "for_federation",
+    # It has a meaning only inside the task's sandbox.
+    "in_sandbox",
+)
+CLASSES: Mapping[str, Rule] = {
+    **{rule.name.lower(): rule for rule in Rule if rule is not Rule.HARMLESS},
+    **dict.fromkeys(_HARMLESS, Rule.HARMLESS),
+}
+"""The values of `+partner`. A harmless field names the reason why it is.
+
+A field that can name something of the pool's owner, such as a node or a volume, is `refused` if a
+partner sends it, and `withheld` if a region does. A grant signs a spec, so none is ever rewritten.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,3 +182,22 @@ def _with_aliases(text: str, partner: str, nodes: NodeNames) -> str:
 
 def _quoted_task(task: str, partner: str) -> str:
     return unqualified_task(task) if federation_of(project_of(task)) == partner else WITHHELD_TASK
+
+
+def needs_class(field: FieldDescriptor) -> bool:
+    """Return whether a field must declare its class."""
+    is_text = field.type in (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES)
+    return is_text or is_map(field) or field.containing_type.name in ENVELOPES
+
+
+def inner_type(field: FieldDescriptor) -> Descriptor | None:
+    """Return the type of the messages in a field, which for a map are its values."""
+    inner: Descriptor | None = field.message_type
+    if inner is not None and is_map(field):
+        return inner_type(inner.fields_by_name["value"])
+    return inner
+
+
+def is_map(field: FieldDescriptor) -> bool:
+    """Return whether a field is a map."""
+    return field.message_type is not None and bool(field.message_type.GetOptions().map_entry)

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
+from intertie.api.declared_calls import PARTNER_CLASSES
 from intertie.api.federation.v1.pool_overview_pb2 import DeviceHistory
 from intertie.api.federation.v1.status_service_pb2 import StorageReport
 from intertie.base.logs import logger
@@ -21,14 +22,31 @@ from intertie.model.spec import TaskSpec
 from intertie.model.storage import STORAGE_STREAM
 from intertie.wire.tasks import spec_to_pb
 from regional.adapters.edge import rules
-from regional.adapters.edge.fields import ENVELOPES, RULES
-from regional.adapters.edge.rules import NAME_RULES, NodeNames, Rule, refusal
+from regional.adapters.edge.rules import (
+    CLASSES,
+    ENVELOPES,
+    NAME_RULES,
+    NodeNames,
+    Rule,
+    inner_type,
+    is_map,
+    needs_class,
+    refusal,
+)
 
 REPORTS: Mapping[str, type[Message]] = {
     STORAGE_STREAM: StorageReport,
     DEVICE_USE_STREAM: DeviceHistory,
 }
 """The streams of `ReadBytes` that answer a partner with a serialized message."""
+
+RULES: Mapping[str, Rule] = {
+    **{name: CLASSES[declared] for name, declared in PARTNER_CLASSES.items()},
+    # Google's messages have no markers.
+    **dict.fromkeys(("Any.type_url", "Any.value", "Money.currency_code"), Rule.HARMLESS),
+    "Status.message": Rule.TEXT,
+}
+"""The rule of each `Message.field`. A partner's message with any other text is refused."""
 
 M = TypeVar("M", bound=Message)
 Convert = Callable[[Rule, str, str], str | None]
@@ -115,7 +133,7 @@ class Translator:
             for index in reversed(left_out):
                 del value[index]
         else:
-            for each in value.values() if _is_map(field) else value:
+            for each in value.values() if is_map(field) else value:
                 self._apply(each, convert)
 
     def _passes(self, envelope: Message, convert: Convert) -> bool:
@@ -131,20 +149,6 @@ class Translator:
 def field_name(field: FieldDescriptor) -> str:
     """Return the name of a field in the table."""
     return f"{field.containing_type.name}.{field.name}"
-
-
-def needs_class(field: FieldDescriptor) -> bool:
-    """Return whether the table must list a field."""
-    is_text = field.type in (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES)
-    return is_text or _is_map(field) or field.containing_type.name in ENVELOPES
-
-
-def inner_type(field: FieldDescriptor) -> Descriptor | None:
-    """Return the type of the messages in a field, which for a map are its values."""
-    inner: Descriptor | None = field.message_type
-    if inner is not None and _is_map(field):
-        return inner_type(inner.fields_by_name["value"])
-    return inner
 
 
 @cache
@@ -170,13 +174,9 @@ def _convert_field(
     if not field.is_repeated:
         if (text := convert(value)) != value:
             setattr(message, field.name, text or "")
-    elif _is_map(field):
+    elif is_map(field):
         entries = {convert(key): value[key] for key in value}
         value.clear()
         value.update({key: each for key, each in entries.items() if key is not None})
     elif value:
         value[:] = [text for text in map(convert, value) if text is not None]
-
-
-def _is_map(field: FieldDescriptor) -> bool:
-    return field.message_type is not None and bool(field.message_type.GetOptions().map_entry)

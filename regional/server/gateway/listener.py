@@ -1,11 +1,10 @@
 """The gateway's listener. It is a separate server, so it exposes no service of the pool.
 
-To add a service, add its methods to `GATEWAY_RULES` and register it on `GatewayListener.server`.
+To add a service, give its methods `+gateway_roles` and register it on `GatewayListener.server`.
 A handler reads the verified capability with `serverlib.rpc.layers.capability.capability`.
 """
 
-from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from collections.abc import Callable
 
 from intertie.base.interfaces import Clock, IdSource
 from intertie.billing.metering.dsse import StatementKey
@@ -13,54 +12,13 @@ from intertie.identity.bans import Bans
 from intertie.identity.check import PeerCheck
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import Role
-from intertie.model.gateway import Gateway, Scope
+from intertie.model.gateway import Gateway
 from regional.config import Config
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.layers.capability import CapabilityLayer
-from serverlib.rpc.methods import METHODS
+from serverlib.rpc.methods import GATEWAY_RULES, METHODS, STANDARD_METHODS
 from serverlib.rpc.server import Server
 from serverlib.telemetry.registry import Metrics
-
-
-class GatewayRule(NamedTuple):
-    """The roles that may call a method of the gateway, and the capabilities that permit it."""
-
-    roles: frozenset[Role]
-    scopes: frozenset[Scope]
-
-
-_FEDERATION = "/intertie.api.federation.v1."
-_REGIONAL = "/intertie.api.regional.v1."
-_UPLOAD = GatewayRule(frozenset({Role.PROJECT, Role.SCHEDULER}), frozenset({Scope.UPLOAD}))
-"""A region gets this scope only for one of its runs (ADR 45)."""
-_READ = GatewayRule(frozenset({Role.PROJECT, Role.ADMIN, Role.SCHEDULER}), frozenset({Scope.TASK}))
-
-GATEWAY_RULES: Mapping[str, GatewayRule] = {
-    _FEDERATION + "DebugService/Debug": GatewayRule(
-        frozenset({Role.PROJECT}), frozenset({Scope.EXEC, Scope.CALL})
-    ),
-    _FEDERATION + "DebugService/OpenLink": GatewayRule(
-        frozenset({Role.SCHEDULER}), frozenset({Scope.LINK})
-    ),
-    _FEDERATION + "SecretService/PutCiphertext": GatewayRule(
-        frozenset({Role.PROJECT}), frozenset({Scope.SECRETS})
-    ),
-    _FEDERATION + "SecretService/GetCiphertext": GatewayRule(
-        frozenset({Role.SCHEDULER}), frozenset({Scope.SECRETS})
-    ),
-    _FEDERATION + "TaskService/ReadTaskLogs": _READ,
-    _FEDERATION + "TaskService/ListTaskOutputs": _READ._replace(
-        roles=_READ.roles - {Role.SCHEDULER}
-    ),
-    _FEDERATION + "TaskService/ReadTaskOutput": _READ,
-    _FEDERATION + "TaskService/ReadTaskCheckpoint": _READ,
-    _FEDERATION + "BlobService/UploadBlob": _UPLOAD,
-    _FEDERATION + "BlobService/StatBlobs": GatewayRule(_READ.roles, _READ.scopes | _UPLOAD.scopes),
-    _FEDERATION + "BlobService/ReadBlob": _READ,
-    _REGIONAL + "PayloadService/StorePayload": _UPLOAD,
-    _REGIONAL + "PayloadService/GetPayload": _READ,
-}
-"""The authorization table of a gateway. All other methods are refused."""
 
 
 class GatewayListener:
@@ -81,7 +39,7 @@ class GatewayListener:
         self._settings = config.gateway
         self._address = ""
         self._regions_trust_pem = b""
-        roles = {m: r if m.startswith("/grpc.") else frozenset[Role]() for m, r in METHODS.items()}
+        roles = {**dict.fromkeys(METHODS, frozenset[Role]()), **STANDARD_METHODS}
         scopes = {method: rule.scopes for method, rule in GATEWAY_RULES.items()}
         self.server = Server(
             identity,

@@ -23,7 +23,6 @@ from intertie.identity.identity import ANONYMOUS
 from intertie.transport.metadata import EXTEND_METHOD
 from intertie.wire.strictness import check_known, is_unknown_kind
 from serverlib.rpc.audit_trail import AuditTrail
-from serverlib.rpc.audited_methods import AUDIT_RULES
 from serverlib.rpc.call import Call, Context
 from serverlib.rpc.fields import MAX_FIELDS, MAX_PEER_FIELDS, check_field_count
 from serverlib.rpc.layers import Layer
@@ -33,6 +32,7 @@ from serverlib.rpc.layers.streams import OpenStreams
 from serverlib.rpc.layers.timeouts import default_deadline
 from serverlib.rpc.layers.validation import BOUNDED_ROLES, check_request, check_sizes
 from serverlib.rpc.local import LocalContext
+from serverlib.rpc.methods import AUDIT_RULES
 from serverlib.rpc.shares import Shares, charge_bytes, wait_for_credit
 
 Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"

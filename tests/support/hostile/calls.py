@@ -34,8 +34,7 @@ from intertie.transport.gateways import Target
 from intertie.transport.rpc_errors import error_from_rpc
 from intertie.wire.canonical import encode_spec
 from intertie.wire.tasks import spec_from_pb, spec_to_pb
-from regional.server.gateway.listener import GATEWAY_RULES
-from serverlib.rpc.methods import METHODS
+from serverlib.rpc.methods import GATEWAY_RULES, METHODS
 from tests.support.cluster import SMALL
 from tests.support.hostile import shapes
 from tests.support.hostile.shapes import MAX_MESSAGE_BYTES, Text

@@ -1,4 +1,4 @@
-"""Every mutating method is audited or explicitly exempt."""
+"""An audit entry records fields that exist, and no secret."""
 
 import importlib
 import pkgutil
@@ -6,28 +6,8 @@ import pkgutil
 from google.protobuf.descriptor import MethodDescriptor
 
 import intertie.api
-from serverlib.rpc.audited_methods import AUDIT_RULES
+from serverlib.rpc.methods import AUDIT_RULES
 
-READS = ("Get", "List", "Read", "Stat", "Plan", "Check", "Explain", "WhoAmI", "Export")
-EXEMPT = {
-    "TaskService/CreateTask": "recorded in the change log",
-    "TaskService/SubmitTask": "recorded in the change log",
-    "TaskService/BatchCreateTasks": "likewise",
-    "MeteringService/AddLogCheckpoint": "of the metering log, which is signed",
-    "MeteringService/PushEntries": "likewise",
-    "SecretService/LocateSecret": "changes nothing",
-    "TaskService/LocatePayload": "likewise",
-    "SecretService/PutCiphertext": "has no effect without SetSecret",
-    "TaskService/IssueCapability": "changes nothing; a capability for exec writes its own entry",
-    "PayloadService/StorePayload": "has no effect without CreateTask",
-    "BlobService/ReserveSpace": "changes only the lease of a run",
-    "LogService/AppendLog": "stores the output of a task",
-    "AgentSessionService/AwaitRanks": "changes nothing",
-    "SiteCacheService/ClaimInput": "changes only a cache",
-    "SiteCacheService/ReleaseInput": "likewise",
-    "KeyService/ExchangeKeys": "a routine report, whose statements are signed and published",
-    "AuditService/ExchangeHeads": "writes an entry of its own",
-}
 SECRETS = (
     "value",
     "token",
@@ -49,13 +29,6 @@ def methods() -> dict[str, MethodDescriptor]:
             ).DESCRIPTOR.services_by_name.values():
                 found |= {f"/{service.full_name}/{m.name}": m for m in service.methods}
     return {n: m for n, m in found.items() if not (m.client_streaming or m.server_streaming)}
-
-
-def test_every_mutating_method_is_audited_or_exempt() -> None:
-    changing = {name for name, m in methods().items() if not m.name.startswith(READS)}
-    separate = {name for name in changing if name.rpartition(".")[2] in EXEMPT}
-    assert changing - separate == set(AUDIT_RULES)
-    assert len(separate) == len(EXEMPT)
 
 
 def test_audit_rules_record_existing_fields_and_no_secrets() -> None:

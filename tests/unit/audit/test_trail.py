@@ -9,8 +9,8 @@ from intertie.base.clock import SystemClock
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.rules.audit.entry import AuditEntry, AuditEntryKind
 from serverlib.rpc.audit_trail import AuditTrail
-from serverlib.rpc.audited_methods import AUDIT_RULES
 from serverlib.rpc.call import Call
+from serverlib.rpc.methods import AUDIT_RULES
 
 
 class Log:

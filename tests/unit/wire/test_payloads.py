@@ -1,7 +1,5 @@
 """What `proto/` promises about a payload to clients in other languages."""
 
-import re
-
 import pytest
 from google.protobuf import text_format
 
@@ -9,17 +7,9 @@ from intertie.api.federation.v1 import task_spec_pb2 as pb
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.validate import with_defaults
-from intertie.rules.residency.payload import PAYLOAD, without_payload
+from intertie.rules.residency.payload import without_payload
 from intertie.wire.payloads import decode_payload, metadata_message, open_payload
 from intertie.wire.tasks import spec_from_pb
-from tools.environment import ROOT
-
-
-def test_the_protocol_lists_the_payload_fields() -> None:
-    text = (ROOT / "proto/intertie/api/federation/v1/task_spec.proto").read_text()
-    for cls, names in PAYLOAD.items():
-        assert re.findall(rf"// {cls.__name__}: (.*)\.", text) == [", ".join(sorted(names))]
-        assert set(names) <= set(pb.DESCRIPTOR.message_types_by_name[cls.__name__].fields_by_name)
 
 
 def test_only_payload_fields_are_replaced() -> None:

@@ -9,6 +9,7 @@ import pytest
 from google.protobuf import message_factory
 
 from federation.adapters.assignments import spec_for_regions
+from intertie.api.declared import IS_STRICT
 from intertie.api.federation.v1 import task_service_pb2
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
@@ -70,21 +71,8 @@ def nested(message: Any) -> Iterator[Any]:
             yield from nested(part)
 
 
-def test_every_request_and_session_message_has_one_class() -> None:
-    tables = (strictness.STRICT, strictness.TOLERANT)
-    names = {descriptor.name for descriptor in roots()}
-    wrong = {name for name in names if sum(bool(t.fullmatch(name)) for t in tables) != 1}
-    assert not wrong, "list each in one table of intertie.wire.strictness"
-
-
-def test_every_enum_has_one_class() -> None:
-    for name in (name for file in api_files() for name in file.enum_types_by_name):
-        classes = (
-            strictness.STATE_ENUMS.fullmatch(name),
-            strictness.CHOICE_ENUMS.fullmatch(name),
-            name in strictness.DESCRIPTIVE_ENUMS,
-        )
-        assert sum(map(bool, classes)) == 1, f"list {name} in intertie.wire.strictness"
+def test_every_request_and_session_message_has_a_class() -> None:
+    assert {descriptor.name for descriptor in roots()} <= IS_STRICT.keys()
 
 
 def test_a_request_with_an_id_changes_something_and_so_is_strict() -> None:

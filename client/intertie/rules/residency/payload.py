@@ -3,7 +3,7 @@
 The federation needs only the metadata. The payload of a restricted task is uploaded to regions, and
 `TaskSpec.payload` then holds its salted digest. See "The payload" in docs/concepts/residency.md.
 
-Classify every new field of a spec in `METADATA` or `PAYLOAD`; a test fails otherwise.
+Each field says in task_spec.proto whether it is `+metadata` or `+payload`.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -11,6 +11,7 @@ from functools import cache
 from itertools import chain, repeat
 from typing import Any, TypeVar
 
+from intertie.api.declared import METADATA
 from intertie.base.partial import complete_class
 from intertie.base.values import changed, fallback, fields
 from intertie.model.dependencies import split_task_uri, task_uri
@@ -18,15 +19,9 @@ from intertie.model.features import missing_features, used_features
 from intertie.model.inputs import BLOB, REMOTE, VOLUME, class_of, items_of
 from intertie.model.spec import (
     BuildSpec,
-    CheckpointSpec,
-    DataItem,
     FileRef,
-    Gang,
-    PayloadRef,
     PythonSpec,
-    RunSpec,
     TaskSpec,
-    Variant,
 )
 from intertie.model.validate import limits
 from intertie.model.validate.defaults import with_defaults
@@ -71,56 +66,20 @@ def _any_uri(uri: str) -> str:
     return BLOB + _NO_DIGEST + "/" * ("/" in uri)
 
 
-METADATA: Mapping[type, Sequence[str]] = {
-    TaskSpec: (
-        *("name", "project", "labels", "array", "kind", "run", "resources", "gang", "requires"),
-        *("placement", "latency", "data", "model_weights", "checkpoint", "resume_from"),
-        *("residency", "tolerance", "objective", "budget", "estimate", "priority", "payload"),
-        *("indexes", "max_parallel", "depends_on", "allow_failed_members", "service", "workspace"),
-        *("accept_writers", "allow_submit", "submit_limit"),
-        "connect",
-    ),
-    RunSpec: ("variants", "timeout", "secrets", "secret_scope", "image_pull_secret", "network"),
-    Variant: ("when", "resources", "name", "gang", "speed"),
-    Gang: ("nodes", "topology", "rdma", "end_with_rank0", "directories", "independent"),
-    DataItem: ("name", "size", "at", "data_class", "mode"),
-    CheckpointSpec: (
-        *("interval", "settle", "write_time", "size", "portable"),
-        *("if_unavailable", "copies", "restore", "max_requeues", "always_restore"),
-    ),
-    PayloadRef: ("sha256", "regions", "features"),
+_PLACEHOLDERS: Mapping[str, Callable[[Any], object]] = {
+    "RunSpec.command": lambda _: ("-",),
+    "RunSpec.image": _any_image,
+    "RunSpec.python": _any_python,
+    "RunSpec.build": _any_build,
+    "RunSpec.files": _total_size,
+    "Variant.image": _any_image,
+    "Variant.python": _any_python,
+    "Variant.build": _any_build,
+    "Gang.shared": lambda shared: shared and (".",),
+    "DataItem.uri": _any_uri,
+    "CheckpointSpec.uri": lambda uri: uri and ANY_BUCKET,
 }
-"""The fields that the federation receives. Values of other classes are metadata as a whole."""
-
-PAYLOAD: Mapping[type, Mapping[str, Callable[[Any], object] | None]] = {
-    TaskSpec: {"outputs": None, "matrix": None, "annotations": None},
-    RunSpec: {
-        **dict.fromkeys(("shell", "entrypoint", "setup", "workdir", "cwd", "user", "env")),
-        "caches": None,
-        "public_env": None,
-        "command": lambda _: ("-",),
-        "image": _any_image,
-        "python": _any_python,
-        "build": _any_build,
-        "files": _total_size,
-    },
-    Variant: {
-        "command": None,
-        "setup": None,
-        "env": None,
-        "image": _any_image,
-        "python": _any_python,
-        "build": _any_build,
-    },
-    Gang: {"shared": lambda shared: shared and (".",)},
-    DataItem: {"uri": _any_uri, "path": None},
-    CheckpointSpec: {
-        "uri": lambda uri: uri and ANY_BUCKET,
-        **dict.fromkeys(("shards", "ignore")),
-    },
-    PayloadRef: {"salt": None},
-}
-"""The other fields, each with a function that returns its placeholder, or None for its default.
+"""What the federation gets for some payload fields. For the others, it gets their default.
 
 A placeholder keeps only what routing needs, such as whether there is an image. Digests are payload,
 because the digest of a short file lets anyone confirm a guessed content.
@@ -155,18 +114,18 @@ def with_payload(metadata: TaskSpec, complete: TaskSpec) -> TaskSpec | None:
 @cache
 def _payload_defaults(cls: type[Any]) -> Mapping[str, object]:
     """Return the default of each field that is not metadata. An unclassified field is payload."""
-    return {f.name: fallback(f) for f in fields(cls) if f.name not in METADATA[cls]}
+    return {f.name: fallback(f) for f in fields(cls) if f.name not in METADATA[cls.__name__]}
 
 
 def _strip(value: T) -> T:
     cls: type = complete_class(type(value))
     if isinstance(value, tuple):
         return tuple(map(_strip, value))  # type: ignore[return-value] # T is a tuple
-    if cls not in METADATA:
+    if cls.__name__ not in METADATA:
         return value
-    changes = {name: _strip(getattr(value, name)) for name in METADATA[cls]}
+    changes = {name: _strip(getattr(value, name)) for name in METADATA[cls.__name__]}
     for name, default in _payload_defaults(cls).items():
-        placeholder = PAYLOAD[cls].get(name)
+        placeholder = _PLACEHOLDERS.get(f"{cls.__name__}.{name}")
         changes[name] = placeholder(getattr(value, name)) if placeholder else default
     return changed(value, **changes)  # type: ignore[type-var] # METADATA lists only structs
 
@@ -176,9 +135,10 @@ def _merge(metadata: T, complete: object) -> T:
     if isinstance(metadata, tuple) and isinstance(complete, tuple):
         pairs = zip(metadata, chain(complete, repeat(None)), strict=False)
         return tuple(_merge(*pair) for pair in pairs)  # type: ignore[return-value] # T is a tuple
-    if cls not in METADATA or complete is None:
+    if cls.__name__ not in METADATA or complete is None:
         return metadata
-    changes = {n: _merge(getattr(metadata, n), getattr(complete, n)) for n in METADATA[cls]}
+    names = METADATA[cls.__name__]
+    changes = {name: _merge(getattr(metadata, name), getattr(complete, name)) for name in names}
     changes |= {name: getattr(complete, name) for name in _payload_defaults(cls)}
     return changed(metadata, **changes)  # type: ignore[type-var] # METADATA lists only structs
 

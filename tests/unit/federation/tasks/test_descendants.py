@@ -1,18 +1,18 @@
 """The limits of tasks that runs submit. One second costs one euro."""
 
-from typing import Any, get_args, get_type_hints
+from typing import Any
 
 import pytest
 
 from federation.domain.events import SetProjectTrust
 from federation.domain.tasks.descendants import (
-    ALLOWED_FIELDS,
     MAX_DEPTH,
     MAX_SUBMITTERS,
     child_spec,
     is_visible,
 )
-from intertie.base.values import changed, is_value
+from intertie.api.declared import FROM_RUN
+from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import IntertieError
@@ -22,14 +22,12 @@ from intertie.model.run_identity import CallingRun
 from intertie.model.spec import (
     Budget,
     DataItem,
-    FileRef,
     Kind,
     PayloadRef,
     Placement,
     Priority,
     Residency,
     RunSpec,
-    TaskSpec,
     TransferBasis,
     Variant,
     When,
@@ -262,22 +260,8 @@ def test_a_child_gets_nothing_that_its_parent_lacks(fields: dict[str, Any]) -> N
     assert refused.value.message.startswith(tuple(fields))
 
 
-def unlisted_fields(hint: Any) -> set[str]:
-    if not is_value(hint) or hint in (FileRef, Money):
-        return {name for each in get_args(hint) for name in unlisted_fields(each)}
-    hints = get_type_hints(hint)
-    allowed = ALLOWED_FIELDS.get(hint.__name__, "").split()
-    own = {f"{hint.__name__}.{name}" for name in hint.__struct_fields__ if name not in allowed}
-    return own.union(*(unlisted_fields(hints[name]) for name in allowed))
-
-
-def test_every_field_of_a_spec_is_allowed_or_refused() -> None:
-    refused = {"TaskSpec.service", "TaskSpec.workspace", "TaskSpec.submit_limit"}
-    assert unlisted_fields(TaskSpec) == refused
-
-
 def test_an_unlisted_field_is_refused_at_any_depth(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(ALLOWED_FIELDS, "When", "")
+    monkeypatch.setitem(FROM_RUN, "When", [])
     run = RunSpec(variants=(Variant(when=When(vendor=("amd",))),))
     with pytest.raises(IntertieError, match=r"run\.variants\.when\.vendor"):
         child_spec(changed(SUBMITTER, run=run), SUBMITTER, EMPTY_POLICY)

@@ -13,9 +13,8 @@ from google.protobuf.message_factory import GetMessageClass
 from intertie.api.federation.v1.debug_service_pb2 import GetLinkRouteRequest
 from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
 from regional.adapters.edge.channels import translated_channel
-from regional.adapters.edge.fields import RULES
 from regional.adapters.edge.rules import NAME_RULES
-from regional.adapters.edge.translator import Translator, field_name
+from regional.adapters.edge.translator import RULES, Translator, field_name
 from tests.support.edge import fill, partner_methods
 
 ID = "0a-01890000-0000-7000-8000-000000000001"
