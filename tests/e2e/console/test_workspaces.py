@@ -39,7 +39,7 @@ async def test_a_user_finds_stops_and_starts_a_workspace(
 
     await page.get_by_role("link", name="Tasks", exact=True).click()
     await page.get_by_label("Name", exact=True).fill("lab")
-    await page.get_by_label("User").select_option(label="Mine")
+    await page.get_by_role("combobox", name="User", exact=True).select_option(label="Mine")
     await page.get_by_role("button", name="Filter").click()
     names = page.locator("tbody .name a")
     await expect(names).to_have_text(["lab-short", "lab-long"])
