@@ -13,12 +13,12 @@ from functools import partial
 from typing import Any, cast
 
 from bench.harness import Figure, report
-from federation.domain.copies.entries import region_scope
 from federation.domain.copies.queues import COPY_QUEUE
 from federation.domain.core import FederationCore
 from federation.domain.effects import GLOBAL_SHARD, ReadCatalog, Send
 from federation.domain.events import CreateDrain, MessageReceived, SessionOpened
 from federation.domain.rows import CATALOG, DONE, INDEX, REGION
+from federation.domain.task_state.catalog_entries import region_scope
 from federation.domain.timing import Timing
 from federation.server.catalog_reader import CatalogReader
 from federation.server.rows import DECODERS, UNCACHED_KINDS

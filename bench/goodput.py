@@ -36,9 +36,9 @@ from intertie.model.states import FailureClass, Outcome
 from intertie.model.token import Epoch, Token
 from regional.domain.effects import EffectBuffer, ToNode
 from regional.domain.health.controller import HealthController
-from regional.domain.nodes.pool import NodePool, PoolNode
+from regional.domain.jobs.job import Job
+from regional.domain.pool.nodes import NodePool, PoolNode
 from regional.domain.runs.run import RegionRank, RunPlacement, RunRequest
-from regional.domain.scheduler.jobs import Job
 from regional.domain.settings import Site
 
 STATS = DATA / "failures" / "failure_stats.csv"

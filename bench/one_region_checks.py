@@ -7,8 +7,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from intertie.model.pool import WHOLE
+from regional.domain.jobs.job import Job
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, Reservation, SchedulingPlan
-from regional.domain.scheduler.jobs import Job
 
 
 class ViolationError(AssertionError):

@@ -37,11 +37,11 @@ from intertie.rules.scheduling.settings import PlacementPolicy
 from regional.domain.core import RegionCore
 from regional.domain.effects import ToNode
 from regional.domain.events import CreateNative, EvictRun, NodeConnected, NodeMessage
+from regional.domain.placement.fragmentation import TaskMix
+from regional.domain.placement.placer import Placer
+from regional.domain.placement.resources import Claim, Hardware, NodeResources
 from regional.domain.rows import RUN
 from regional.domain.runs.run import RegionRank, RunRequest
-from regional.domain.scheduler.fragmentation import TaskMix
-from regional.domain.scheduler.placement import Placer
-from regional.domain.scheduler.resources import Claim, Hardware, NodeResources
 from regional.domain.settings import Site, Timing
 from serverlib.runtime.runtime import LoadedRow
 

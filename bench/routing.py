@@ -24,8 +24,8 @@ from bench import routing_rounds
 from bench.datasets import DATA, ROOT, describe_missing
 from bench.harness import Figure, Report, quantile
 from bench.previous_release import figures_of, release_tree, require_commit
-from federation.domain.regions.fleet import Fleet
-from federation.domain.routing.offers import MAX_UNITS
+from federation.domain.membership.fleet import Fleet
+from federation.domain.offers.rounds import MAX_UNITS
 from federation.domain.timing import Timing
 from intertie.base.clock import SystemClock
 from intertie.base.garbage_collection import tune_for_service

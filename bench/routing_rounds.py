@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
+from federation.domain.offers.rounds import MAX_UNITS
 from federation.domain.routing import ranking
-from federation.domain.routing.offers import MAX_UNITS
 from intertie.model.federation_session import Offer
 from intertie.model.spec import TaskSpec
 

@@ -25,7 +25,7 @@ import numpy as np
 from bench.forecast import PHILLY, PODS, TRACES, read_rows, traces
 from bench.harness import Figure, Report, require
 from bench.scaling_model import SETTINGS, ProductionScalers, ReactiveScalers, Request, simulate
-from federation.domain.services.scaling.policy import ScalingGoal
+from federation.domain.scaling_policy import ScalingGoal
 from intertie.model.spec import ServiceSpec
 
 AZURE = TRACES / "azure_llm2023_conv.csv.gz"

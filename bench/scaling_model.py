@@ -13,9 +13,9 @@ from typing import NamedTuple, Protocol
 
 import numpy as np
 
+from federation.domain.scaling_policy import ScalingGoal
 from federation.domain.services.autoscaling import ReactiveScaler
 from federation.domain.services.scaling.history import RegionDemand
-from federation.domain.services.scaling.policy import ScalingGoal
 from federation.domain.services.scaling.scaler import RegionScaler
 from federation.domain.services.scaling.training import train
 from intertie.model.services import ScalingRule

@@ -40,7 +40,7 @@ from intertie.model.spec import (
 from intertie.model.task import Task
 from intertie.model.validate import resource_requests
 from intertie.rules.scheduling.snapshot import Arrival, NodeGroup, RegionSnapshot, TwinSnapshot
-from regional.domain.scheduler.jobs import Job
+from regional.domain.jobs.job import Job
 from twin.workload.federation import FederationSimulation
 from twin.workload.results import TaskResult
 

@@ -32,7 +32,7 @@ from federation.domain.bulkhead import origin_of, replacement_for
 from federation.domain.core import FederationCore
 from federation.domain.effects import ExternalEffect
 from federation.domain.events import AdmitRegion, PolicyChanged, WeightsChanged
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.restore.generation import GENERATION, GENERATION_KEY, Generation
 from federation.domain.routing.latency import UNMEASURED
 from federation.domain.routing.prices import Prices

@@ -46,8 +46,8 @@ from regional.adapters.secrets import CiphertextFiles
 from regional.config import Config
 from regional.domain.core import RegionCore
 from regional.domain.events import ImportMeasured, StorageChanged
+from regional.domain.pool.run_store import staged_ranks
 from regional.domain.rows import LEADER, RESTORED, RUN, SHARD, federation_key
-from regional.domain.runs.store import staged_ranks
 from regional.domain.session import Leader
 from regional.logs.store import RunLogs
 from regional.server.agent.sessions import AgentSessions

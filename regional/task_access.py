@@ -14,9 +14,9 @@ from regional.adapters.membership import FederationMembership, Memberships
 from regional.adapters.secrets import SecretSource
 from regional.config import Config
 from regional.data_plane import DataPlane
+from regional.domain.pool.run_store import staged_ranks
 from regional.domain.rows import DONE, LENDING, RUN, SHARD, SINGLETON_KEY
 from regional.domain.runs.run import RegionRank
-from regional.domain.runs.store import staged_ranks
 from regional.server.agent.sessions import AgentSessions
 from regional.server.debug import DebugServicer
 from regional.server.links.forwarder import LinkForwarder

@@ -6,7 +6,7 @@ file when it starts. It writes nothing if a call or a field lacks a marker that 
 
 from collections.abc import Iterable, Iterator, Mapping
 from pprint import pformat
-from typing import Any, get_args, get_type_hints
+from typing import Any, cast, get_args, get_type_hints
 
 from google.protobuf import descriptor_pb2 as pb
 from google.protobuf.descriptor import Descriptor, FieldDescriptor, MethodDescriptor
@@ -40,7 +40,7 @@ class Protocol:
     """The compiled files of the whole protocol, with the markers of each definition."""
 
     def __init__(self, files: Iterable[pb.FileDescriptorProto]) -> None:
-        self.pool: Any = DescriptorPool()
+        self.pool = cast("Any", DescriptorPool())
         self.methods: list[MethodDescriptor] = []
         self.messages: list[Descriptor] = []
         self.enums: list[Any] = []

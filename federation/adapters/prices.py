@@ -8,9 +8,9 @@ an error. Without a price file, usage is free.
 from collections.abc import Mapping
 from pathlib import Path
 
+from federation.domain.billing.price_changes import SIGNED_TARIFF
 from federation.domain.effects import GLOBAL_SHARD
 from federation.domain.routing.prices import NO_PRICES, Prices
-from federation.domain.tasks.billing.price_changes import SIGNED_TARIFF
 from intertie.base.interfaces import Put, ShardCommit, Store
 from intertie.base.text_input import read_bytes
 from intertie.billing.metering import canonical

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from federation.domain.events import ScalerTrained
-from federation.domain.services.scaling.policy import ScalingPolicy
+from federation.domain.scaling_policy import ScalingPolicy
 from federation.domain.services.scaling.store import ScalerStore
 from federation.domain.services.scaling.training import TrainingRequest, train
 from intertie.base.logs import logger

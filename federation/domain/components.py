@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from enum import IntEnum, auto
 from typing import Any, Protocol
 
-from federation.domain.regions.registry import RegionRegistry, RegionWatcher
-from federation.domain.tasks.store import TaskStore, TaskWatcher
+from federation.domain.membership.registry import RegionRegistry, RegionWatcher
+from federation.domain.task_state.store import TaskStore, TaskWatcher
 from intertie.model.federation_session import RegionHello
 from serverlib.runtime.timers import earliest
 

@@ -21,6 +21,13 @@ from itertools import count
 from typing import assert_never
 
 from federation.domain import events
+from federation.domain.billing.accounts import Accounts
+from federation.domain.billing.funds import Funds, Hold
+from federation.domain.billing.ledger import ReservationLedger, RunTimeReservation, Spent
+from federation.domain.billing.price_changes import AnnouncedPrices, PublishedTariff, Tariffs
+from federation.domain.billing.projects import Projects
+from federation.domain.billing.quotas import QuotaTracker
+from federation.domain.billing.user_limits import UserLimitExpiry
 from federation.domain.components import Component, ComponentList, TickPhase
 from federation.domain.copies.controller import CopyController
 from federation.domain.copies.queues import CopyQueue
@@ -28,23 +35,25 @@ from federation.domain.copies.unlisted import UnlistedTask
 from federation.domain.deletions import change_secrets, confirm_deletion, delete_tasks
 from federation.domain.effects import GLOBAL_SHARD, Effect, EffectBuffer
 from federation.domain.members import ProjectMembers
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import RegionRecord, RegionRegistry
 from federation.domain.notifications.outbox import (
     NotificationOutbox,
     ReportedProblems,
     Subscription,
 )
+from federation.domain.offers.moves import Moves
+from federation.domain.offers.rounds import OfferRounds
+from federation.domain.offers.waiting.wakeups import Wakeups
 from federation.domain.ownership import AccessKind, access_error
 from federation.domain.regions.circuit_breaker import RegionCircuitBreaker, new_breaker
 from federation.domain.regions.drains import RegionDrain, RegionDrains
-from federation.domain.regions.fleet import Fleet
+from federation.domain.regions.federation_resync import FederationResync
 from federation.domain.regions.inventory import InventoryReconciler
 from federation.domain.regions.leases import Leases
-from federation.domain.regions.registry import RegionRecord, RegionRegistry
 from federation.domain.regions.runs import RunTracker
 from federation.domain.regions.sessions import Sessions
 from federation.domain.regions.states import RegionStates
-from federation.domain.regions.unreachable import UnreachableRegions
-from federation.domain.restore.federation_resync import FederationResync
 from federation.domain.restore.generation import GENERATION, Generation, Generations
 from federation.domain.restore.region_resync import RegionResync
 from federation.domain.restore.resync_tracker import ResyncTracker
@@ -52,31 +61,22 @@ from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.history_writer import HistoryWriter
 from federation.domain.routing.latency import UNMEASURED, Latencies
 from federation.domain.routing.lookups import RoutingLookups
-from federation.domain.routing.moves import Moves
-from federation.domain.routing.offers import OfferRounds
-from federation.domain.routing.plans import Planner
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
-from federation.domain.routing.waiting.wakeups import Wakeups
 from federation.domain.rows import SPEC
 from federation.domain.services.catalog import Catalog
 from federation.domain.services.controller import ServiceController
 from federation.domain.services.routes import Routes
 from federation.domain.services.scaling.store import LoadDay, ScalerRecord, ScalerStore
+from federation.domain.task_state.deadlines import Deadlines
+from federation.domain.task_state.queue import TaskQueue
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.activity import ActivityTracker
 from federation.domain.tasks.admission import Admission
 from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.assignment import Assigner
-from federation.domain.tasks.billing.accounts import Accounts
-from federation.domain.tasks.billing.funds import Funds, Hold
-from federation.domain.tasks.billing.ledger import ReservationLedger, RunTimeReservation, Spent
-from federation.domain.tasks.billing.price_changes import AnnouncedPrices, PublishedTariff, Tariffs
-from federation.domain.tasks.billing.projects import Projects
-from federation.domain.tasks.billing.quotas import QuotaTracker
-from federation.domain.tasks.billing.user_limits import UserLimitExpiry
 from federation.domain.tasks.blobs import BlobUsage
 from federation.domain.tasks.checkpoint_waits import CheckpointWaits
-from federation.domain.tasks.deadlines import Deadlines
 from federation.domain.tasks.dependencies import Dependencies
 from federation.domain.tasks.destinations import MoveDestinations
 from federation.domain.tasks.enqueuer import Enqueuer
@@ -85,6 +85,7 @@ from federation.domain.tasks.fence import RunFences
 from federation.domain.tasks.link_controller import LinkController
 from federation.domain.tasks.links import TaskLinks
 from federation.domain.tasks.pending_updates import PendingUpdates
+from federation.domain.tasks.plans import Planner
 from federation.domain.tasks.preparations import TaskPreparations
 from federation.domain.tasks.purge import (
     created_ms_of,
@@ -92,13 +93,12 @@ from federation.domain.tasks.purge import (
     purge_tasks,
     without_inputs,
 )
-from federation.domain.tasks.queue import TaskQueue
 from federation.domain.tasks.requests import TaskRequests
 from federation.domain.tasks.running_moves import RunningMoves
 from federation.domain.tasks.siblings import WaitingSiblings
 from federation.domain.tasks.spread import RegionSpread
-from federation.domain.tasks.store import TaskStore
 from federation.domain.tasks.trust import TrustController
+from federation.domain.tasks.unreachable import UnreachableRegions
 from federation.domain.tasks.update_requests import UpdateRequests
 from federation.domain.tasks.workspaces import WorkspaceTracker
 from federation.domain.timing import Timing

@@ -6,15 +6,15 @@ confirms it. A region that is unreachable therefore deletes the data when it rec
 
 from collections.abc import Callable, Iterable, Sequence
 
-from federation.domain.copies.entries import erase_entry
+from federation.domain.billing.ledger import ReservationLedger
 from federation.domain.effects import GLOBAL_SHARD, EffectBuffer
 from federation.domain.events import ChangeSecrets, DeleteTasks
 from federation.domain.members import ProjectMembers
-from federation.domain.regions.registry import RegionRegistry
+from federation.domain.membership.registry import RegionRegistry
 from federation.domain.rows import DONE, SPEC
-from federation.domain.tasks.billing.ledger import ReservationLedger
-from federation.domain.tasks.index import update_index
-from federation.domain.tasks.store import TaskStore
+from federation.domain.task_state.catalog_entries import erase_entry
+from federation.domain.task_state.index import update_index
+from federation.domain.task_state.store import TaskStore
 from intertie.base.values import Value
 from intertie.errors import Reason, error
 from intertie.model.federation_session import DataDeleted, DeleteData

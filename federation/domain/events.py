@@ -7,8 +7,8 @@ They come from clients, administrators, region sessions and background jobs. An 
 from collections.abc import Mapping
 from enum import Enum, auto
 
-from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
-from federation.domain.services.scaling.policy import ScalingPolicy
+from federation.domain.membership.what_if import NO_WHAT_IF, WhatIf
+from federation.domain.scaling_policy import ScalingPolicy
 from intertie.base.values import Value
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.model.account import AccountSettings, Package, Spending

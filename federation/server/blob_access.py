@@ -6,7 +6,7 @@ period. A region can access the blobs that its live tasks need. Other callers ha
 
 from collections.abc import Callable, Collection, Iterable
 
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from federation.server.task.reader import TaskReader, not_found
 from intertie.api.federation.v1.blob_service_pb2 import BlobScope
 from intertie.identity.spiffe import Role

@@ -4,10 +4,10 @@ import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Sequence
 
-from federation.domain.copies.entries import CatalogEntry, with_entry
 from federation.domain.effects import ReadCatalog
 from federation.domain.events import CatalogRead
 from federation.domain.rows import CATALOG, DONE, SPEC
+from federation.domain.task_state.catalog_entries import CatalogEntry, with_entry
 from intertie.base.background import cancel_and_wait
 from intertie.base.codec import decoder
 from intertie.base.interfaces import Store, StoreUnavailableError

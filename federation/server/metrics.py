@@ -6,9 +6,9 @@ Gauges are computed at each scrape. Only the first start and the end of a task u
 from collections import Counter
 from collections.abc import Iterator
 
+from federation.domain.billing.accounts import Accounts
 from federation.domain.core import FederationCore
 from federation.domain.rows import LIVE
-from federation.domain.tasks.billing.accounts import Accounts
 from federation.server.enrollment.credentials import CredentialKind, CredentialStore
 from federation.server.region.sessions import RegionSessions
 from intertie.base.interfaces import Clock

@@ -2,10 +2,26 @@
 
 from collections.abc import Callable, Mapping
 
+from federation.domain.billing.accounts import ACCOUNT, SPENDING
+from federation.domain.billing.funds import HOLD, Hold
+from federation.domain.billing.ledger import (
+    RESERVATION,
+    SETTLEMENT,
+    SPENT,
+    RunTimeReservation,
+    Spent,
+)
+from federation.domain.billing.price_changes import (
+    ANNOUNCED,
+    PUBLISHED,
+    AnnouncedPrices,
+    PublishedTariff,
+)
 from federation.domain.copies.queues import COPY_QUEUE, CopyQueue
 from federation.domain.copies.unlisted import UNLISTED, UnlistedTask
 from federation.domain.deletions import DELETION, SECRET, Deletion
 from federation.domain.members import MEMBER
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.notifications.outbox import (
     REPORTED,
     SUBSCRIPTION,
@@ -13,28 +29,12 @@ from federation.domain.notifications.outbox import (
     Subscription,
 )
 from federation.domain.regions.drains import DRAIN, RegionDrain
-from federation.domain.regions.registry import RegionRecord
 from federation.domain.restore.generation import GENERATION, Generation
 from federation.domain.routing.decisions import DECISION
 from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.history_writer import HISTORY
 from federation.domain.rows import CATALOG, DONE, GRANT, INDEX, LIVE, PROJECT, REGION, SERVICE, SPEC
 from federation.domain.services.scaling.store import LOAD_DAY, SCALER, LoadDay, ScalerRecord
-from federation.domain.tasks.billing.accounts import ACCOUNT, SPENDING
-from federation.domain.tasks.billing.funds import HOLD, Hold
-from federation.domain.tasks.billing.ledger import (
-    RESERVATION,
-    SETTLEMENT,
-    SPENT,
-    RunTimeReservation,
-    Spent,
-)
-from federation.domain.tasks.billing.price_changes import (
-    ANNOUNCED,
-    PUBLISHED,
-    AnnouncedPrices,
-    PublishedTariff,
-)
 from federation.server.catalog_reader import decode_task
 from federation.server.task.reader import decode_spec
 from intertie.base.codec import decoder

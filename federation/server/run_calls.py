@@ -9,7 +9,7 @@ from uuid import UUID, uuid5
 from google.protobuf import message_factory
 from google.protobuf.message import DecodeError
 
-from federation.domain.tasks.descendants import is_visible, task_of_run
+from federation.domain.task_state.descendants import is_visible, task_of_run
 from federation.server.policy.egress import FederationEgress
 from federation.server.task.reader import TaskReader, not_found
 from federation.server.task.submit import MAX_BATCH

@@ -9,7 +9,7 @@ from functools import partial
 
 import msgspec
 
-from federation.domain.regions.registry import RegionRecord, membership_error
+from federation.domain.membership.registry import RegionRecord, membership_error
 from federation.domain.routing.prices import NO_PRICES
 from federation.domain.rows import DONE, LIVE, SPEC, scope_of
 from federation.domain.tasks.arrays import MIN_WINDOW

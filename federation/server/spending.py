@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from decimal import Decimal
 from math import ceil
 
+from federation.domain.billing.funds import Hold
 from federation.domain.events import UsageRated
-from federation.domain.tasks.billing.funds import Hold
 from federation.server.billing.metering.billing import Billing
 from federation.server.task.reader import TaskReader
 from intertie.base.interfaces import NS_PER_S, Clock

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.rows import REGION
 from federation.server.billing.metering.billing import Billing
 from federation.server.enrollment.credentials import CredentialKind, CredentialStore

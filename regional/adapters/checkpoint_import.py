@@ -1,7 +1,7 @@
 """Copy the checkpoint of a queued run from the region that has it.
 
 Outages are retried without limit, and each blob resumes at the byte where it stopped. The core
-decides when to give up (`regional.domain.runs.imports`).
+decides when to give up (`regional.domain.execution.imports`).
 """
 
 import asyncio
@@ -25,8 +25,8 @@ from intertie.model.manifest import MAX_BYTES
 from intertie.model.task import CheckpointOrigin, Snapshot
 from intertie.rules.residency import constraints_of
 from regional.domain.events import ImportEnded, ImportProgressed
+from regional.domain.execution.imports import may_import
 from regional.domain.rows import PREPARATION, RUN
-from regional.domain.runs.imports import may_import
 from regional.domain.runs.run import RegionRank
 from regional.storage.peers import PeersOf
 from regional.storage.pull import Puller, ReadBlob, TransferProgress

@@ -17,9 +17,9 @@ from regional.adapters.copies.receiver import CopyReceiver
 from regional.adapters.payloads import PayloadStore
 from regional.adapters.secrets import CiphertextFiles
 from regional.domain.events import PurgeRuns
+from regional.domain.pool.run_store import staged_ranks
 from regional.domain.rows import DONE, PREPARED, SHARD
 from regional.domain.runs.run import RegionRank
-from regional.domain.runs.store import staged_ranks
 from regional.logs.store import RunLogs
 from regional.storage.blob_source import FETCHED
 from regional.storage.task_data import (

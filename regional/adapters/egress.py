@@ -27,8 +27,8 @@ from intertie.rules.residency import (
 )
 from intertie.rules.residency.parser import decode_policy
 from intertie.rules.residency.payload import payload_violation
-from regional.domain.admission.residency import KnownPolicy
 from regional.domain.events import PolicyReceived
+from regional.domain.lending.residency import KnownPolicy
 from regional.domain.rows import POLICY, federation_key
 from regional.domain.runs.run import RegionRank
 from serverlib.runtime.commit_loop import CommitLoop

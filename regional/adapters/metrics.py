@@ -12,12 +12,12 @@ from intertie.model.lending import Quantity, Reclaim, ReclaimState
 from intertie.model.pool import WHOLE
 from intertie.model.states import Outcome, RunState
 from regional.adapters.federation_client import FederationClient
-from regional.domain.admission.lending_rules import in_thousandths
 from regional.domain.core import RegionCore
 from regional.domain.health.store import HealthStore
-from regional.domain.nodes.pool import NodePool
+from regional.domain.pool.nodes import NodePool
 from regional.domain.provisioning.controller import PilotController
 from regional.domain.runs.run import RegionRank
+from regional.domain.terms.lending_rules import in_thousandths
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.telemetry import metrics as m
 from serverlib.telemetry.registry import Metrics, Sample

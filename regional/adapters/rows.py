@@ -9,17 +9,16 @@ from intertie.model.partners import OWN_FEDERATION, Partner
 from intertie.model.pilots import PilotRecord
 from intertie.model.reservations import NodeReservation
 from intertie.model.restore import RestorePause
-from regional.domain.admission.residency import KnownPolicy
 from regional.domain.core import RegionCore
 from regional.domain.forecasts import SeriesHistory
 from regional.domain.health.score import HealthRecord
 from regional.domain.health.store import Quarantined
-from regional.domain.nodes.extensions import LeaseExtension
-from regional.domain.nodes.leases import LeaseDuration
-from regional.domain.nodes.pool import NodeRecord
+from regional.domain.lending.residency import KnownPolicy
 from regional.domain.nodes.removal import Removed
+from regional.domain.pool.extensions import LeaseExtension
+from regional.domain.pool.leases import LeaseDuration
+from regional.domain.pool.nodes import NodeRecord
 from regional.domain.provisioning.record import ProviderRecord
-from regional.domain.restore.status import AwaitedNode, RestoreMarker
 from regional.domain.rows import (
     AWAITED,
     DONE,
@@ -51,6 +50,7 @@ from regional.domain.rows import (
     UNFENCED,
     USAGE,
 )
+from regional.domain.runs.restore_status import AwaitedNode, RestoreMarker
 from regional.domain.runs.run import RegionRank
 from regional.domain.scheduler.tracker import ProjectUsage
 from regional.domain.session import Leader

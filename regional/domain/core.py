@@ -71,18 +71,7 @@ from intertie.model.task import KeepSnapshots
 from intertie.model.workspaces import SetIdleTimeout
 from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.admission.assignments import Assignments
-from regional.domain.admission.lending import Lender
-from regional.domain.admission.partner_rules import (
-    LEAVING,
-    is_valid_offer_request,
-    partner_classes,
-    partner_offer_request,
-    partner_unavailable,
-    projects_of,
-    terms_for,
-)
 from regional.domain.admission.partnerships import Partnerships
-from regional.domain.admission.residency import KnownPolicy, ResidencyPolicy, enforce_policy
 from regional.domain.admission.run_changes import RunChanges
 from regional.domain.effects import EffectBuffer, RegionEffect
 from regional.domain.events import (
@@ -134,64 +123,75 @@ from regional.domain.events import (
     SiteCacheChanged,
     StorageChanged,
 )
+from regional.domain.execution.barrier import StartBarrier
+from regional.domain.execution.completion import RunCompletion
+from regional.domain.execution.controller import RunController
+from regional.domain.execution.deadlines import DeadlineTimers
+from regional.domain.execution.delayed_stops import DelayedStops
+from regional.domain.execution.first_cause import FirstCause
+from regional.domain.execution.imports import ImportingRuns
+from regional.domain.execution.lingering import LingeringRuns
+from regional.domain.execution.overhead import OverheadMeter
+from regional.domain.execution.progress import RunProgress
+from regional.domain.execution.rates import RateTracker
+from regional.domain.execution.slow_saves import SlowSaveWarnings
 from regional.domain.federations import FederationSessions
 from regional.domain.forecasts import LoadForecasts, SeriesHistory
 from regional.domain.health.controller import HealthController
 from regional.domain.health.score import HealthRecord
 from regional.domain.health.store import Quarantined
-from regional.domain.moves.delayed_stops import DelayedStops
+from regional.domain.jobs.queue import RunQueue
+from regional.domain.jobs.running import RunningJobs
+from regional.domain.lending.controller import Lender
+from regional.domain.lending.residency import KnownPolicy, ResidencyPolicy, enforce_policy
 from regional.domain.moves.last_uploads import LastUploads
 from regional.domain.moves.planner import PreparationPlanner
-from regional.domain.moves.rates import RateTracker
 from regional.domain.nodes.circuit_breaker import NodeCircuitBreaker
-from regional.domain.nodes.classes import classes_for_summary
 from regional.domain.nodes.controller import NodeController
 from regional.domain.nodes.drains import NodeDrains
-from regional.domain.nodes.extensions import LeaseExtension, LeaseExtensions
-from regional.domain.nodes.fencing import Fencing
 from regional.domain.nodes.force_fence import ForceFence
-from regional.domain.nodes.leases import LeaseDuration, NodeLeases
 from regional.domain.nodes.monitor import NodeMonitor
-from regional.domain.nodes.named import unknown_nodes_warning, why_no_node
 from regional.domain.nodes.pilots import Pilots
-from regional.domain.nodes.pool import NodePool, NodeRecord, PoolNode
 from regional.domain.nodes.reconciler import RunReconciler
 from regional.domain.nodes.removal import NodeRemoval, Removed
 from regional.domain.nodes.reservations import NodeReservations
 from regional.domain.nodes.unavailable import unavailable_nodes
 from regional.domain.operator import RunRequests
+from regional.domain.pool.classes import classes_for_summary
+from regional.domain.pool.extensions import LeaseExtension, LeaseExtensions
+from regional.domain.pool.fencing import Fencing
+from regional.domain.pool.leases import LeaseDuration, NodeLeases
+from regional.domain.pool.named import unknown_nodes_warning, why_no_node
+from regional.domain.pool.nodes import NodePool, NodeRecord, PoolNode
+from regional.domain.pool.run_store import RunStore
 from regional.domain.provisioning.controller import PilotController
 from regional.domain.provisioning.record import ProviderRecord
 from regional.domain.restore.in_doubt import InDoubtRuns
 from regional.domain.restore.reconciler import RestoreReconciler
-from regional.domain.restore.replay import LogReplay
-from regional.domain.restore.status import PAUSED, AwaitedNode, RestoreMarker, RestoreStatus
 from regional.domain.rows import PREPARATION, RUN, UNFENCED, federation_of_key
-from regional.domain.runs.barrier import StartBarrier
 from regional.domain.runs.budgets import BudgetTimers
-from regional.domain.runs.completion import RunCompletion
-from regional.domain.runs.controller import RunController
-from regional.domain.runs.deadlines import DeadlineTimers
-from regional.domain.runs.first_cause import FirstCause
-from regional.domain.runs.imports import ImportingRuns
-from regional.domain.runs.lingering import LingeringRuns
-from regional.domain.runs.overhead import OverheadMeter
-from regional.domain.runs.progress import RunProgress
+from regional.domain.runs.replay import LogReplay
+from regional.domain.runs.restore_status import PAUSED, AwaitedNode, RestoreMarker, RestoreStatus
 from regional.domain.runs.run import RegionRank, StopIntent
-from regional.domain.runs.slow_saves import SlowSaveWarnings
-from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.apply import PlanApplier
 from regional.domain.scheduler.backfill import BackfillScheduler
 from regional.domain.scheduler.loop import SchedulingLoop
 from regional.domain.scheduler.offers import Offers
-from regional.domain.scheduler.queue import RunQueue
-from regional.domain.scheduler.running import RunningJobs
 from regional.domain.scheduler.start_estimates import StartEstimator
 from regional.domain.scheduler.status import QueueReporter
 from regional.domain.scheduler.tracker import JobTracker, ProjectUsage
 from regional.domain.scheduler.unschedulable import UnschedulableRuns
 from regional.domain.session import FederationSession, Leader
 from regional.domain.settings import Site, Timing
+from regional.domain.terms.partner_rules import (
+    LEAVING,
+    is_valid_offer_request,
+    partner_classes,
+    partner_offer_request,
+    partner_unavailable,
+    projects_of,
+    terms_for,
+)
 from serverlib.runtime.effects import Tick
 from serverlib.runtime.runtime import LoadedRow
 from serverlib.runtime.timers import earliest

@@ -25,8 +25,8 @@ from intertie.model.spec import TaskSpec
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.rules.residency import Policy
 from intertie.rules.scheduling.settings import SchedulerSettings
-from regional.domain.provisioning.observation import ProviderObservation
-from regional.domain.restore.replay import LoggedRun
+from regional.domain.provider_observation import ProviderObservation
+from regional.domain.runs.replay import LoggedRun
 from regional.domain.runs.run import RegionRank
 from serverlib.runtime.effects import Tick
 

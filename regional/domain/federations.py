@@ -17,9 +17,9 @@ from intertie.model.partners import OWN_FEDERATION, Partner, federation_of_task
 from intertie.model.pool import Summary
 from regional.domain.effects import CloseFederationSession, EffectBuffer
 from regional.domain.events import FederationConnected
-from regional.domain.restore.status import RestoreStatus
+from regional.domain.pool.run_store import RunStore
+from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.runs.run import RegionRank
-from regional.domain.runs.store import RunStore
 from regional.domain.session import FederationSession
 from regional.domain.settings import Site, Timing
 from serverlib.runtime.timers import earliest

@@ -12,11 +12,11 @@ from intertie.model.forecast import Forecast, ForecastPoint, Pressure, Quantiles
 from intertie.model.lending import Quantity
 from intertie.model.pool import WHOLE
 from regional.domain.effects import EffectBuffer
-from regional.domain.nodes.load import contention
-from regional.domain.nodes.pool import NodePool, PoolNode
+from regional.domain.jobs.queue import RunQueue
+from regional.domain.placement.resources import NodeResources
+from regional.domain.pool.load import contention
+from regional.domain.pool.nodes import NodePool, PoolNode
 from regional.domain.rows import HISTORY, SHARD
-from regional.domain.scheduler.queue import RunQueue
-from regional.domain.scheduler.resources import NodeResources
 from serverlib.runtime.effects import Write
 from serverlib.scheduling.forecast.models import basic_models
 from serverlib.scheduling.forecast.series import Series

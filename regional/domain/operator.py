@@ -10,11 +10,11 @@ from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.variants import declared_speed
 from intertie.rules.capability.sizing import with_sizes
-from regional.domain.admission.partner_rules import reason_for
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun
-from regional.domain.nodes.named import unknown_nodes_warning
-from regional.domain.nodes.pool import NodePool
+from regional.domain.pool.named import unknown_nodes_warning
+from regional.domain.pool.nodes import NodePool
+from regional.domain.pool.run_store import RunStore
 from regional.domain.runs.adjustments import adjustment_error, apply_adjustment
 from regional.domain.runs.run import (
     PlacementHistory,
@@ -24,7 +24,7 @@ from regional.domain.runs.run import (
     StopIntent,
     ranks_of,
 )
-from regional.domain.runs.store import RunStore
+from regional.domain.terms.partner_rules import reason_for
 
 
 @dataclass(eq=False)

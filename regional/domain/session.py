@@ -23,13 +23,13 @@ from intertie.model.states import Outcome
 from intertie.model.token import Epoch
 from regional.domain.effects import Alarm, CloseFederationSession, EffectBuffer, ToFederation
 from regional.domain.events import FederationConnected, RenewalSent
-from regional.domain.restore.status import RestoreStatus
+from regional.domain.pool.run_store import RunStore
 from regional.domain.rows import HIGH_WATER, LEADER, SHARD, federation_key
 from regional.domain.runs.commands import grace_ms
 from regional.domain.runs.gangs import inventory_entry
 from regional.domain.runs.redaction import redacted_update
+from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.runs.run import RegionRank
-from regional.domain.runs.store import RunStore
 from regional.domain.settings import Site, Timing
 from serverlib.runtime.effects import Erase, Write
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from intertie.billing.metering import canonical
 from regional.domain.core import RegionCore
 from regional.domain.events import LogReplayed, NoFederation, RestoreDetected
-from regional.domain.restore.replay import LogReplay
+from regional.domain.runs.replay import LogReplay
 from regional.metering.store import LogStore
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error

@@ -28,10 +28,10 @@ from intertie.model.names import project_of
 from intertie.model.pilots import PilotRecord, is_pilot
 from intertie.model.states import Outcome
 from intertie.model.units import format_size
+from regional.domain.pool.run_store import staged_ranks
 from regional.domain.rows import PILOT, PREPARATION, RUN
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.run import RegionRank
-from regional.domain.runs.store import staged_ranks
 from regional.storage.blob_source import FETCHED, BlobSource
 from regional.storage.older_snapshots import OlderSnapshots
 from regional.storage.task_data import OF_RUN, TaskData, stored_ranks

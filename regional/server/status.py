@@ -18,9 +18,9 @@ from intertie.model.providers import ProviderStatus
 from intertie.model.states import Reachability
 from regional.config import Config
 from regional.domain.core import RegionCore
-from regional.domain.nodes.classes import classes_for_summary
-from regional.domain.nodes.pool import SIMULATION_REFUSED, PoolNode
-from regional.domain.restore.status import RestoreMarker, RestoreStatus
+from regional.domain.pool.classes import classes_for_summary
+from regional.domain.pool.nodes import SIMULATION_REFUSED, PoolNode
+from regional.domain.runs.restore_status import RestoreMarker, RestoreStatus
 from regional.server.partner_health import PartnerHealth
 from serverlib.blobs.data_server.process import DataServer
 from serverlib.blobs.scrub import Scrubber

@@ -15,9 +15,9 @@ from intertie.model.task import Task
 from regional.domain.core import RegionCore
 from regional.domain.events import EvictRun, LogReplayed, RemoveNode
 from regional.domain.nodes.removal import Removed
-from regional.domain.restore.replay import LogReplay
-from regional.domain.restore.status import RestoreMarker
 from regional.domain.rows import REMOVED, RESTORED, SINGLETON_KEY
+from regional.domain.runs.replay import LogReplay
+from regional.domain.runs.restore_status import RestoreMarker
 from regional.domain.runs.run import RegionRank
 from tests.simulation.single_region import SingleRegion
 

@@ -16,8 +16,8 @@ from intertie.model.pool import ResourceRequest
 from intertie.model.spec import Priority
 from intertie.rules.scheduling.order import OrderMode, OrderPolicy
 from intertie.rules.scheduling.settings import QueuePolicy
+from regional.domain.placement.placer import Placer
 from regional.domain.scheduler.backfill import _Pass
-from regional.domain.scheduler.placement import Placer
 from regional.domain.scheduler.reservations import Reservations
 from tests.support.regional import CAPABILITY, gpus
 

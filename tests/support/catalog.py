@@ -2,10 +2,10 @@
 
 from collections.abc import Callable, Mapping
 
-from federation.domain.copies.entries import CatalogEntry, with_entry
 from federation.domain.effects import ReadCatalog
 from federation.domain.events import CatalogRead
 from federation.domain.rows import CATALOG, DONE, SPEC
+from federation.domain.task_state.catalog_entries import CatalogEntry, with_entry
 from intertie.base.values import changed
 from intertie.model.task import Task
 

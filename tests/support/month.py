@@ -9,8 +9,8 @@ from itertools import islice
 from pathlib import Path
 
 from federation.adapters.prices import PRICES
+from federation.domain.billing.ledger import SETTLEMENT, RunTimeReservation
 from federation.domain.rows import GRANT
-from federation.domain.tasks.billing.ledger import SETTLEMENT, RunTimeReservation
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.base.clock import SystemClock

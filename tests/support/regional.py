@@ -39,9 +39,9 @@ from regional.domain.events import (
     RegionEvent,
     RenewalSent,
 )
-from regional.domain.restore.replay import LogReplay
-from regional.domain.restore.status import RestoreMarker
 from regional.domain.rows import PENDING, RESTORED, RUN, SINGLETON_KEY, UNFENCED
+from regional.domain.runs.replay import LogReplay
+from regional.domain.runs.restore_status import RestoreMarker
 from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Site, Timing
 from serverlib.runtime.effects import Erase, Record, Reserve, Tick, Write

@@ -2,7 +2,7 @@
 
 import random
 
-from federation.domain.regions.fleet import Fleet
+from federation.domain.membership.fleet import Fleet
 from federation.domain.routing.facts import no_quota
 from federation.domain.routing.latency import UNMEASURED
 from federation.domain.routing.lookups import RoutingLookups

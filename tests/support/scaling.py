@@ -2,8 +2,8 @@
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import ScalerTrained
+from federation.domain.scaling_policy import STEP_MS, ScalingGoal
 from federation.domain.services.scaling.history import RegionDemand
-from federation.domain.services.scaling.policy import STEP_MS, ScalingGoal
 from federation.domain.services.scaling.scaler import RegionScaler
 from federation.domain.services.scaling.store import LoadDay, ScalerRecord, ScalerStore
 from federation.domain.services.scaling.training import train

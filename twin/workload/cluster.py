@@ -6,14 +6,14 @@ from collections.abc import Callable
 
 from intertie.base.values import changed
 from intertie.rules.scheduling.settings import SchedulerSettings
-from regional.domain.admission.lending_rules import Quota
-from regional.domain.scheduler.fragmentation import TaskMix
+from regional.domain.jobs.job import Job, RunningJob, occupied_rate
+from regional.domain.jobs.queue import RunQueue
+from regional.domain.jobs.running import RunningJobs
+from regional.domain.placement.fragmentation import TaskMix
+from regional.domain.placement.placer import Placer
+from regional.domain.placement.resources import Claim, Hardware, NodeResources
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, SchedulingPlan
-from regional.domain.scheduler.jobs import Job, RunningJob, occupied_rate
-from regional.domain.scheduler.placement import Placer
-from regional.domain.scheduler.queue import RunQueue
-from regional.domain.scheduler.resources import Claim, Hardware, NodeResources
-from regional.domain.scheduler.running import RunningJobs
+from regional.domain.terms.lending_rules import Quota
 
 
 class Timeline:

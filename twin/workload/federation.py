@@ -16,7 +16,7 @@ from federation.domain.routing.latency import KnownLatencies, Measured
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.ranking import REROUTE_MS
 from federation.domain.routing.reclaims import is_reclaimable
-from federation.domain.tasks import lifecycle
+from federation.domain.task_state import lifecycle
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed

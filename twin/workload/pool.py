@@ -10,21 +10,21 @@ from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.rules.capability.derive import LONG_RUN_HOURS, NodeHistory, derive_tags
 from intertie.rules.scheduling.settings import SchedulerSettings
 from intertie.rules.scheduling.snapshot import NodeGroup
-from regional.domain.admission.lending_rules import (
+from regional.domain.jobs.job import Job
+from regional.domain.placement.placer import Placer
+from regional.domain.placement.resources import Hardware, NodeResources
+from regional.domain.pool.classes import NodeClasses
+from regional.domain.scheduler.backfill import BackfillScheduler
+from regional.domain.scheduler.interface import ClusterState, PlaceRun, SchedulingPlan
+from regional.domain.scheduler.lent_shares import with_lent_share
+from regional.domain.settings import Timing
+from regional.domain.terms.lending_rules import (
     Quota,
     in_thousandths,
     is_unrestricted,
     lent_quantity,
     total_quantity,
 )
-from regional.domain.nodes.classes import NodeClasses
-from regional.domain.scheduler.backfill import BackfillScheduler
-from regional.domain.scheduler.interface import ClusterState, PlaceRun, SchedulingPlan
-from regional.domain.scheduler.jobs import Job
-from regional.domain.scheduler.lent_shares import with_lent_share
-from regional.domain.scheduler.placement import Placer
-from regional.domain.scheduler.resources import Hardware, NodeResources
-from regional.domain.settings import Timing
 from twin.workload.cluster import SimulatedCluster, Timeline
 
 

@@ -40,15 +40,15 @@ from intertie.rules.residency import OnDeny, Policy
 from intertie.rules.scheduling.order import OWNER, priority_number, with_spec
 from intertie.rules.scheduling.settings import SchedulerSettings
 from intertie.rules.scheduling.snapshot import RegionSnapshot
-from regional.domain.admission import lending_rules as rules
-from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
+from regional.domain.jobs.job import Job
+from regional.domain.lending.residency import ResidencyPolicy
 from regional.domain.runs.commands import grace_ms
 from regional.domain.scheduler.interface import Outlook, PlaceRun
-from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.offers import Offers
 from regional.domain.scheduler.start_estimates import StartEstimator
 from regional.domain.settings import Site
+from regional.domain.terms import lending_rules as rules
 from twin.workload.cluster import Timeline
 from twin.workload.conditions import TrueConditions
 from twin.workload.pool import SimulatedPool

@@ -11,8 +11,8 @@ from intertie.model.lending import Lending
 from intertie.model.pool import ResourceRequest
 from intertie.model.units import WEEK_MS
 from intertie.model.validate import resource_requests
-from regional.domain.admission import lending_rules as rules
 from regional.domain.scheduler.lent_shares import with_lent_share
+from regional.domain.terms import lending_rules as rules
 from twin.workload.region import SimulatedRegion
 from twin.workload.tasks import SimulatedTask
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from federation.adapters.etcd import connect_etcd
 from federation.adapters.restore.etcd_monitor import KEY, decode_mark
 from federation.config import Config
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.restore.generation import (
     GENERATION,
     GENERATION_KEY,

@@ -10,8 +10,8 @@ from federation.domain.copies.regions import GRACE_NS, NO_DESTINATION, CopyRegio
 from federation.domain.copies.snapshots import SnapshotLocation
 from federation.domain.copies.transfers import BACKOFF_NS, CopyTransfers
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.fleet import Fleet
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.membership.fleet import Fleet
+from federation.domain.task_state.lifecycle import spec_of
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
 from intertie.model.stored_items import ItemKind, StoredItem

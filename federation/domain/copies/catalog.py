@@ -8,19 +8,19 @@ from collections import OrderedDict
 from collections.abc import Callable
 from itertools import count
 
-from federation.domain.copies.entries import (
+from federation.domain.copies.items import stored_items
+from federation.domain.copies.regions import CopyRegions
+from federation.domain.effects import EffectBuffer, ReadCatalog
+from federation.domain.events import CatalogRead
+from federation.domain.rows import CATALOG, DONE, INDEX, scope_of
+from federation.domain.task_state.catalog_entries import (
     entry_of,
     erase_entry,
     queue_rows,
     region_rows,
     region_scope,
 )
-from federation.domain.copies.items import stored_items
-from federation.domain.copies.regions import CopyRegions
-from federation.domain.effects import EffectBuffer, ReadCatalog
-from federation.domain.events import CatalogRead
-from federation.domain.rows import CATALOG, DONE, INDEX, scope_of
-from federation.domain.tasks.store import TaskStore
+from federation.domain.task_state.store import TaskStore
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
 from intertie.model.codes import EventReason

@@ -26,7 +26,7 @@ from federation.domain.copies.snapshots import (
 )
 from federation.domain.copies.transfers import BAD_DATA, CopyTransfer, CopyTransfers
 from federation.domain.effects import EffectBuffer
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import Reason

@@ -31,10 +31,10 @@ from federation.domain.copies.unlisted import UnlistedTasks
 from federation.domain.copies.view import CatalogView
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import CatalogRead, DataLost, DataOffered, OfferState
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.registry import RegionRecord, RegionRegistry
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import RegionRecord, RegionRegistry
 from federation.domain.routing.router import Router
-from federation.domain.tasks.store import TaskStore
+from federation.domain.task_state.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
 from intertie.base.values import changed

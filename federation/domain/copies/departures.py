@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from federation.domain.copies.catalog import CatalogWalk, DataCatalog
-from federation.domain.copies.entries import region_scope
 from federation.domain.copies.items import (
     describe_item,
     find_item,
@@ -29,9 +28,10 @@ from federation.domain.copies.snapshots import (
 )
 from federation.domain.copies.transfers import BACKOFF_NS, CopyTransfers
 from federation.domain.effects import EffectBuffer, ReadCatalog
-from federation.domain.regions.registry import RegionRecord, RegionRegistry
+from federation.domain.membership.registry import RegionRecord, RegionRegistry
 from federation.domain.rows import INDEX
-from federation.domain.tasks.store import TaskStore
+from federation.domain.task_state.catalog_entries import region_scope
+from federation.domain.task_state.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.codes import EventReason

@@ -20,9 +20,9 @@ from federation.domain.copies.snapshots import (
     with_primary,
 )
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.fleet import Fleet
-from federation.domain.tasks.lifecycle import spec_of
-from federation.domain.tasks.store import TaskStore
+from federation.domain.membership.fleet import Fleet
+from federation.domain.task_state.lifecycle import spec_of
+from federation.domain.task_state.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed

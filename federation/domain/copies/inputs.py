@@ -14,8 +14,8 @@ from federation.domain.copies.catalog import CatalogWalk, DataCatalog
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.effects import ReadCatalog
 from federation.domain.rows import DONE, scope_of
-from federation.domain.tasks.lifecycle import spec_of
-from federation.domain.tasks.store import TaskStore
+from federation.domain.task_state.lifecycle import spec_of
+from federation.domain.task_state.store import TaskStore
 from intertie.model.arrays import array_id_of
 from intertie.model.codes import EventReason
 from intertie.model.dependencies import input_tasks

@@ -21,7 +21,7 @@ from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import DEFAULT_COPIES
 from federation.domain.copies.transfers import CopyTransfer, CopyTransfers
 from federation.domain.effects import EffectBuffer
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.codes import EventReason

@@ -13,7 +13,7 @@ from federation.domain.copies.snapshots import (
     replaced_writer,
     wanted_copies,
 )
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from intertie.base.values import changed
 from intertie.model.result_runs import result_runs
 from intertie.model.snapshot_choice import written_by

@@ -9,8 +9,7 @@ from federation.domain.copies.queues import DAY_MS
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import copy_at, locations_of, with_copy, with_primary
 from federation.domain.events import DataLost, DataOffered
-from federation.domain.regions.runs import with_possible_durations
-from federation.domain.tasks.lifecycle import accept_late_checkpoint
+from federation.domain.task_state.lifecycle import accept_late_checkpoint, with_possible_durations
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
 from intertie.model.federation_session import RunUpdate

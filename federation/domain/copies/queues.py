@@ -13,7 +13,7 @@ from federation.domain.copies.catalog import CatalogWalk, DataCatalog
 from federation.domain.copies.regions import CopyRegions, data_classes_of
 from federation.domain.effects import EffectBuffer, ReadCatalog
 from federation.domain.rows import INDEX
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from intertie.base.codec import encode_body
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed

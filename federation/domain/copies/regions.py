@@ -5,10 +5,10 @@ from hashlib import sha256
 from federation.domain.copies.items import first_regions, unconfirmed_regions
 from federation.domain.copies.snapshots import wanted_copies
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.registry import RegionRegistry
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import RegionRegistry
 from federation.domain.routing.router import Router
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.copies import CopyRequest

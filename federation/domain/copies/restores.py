@@ -7,12 +7,12 @@ member has an intact copy: readers use that copy, and the loop fetches the chunk
 from functools import partial
 
 from federation.domain.copies.catalog import CatalogWalk, DataCatalog
-from federation.domain.copies.entries import region_scope
 from federation.domain.copies.items import describe_item, with_item
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.effects import ReadCatalog
-from federation.domain.regions.registry import RegionRecord, RegionRegistry
+from federation.domain.membership.registry import RegionRecord, RegionRegistry
 from federation.domain.rows import INDEX
+from federation.domain.task_state.catalog_entries import region_scope
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
 from intertie.model.stored_items import ItemKind

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from itertools import takewhile
 from typing import NamedTuple
 
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from intertie.base.values import changed
 from intertie.model.snapshot_choice import written_by
 from intertie.model.spec import TaskSpec

@@ -12,7 +12,7 @@ from itertools import count
 
 from federation.domain.copies.snapshots import SnapshotLocation
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.fleet import Fleet
+from federation.domain.membership.fleet import Fleet
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import Reason

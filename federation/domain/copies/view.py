@@ -8,7 +8,7 @@ from federation.domain.copies.fallback import CopyFallback
 from federation.domain.copies.items import stored_items
 from federation.domain.copies.queues import CopyQueues, queue_of
 from federation.domain.copies.regions import NO_DESTINATION, CopyRegions
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from intertie.base.values import changed
 from intertie.model.spec import PayloadRef
 from intertie.model.stored_items import COPY_STATES, ItemKind, LocationState, StoredItem

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from federation.domain import events
+from federation.domain.billing.accounts import Accounts
 from federation.domain.effects import EffectBuffer
 from federation.domain.members import ProjectMembers
 from federation.domain.notifications.texts import (
@@ -14,9 +15,8 @@ from federation.domain.notifications.texts import (
     service_line,
 )
 from federation.domain.routing.router import Router
-from federation.domain.tasks.billing.accounts import Accounts
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.provenance import untrusted_writer_error
-from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S, Now
 from intertie.base.values import Value, changed
 from intertie.model.members import MemberRole

@@ -1,1 +1,1 @@
-"""Regions: membership, sessions, leases, run reports and the handling of unreachable regions."""
+"""The controllers of regions: sessions, leases, drains and their reports about runs."""

@@ -6,8 +6,8 @@ evidence: unreachable regions, stalls of this process, and the state of etcd.
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import AcknowledgeCircuitBreaker, EtcdObserved
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.unreachable import UnreachableRegions
+from federation.domain.membership.fleet import Fleet
+from federation.domain.tasks.unreachable import UnreachableRegions
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.model.circuit_breaker import CircuitBreakerStatus

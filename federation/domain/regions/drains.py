@@ -15,15 +15,15 @@ from enum import StrEnum
 from federation.domain.copies.departures import Departures
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import CancelDrain, CreateDrain
-from federation.domain.regions.registry import (
+from federation.domain.membership.registry import (
     RegionRecord,
     RegionRegistry,
     region_not_found,
     restricting_admin,
     restriction_error,
 )
-from federation.domain.tasks.lifecycle import LIVE_STATE, is_moving_soon, spec_of
-from federation.domain.tasks.store import TaskStore
+from federation.domain.task_state.lifecycle import LIVE_STATE, is_moving_soon, spec_of
+from federation.domain.task_state.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error

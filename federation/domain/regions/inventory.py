@@ -11,14 +11,14 @@ A region is asked for the list of its runs when it connects, and at an interval 
 from collections.abc import Callable, Mapping
 
 from federation.domain.effects import CloseSession, EffectBuffer
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.registry import RegionRegistry
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import RegionRegistry
 from federation.domain.regions.runs import RunTracker
 from federation.domain.restore.region_resync import RegionResync
 from federation.domain.restore.resync_tracker import ResyncTracker
-from federation.domain.tasks import lifecycle
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.assignment import send_cancel, send_idle_timeout
-from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.errors import Reason, error

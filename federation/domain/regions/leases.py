@@ -11,8 +11,8 @@ from collections.abc import Callable, Mapping
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import PlannedStop
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.registry import RegionRegistry
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import RegionRegistry
 from federation.domain.restore.generation import Generations
 from federation.domain.restore.resync_tracker import ResyncTracker
 from federation.domain.timing import Timing

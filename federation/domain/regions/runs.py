@@ -6,20 +6,21 @@ other run is stale, and its region is asked to stop or close it.
 
 from collections.abc import Mapping
 
+from federation.domain.billing.ledger import ReservationLedger
 from federation.domain.effects import EffectBuffer
 from federation.domain.restore.resync_tracker import ResyncTracker
 from federation.domain.routing.refusals import START_FAILURES
 from federation.domain.routing.router import Router
-from federation.domain.tasks import lifecycle
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.lifecycle import with_possible_durations
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.assignment import send_cancel, send_idle_timeout
-from federation.domain.tasks.billing.ledger import ReservationLedger
 from federation.domain.tasks.recovery import (
     choose_recovery,
     explain_end,
     explain_fallback,
     explain_retries,
 )
-from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
 from intertie.model.federation_session import (
@@ -47,8 +48,6 @@ _ACCEPT_MS = 60_000
 """A region should have accepted a run by this time after its assignment, and not yet stopped it."""
 _RECONNECT_BACKOFF = 9
 """Gives other regions and their nodes about a minute to reconnect before a refusal is final."""
-_CLOCK_ERROR_MS = 600_000
-"""How much longer than the federation has observed a run may claim to have lasted."""
 
 
 class RunTracker:
@@ -345,18 +344,3 @@ def _is_repeated_early_stop(task: Task, now_ms: int) -> bool:
         if run.cause not in (Party.FEDERATION, Party.SUBMITTER)
     ]
     return len(stopped) == 2 and now_ms - last.assigned_ms < _ACCEPT_MS
-
-
-def with_possible_durations(update: RunUpdate, elapsed_ms: int) -> RunUpdate:
-    """Limit reported durations, which feed the history and the task's place in other queues."""
-    max_ms = max(0, elapsed_ms) + _CLOCK_ERROR_MS
-    started_ms = update.started_ms and max(update.started_ms, update.ended_ms - max_ms)
-    return changed(
-        update,
-        started_ms=started_ms,
-        useful_ms=min(update.useful_ms, max_ms),
-        lost_ms=min(update.lost_ms, max_ms),
-        reclaimed_ms=min(update.reclaimed_ms, max_ms),
-        staging_ms=min(update.staging_ms, max_ms),
-        billed_staging_ms=min(update.billed_staging_ms, max_ms),
-    )

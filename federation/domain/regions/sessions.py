@@ -2,17 +2,17 @@
 
 from collections.abc import Callable
 
+from federation.domain.billing.payers import region_name_error
 from federation.domain.effects import EffectBuffer, Send
 from federation.domain.events import MessageReceived, SessionOpened
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.registry import (
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import (
     RegionRegistry,
     identity_error,
     membership_error,
     record_after_hello,
 )
 from federation.domain.restore.generation import Generations
-from federation.domain.tasks.billing.payers import region_name_error
 from intertie.base.values import changed
 from intertie.model.federation_session import RegionHello
 

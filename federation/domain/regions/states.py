@@ -8,10 +8,11 @@ ignored. A LEFT region can be admitted again; REMOVED is permanent. The region's
 
 from collections.abc import Callable
 
+from federation.domain.billing.payers import region_name_error
 from federation.domain.effects import CloseSession, EffectBuffer
 from federation.domain.events import AdmitRegion, ChangeRegion
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.registry import (
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import (
     RegionRecord,
     RegionRegistry,
     membership_error,
@@ -20,7 +21,6 @@ from federation.domain.regions.registry import (
     restriction_error,
 )
 from federation.domain.restore.generation import Generations
-from federation.domain.tasks.billing.payers import region_name_error
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error

@@ -18,7 +18,7 @@ import hmac
 
 from federation.domain.effects import CloseSession, EffectBuffer, FederationAlarm, PublishMark
 from federation.domain.events import ConfirmFederationRestore, Event, SessionClosed
-from federation.domain.regions.fleet import Fleet
+from federation.domain.membership.fleet import Fleet
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.federation_session import HighWater, RegionHello

@@ -14,13 +14,13 @@ held until a user retries it.
 from collections.abc import Container
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.registry import RegionRecord, RegionRegistry, membership_error
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import RegionRecord, RegionRegistry, membership_error
 from federation.domain.restore.generation import Generations
 from federation.domain.routing.scheduling_class import SchedulingClass
-from federation.domain.tasks.lifecycle import spec_of
-from federation.domain.tasks.queue import NEVER, DelayedTask
-from federation.domain.tasks.store import TaskStore
+from federation.domain.task_state.lifecycle import spec_of
+from federation.domain.task_state.queue import NEVER, DelayedTask
+from federation.domain.task_state.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.values import changed
 from intertie.model.disconnect import is_autonomous

@@ -1,1 +1,1 @@
-"""Routing: filter and weigh regions, sample some, and rank their offers (docs/tasks/routing.md)."""
+"""Routing: filter, weigh and score the regions for a task (docs/tasks/routing.md)."""

@@ -7,7 +7,7 @@ snapshots excludes a region (`filters.py`).
 import math
 from collections.abc import Iterator, Mapping
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.move_time import UNMEASURED_NODE_BYTES_PER_S, upload_time
 from intertie.model.federation_session import Offer
 from intertie.model.sharing import uploading_nodes

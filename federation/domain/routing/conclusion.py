@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.off_peak import best_regions
 from federation.domain.routing.ranking import (

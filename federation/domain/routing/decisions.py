@@ -6,7 +6,7 @@ It needs nothing but the decision's row.
 
 from collections.abc import Iterable, Mapping
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.ranking import rank
 from federation.domain.routing.sampling import sample
 from intertie.model.decision import Decision

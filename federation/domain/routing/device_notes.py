@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.fitting import fits
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.runtimes import CUDA

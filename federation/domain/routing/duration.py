@@ -7,7 +7,7 @@ The estimate lists its assumptions, so that a plan can print them.
 
 import math
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.history import RegionReliability
 from federation.domain.routing.lending import guest_terms, is_home

@@ -7,7 +7,7 @@ compares the two. Add a new filter in both places.
 
 from collections.abc import Callable
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.fitting import (
     first_fit,

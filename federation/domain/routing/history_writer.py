@@ -4,7 +4,7 @@ A crash loses the most recent changes. That is acceptable, because the history i
 """
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.fleet import Fleet
+from federation.domain.membership.fleet import Fleet
 from federation.domain.routing.leaving import MIN_GAIN
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import Input, source_of

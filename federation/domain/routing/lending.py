@@ -6,7 +6,7 @@ requests that would be rejected.
 
 from collections.abc import Mapping, Sequence
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.fitting import format_count
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.base.values import changed

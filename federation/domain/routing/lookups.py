@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.routing.links import LinkPeer
 from intertie.errors import IntertieError
 from intertie.model.project import ProjectTrust

@@ -8,7 +8,7 @@ import math
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing import fitting
 from federation.domain.routing.duration import estimate_time
 from federation.domain.routing.facts import RoutingInputs

@@ -7,8 +7,8 @@ tell which of two regions is absurd, or whether a single one is. A reference pri
 from collections.abc import Iterator, Mapping, Sequence
 from statistics import median_high, median_low
 
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.routing.fitting import first_fit
 from federation.domain.routing.history import CACHE_MS
 from federation.domain.routing.prices import Prices

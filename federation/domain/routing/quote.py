@@ -5,7 +5,7 @@ A quote prices the requested resources for the expected run time. The bill uses 
 
 from collections.abc import Sequence
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.fitting import fits
 from federation.domain.routing.scheduling_class import SchedulingClass

@@ -7,7 +7,7 @@ sentence about what to change or whom to ask. A remedy never suggests weakening 
 import math
 from collections.abc import Collection, Mapping, Sequence
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing import fitting
 from federation.domain.routing.lending import (
     guest_terms,

@@ -11,7 +11,8 @@ from functools import partial
 
 import numpy as np
 
-from federation.domain.regions.fleet import Fleet
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.what_if import NO_WHAT_IF, WhatIf
 from federation.domain.routing import fitting, sampling
 from federation.domain.routing.errors import RoutingErrors
 from federation.domain.routing.facts import RoutingInputs
@@ -45,7 +46,6 @@ from federation.domain.routing.vectorized.candidates import Candidates, Candidat
 from federation.domain.routing.vectorized.columns import Columns
 from federation.domain.routing.vectorized.slices import BIT, Rows, compatible_kinds
 from federation.domain.routing.verdicts import verdict, why_waiting
-from federation.domain.routing.what_if import NO_WHAT_IF, WhatIf
 from federation.domain.timing import Timing
 from intertie.base.interfaces import Now
 from intertie.base.values import Value

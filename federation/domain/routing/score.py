@@ -8,7 +8,7 @@ Plans, offer rounds and runs that leave a queue all get their numbers here.
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing import fitting
 from federation.domain.routing.duration import TimeEstimate, at_scored_length
 from federation.domain.routing.facts import RoutingInputs

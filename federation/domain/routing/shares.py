@@ -1,6 +1,6 @@
 """How much of a project's device quota a share of a device takes in a region."""
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.fitting import fits, free_units
 from intertie.base.values import changed
 from intertie.model.pool import WHOLE, LendingTerms, NodeClass, ResourceRequest

@@ -7,7 +7,7 @@ from data sheets. Filters use only `stated_run_ms`.
 from collections import Counter
 from collections.abc import Sequence
 
-from federation.domain.regions.fleet import Fleet, FleetMember
+from federation.domain.membership.fleet import Fleet, FleetMember
 from federation.domain.routing import fitting
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.run_times import FinishedRun

@@ -9,7 +9,7 @@ import math
 from statistics import median_high, median_low
 from typing import NamedTuple
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.scheduling_class import Input, SchedulingClass, staging_ms
 from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, MAX_BYTES_PER_S, bounded_rate

@@ -5,7 +5,7 @@
 
 from collections.abc import Sequence
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing import fitting, weights
 from federation.domain.routing.duration import at_scored_length
 from federation.domain.routing.facts import RoutingInputs

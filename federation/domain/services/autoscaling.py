@@ -10,7 +10,7 @@ Load reports are untrusted. `allocate` runs last, so no report can exceed the bo
 from collections.abc import Callable, Mapping, Sequence
 from math import ceil
 
-from federation.domain.services.scaling.policy import ScalingGoal
+from federation.domain.scaling_policy import ScalingGoal
 from intertie.base.values import Value, changed
 from intertie.model.service_routes import ServiceLoad
 from intertie.model.spec import ServiceSpec

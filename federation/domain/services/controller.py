@@ -13,21 +13,21 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.fleet import Fleet
+from federation.domain.membership.fleet import Fleet
 from federation.domain.routing.refusals import START_FAILURES
 from federation.domain.routing.router import Router
+from federation.domain.scaling_policy import ScalingGoal
 from federation.domain.services import autoscaling, in_place, rollout
 from federation.domain.services.autoscaling import RegionLimits
 from federation.domain.services.catalog import Catalog, with_revision
 from federation.domain.services.routes import Routes, settings_of
 from federation.domain.services.scaling.history import RegionDemand
-from federation.domain.services.scaling.policy import ScalingGoal
 from federation.domain.services.scaling.scaler import RegionScaler
 from federation.domain.services.scaling.store import ScalerStore
+from federation.domain.task_state.lifecycle import is_moving_soon, lose_run, spec_of
+from federation.domain.task_state.queue import TaskQueue
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.arrays import Arrays
-from federation.domain.tasks.lifecycle import is_moving_soon, lose_run, spec_of
-from federation.domain.tasks.queue import TaskQueue
-from federation.domain.tasks.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed

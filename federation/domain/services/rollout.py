@@ -7,7 +7,7 @@ without capacity for a replacement stops an outdated replica first, if another r
 from collections.abc import Callable, Mapping, Sequence
 from math import ceil
 
-from federation.domain.tasks.lifecycle import is_moving_soon
+from federation.domain.task_state.lifecycle import is_moving_soon
 from intertie.model.services import Replica, ReplicaState
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Task

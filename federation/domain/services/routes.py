@@ -4,13 +4,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.registry import RegionRecord, RegionRegistry, membership_error
+from federation.domain.membership.registry import RegionRecord, RegionRegistry, membership_error
 from federation.domain.routing.latency import Measured
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.score import assumed_offer
-from federation.domain.tasks.lifecycle import spec_of
-from federation.domain.tasks.store import TaskStore
+from federation.domain.task_state.lifecycle import spec_of
+from federation.domain.task_state.store import TaskStore
 from intertie.base.values import changed
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.service_routes import ServicePeer, ServiceRoute, ServiceRoutes

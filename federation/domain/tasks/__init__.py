@@ -1,1 +1,1 @@
-"""Tasks: the task store, the queue, client requests, assignment and budgets."""
+"""The controllers of tasks: requests of clients, admission, assignment, arrays and moves."""

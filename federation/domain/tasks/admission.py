@@ -2,15 +2,15 @@
 
 from collections.abc import Callable, Mapping
 
+from federation.domain.billing.payers import project_name_error
+from federation.domain.billing.projects import Projects
+from federation.domain.billing.quotas import QuotaTracker
 from federation.domain.copies.regions import GONE
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.registry import RegionRecord, RegionRegistry
+from federation.domain.membership.registry import RegionRecord, RegionRegistry
 from federation.domain.routing.router import Router
-from federation.domain.tasks.billing.payers import project_name_error
-from federation.domain.tasks.billing.projects import Projects
-from federation.domain.tasks.billing.quotas import QuotaTracker
-from federation.domain.tasks.deadlines import is_past_deadline
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.deadlines import is_past_deadline
+from federation.domain.task_state.lifecycle import spec_of
 from federation.domain.tasks.links import TaskLinks
 from federation.domain.tasks.workspaces import WorkspaceTracker
 from intertie.base.values import changed

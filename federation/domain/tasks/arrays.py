@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.tasks import lifecycle
-from federation.domain.tasks.deadlines import is_past_deadline
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.deadlines import is_past_deadline
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.provenance import output_writers
-from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.arrays import (

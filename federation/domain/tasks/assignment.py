@@ -6,9 +6,17 @@ The ledger decides how much run time the grant covers.
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
+from federation.domain.billing.funds import Funds
+from federation.domain.billing.ledger import (
+    ReservationLedger,
+    Shortfall,
+    min_funded_ms,
+)
+from federation.domain.billing.projects import Projects
+from federation.domain.billing.quotas import QuotaTracker
 from federation.domain.effects import EffectBuffer, ReadGrant, SendAssignment
 from federation.domain.events import GrantRead
-from federation.domain.regions.fleet import Fleet
+from federation.domain.membership.fleet import Fleet
 from federation.domain.restore.generation import Generations
 from federation.domain.restore.region_resync import last_seen_run
 from federation.domain.routing.lending import guest_terms
@@ -18,20 +26,12 @@ from federation.domain.routing.reclaims import has_lost_too_much, is_reclaimable
 from federation.domain.routing.router import Router
 from federation.domain.routing.shares import counted_request
 from federation.domain.rows import GRANT
-from federation.domain.tasks import lifecycle
-from federation.domain.tasks.billing.funds import Funds
-from federation.domain.tasks.billing.ledger import (
-    ReservationLedger,
-    Shortfall,
-    min_funded_ms,
-)
-from federation.domain.tasks.billing.projects import Projects
-from federation.domain.tasks.billing.quotas import QuotaTracker
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.deadlines import remaining_ms
+from federation.domain.task_state.lifecycle import spec_of
+from federation.domain.task_state.queue import DelayedTask, TaskQueue
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.checkpoint_waits import CheckpointWaits
-from federation.domain.tasks.deadlines import remaining_ms
-from federation.domain.tasks.lifecycle import spec_of
-from federation.domain.tasks.queue import DelayedTask, TaskQueue
-from federation.domain.tasks.store import TaskStore
 from federation.domain.tasks.trust import eviction_reason
 from federation.domain.timing import MAX_GRANT_MS
 from intertie.base.interfaces import NS_PER_MS

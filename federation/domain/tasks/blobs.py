@@ -7,7 +7,7 @@ after it has uploaded the bytes. A region may read it while one of its live task
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from intertie.model.inputs import (
     class_of,
     digest_of,

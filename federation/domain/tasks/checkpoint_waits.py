@@ -14,12 +14,12 @@ from itertools import takewhile
 from federation.domain.copies.fallback import MAX_WAIT_MS, describe_age, has_saved_home
 from federation.domain.copies.snapshots import best_location, locations_of, untried_regions
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.registry import RegionRegistry
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import RegionRegistry
 from federation.domain.routing.router import Router
-from federation.domain.tasks import lifecycle
-from federation.domain.tasks.queue import NEVER
-from federation.domain.tasks.store import TaskStore
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.queue import NEVER
+from federation.domain.task_state.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.codes import EventReason
 from intertie.model.inputs import FEDERATION

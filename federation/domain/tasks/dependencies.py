@@ -9,10 +9,10 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.tasks import lifecycle
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.arrays import output_bytes
 from federation.domain.tasks.provenance import output_writers
-from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.arrays import array_id_of, format_summary, uncreated_member

@@ -3,12 +3,12 @@
 from dataclasses import dataclass
 
 from federation.domain.copies.snapshots import best_location
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.registry import RegionRegistry, membership_error
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import RegionRegistry, membership_error
 from federation.domain.routing.router import Router
+from federation.domain.task_state.deadlines import is_past_deadline
+from federation.domain.task_state.lifecycle import exclude_region, spec_of
 from federation.domain.tasks.checkpoint_waits import may_restart
-from federation.domain.tasks.deadlines import is_past_deadline
-from federation.domain.tasks.lifecycle import exclude_region, spec_of
 from intertie.base.interfaces import Now
 from intertie.model.disconnect import waits_for_destination
 from intertie.model.states import TaskState

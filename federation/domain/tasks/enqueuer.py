@@ -11,19 +11,19 @@ from collections.abc import Callable
 
 from federation.domain.copies.inputs import TaskInputs
 from federation.domain.effects import EffectBuffer, FederationAlarm
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.restore.resync_tracker import ResyncTracker
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
-from federation.domain.tasks import lifecycle
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.deadlines import Deadlines
+from federation.domain.task_state.held_tasks import format_hold
+from federation.domain.task_state.queue import NEVER, DelayedTask, TaskQueue
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.checkpoint_waits import CheckpointWaits
-from federation.domain.tasks.deadlines import Deadlines
-from federation.domain.tasks.held_tasks import format_hold
 from federation.domain.tasks.links import TaskLinks
 from federation.domain.tasks.provenance import missing_consent_error
-from federation.domain.tasks.queue import NEVER, DelayedTask, TaskQueue
 from federation.domain.tasks.spread import RegionSpread
-from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.codes import EventReason, HoldCode
 from intertie.model.failure import Held

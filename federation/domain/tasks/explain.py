@@ -2,10 +2,11 @@
 
 from collections import Counter
 
+from federation.domain.billing.projects import Projects
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.registry import RegionRegistry, membership_error
-from federation.domain.regions.unreachable import reschedule_at_ns
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import RegionRegistry, membership_error
+from federation.domain.offers.moves import Moves, expected_wait_ms, waits_in_region
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from federation.domain.routing.conclusion import (
     awaited_regions,
@@ -18,22 +19,21 @@ from federation.domain.routing.decisions import changed_inputs, replay_differenc
 from federation.domain.routing.duration import describe_length
 from federation.domain.routing.lending import run_time_warnings
 from federation.domain.routing.move_time import with_move_pause
-from federation.domain.routing.moves import Moves, expected_wait_ms, waits_in_region
 from federation.domain.routing.ranking import first_choice
 from federation.domain.routing.reclaims import has_lost_too_much
 from federation.domain.routing.remedies import price_warnings, remedy_for
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.score import assumed_offer
+from federation.domain.task_state.lifecycle import is_movable, spec_of
+from federation.domain.task_state.queue import TaskQueue
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.admission import unknown_region_warnings
 from federation.domain.tasks.arrays import Arrays
-from federation.domain.tasks.billing.projects import Projects
 from federation.domain.tasks.dependencies import dependency_wait
 from federation.domain.tasks.destinations import MoveDestinations
 from federation.domain.tasks.fence import fence_advice, is_run_unreachable
-from federation.domain.tasks.lifecycle import is_movable, spec_of
-from federation.domain.tasks.queue import TaskQueue
-from federation.domain.tasks.store import TaskStore
+from federation.domain.tasks.unreachable import reschedule_at_ns
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.model.arrays import format_summary

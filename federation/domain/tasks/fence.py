@@ -13,15 +13,15 @@ stays unreachable until its lease expires, `ReservationLedger.expire_fenced` rel
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from federation.domain.billing.ledger import ReservationLedger
 from federation.domain.copies.regions import GONE
 from federation.domain.copies.snapshots import best_location
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import FenceRun
-from federation.domain.regions.fleet import Fleet
-from federation.domain.regions.registry import RegionRecord, RegionRegistry
-from federation.domain.tasks import lifecycle
-from federation.domain.tasks.billing.ledger import ReservationLedger
-from federation.domain.tasks.store import TaskStore
+from federation.domain.membership.fleet import Fleet
+from federation.domain.membership.registry import RegionRecord, RegionRegistry
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed

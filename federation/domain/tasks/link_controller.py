@@ -7,11 +7,11 @@ queue, or it ends. The timers are in memory, so they start again when another re
 from collections.abc import Callable
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.tasks import lifecycle
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.lifecycle import spec_of
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.dependencies import name_of
-from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.links import TaskLinks, has_run, is_up
-from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
 from intertie.model.codes import EventReason

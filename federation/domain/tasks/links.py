@@ -8,13 +8,13 @@ from collections.abc import Hashable, Iterator
 from itertools import islice
 
 from federation.domain.effects import EffectBuffer
+from federation.domain.membership.registry import RegionRegistry
 from federation.domain.ownership import shared_users
-from federation.domain.regions.registry import RegionRegistry
 from federation.domain.routing.links import LinkPeer, failed_latency, failed_residency
 from federation.domain.routing.router import Router
+from federation.domain.task_state.lifecycle import spec_of
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.dependencies import find_live, name_of
-from federation.domain.tasks.lifecycle import spec_of
-from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.inputs import FEDERATION

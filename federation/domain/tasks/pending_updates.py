@@ -7,17 +7,17 @@ applies to the next run.
 
 from dataclasses import dataclass
 
+from federation.domain.billing.ledger import ReservationLedger
+from federation.domain.billing.projects import Projects
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.fleet import Fleet
+from federation.domain.membership.fleet import Fleet
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.router import Router
-from federation.domain.tasks import lifecycle
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.deadlines import remaining_ms
+from federation.domain.task_state.lifecycle import spec_of
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.assignment import max_placements
-from federation.domain.tasks.billing.ledger import ReservationLedger
-from federation.domain.tasks.billing.projects import Projects
-from federation.domain.tasks.deadlines import remaining_ms
-from federation.domain.tasks.lifecycle import spec_of
-from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList

@@ -10,11 +10,11 @@ from federation.domain.effects import EffectBuffer
 from federation.domain.routing.ranking import REROUTE_MS
 from federation.domain.routing.router import Router
 from federation.domain.routing.score import assumed_offer
-from federation.domain.tasks import lifecycle
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.lifecycle import is_moving_soon
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.assignment import Assigner
 from federation.domain.tasks.blobs import digests_of
-from federation.domain.tasks.lifecycle import is_moving_soon
-from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.codes import EventReason

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from federation.domain.routing.router import Router
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.dependencies import input_tasks
 from intertie.model.result_runs import result_runs

@@ -7,12 +7,12 @@ and its grants stay until they are archived.
 from collections.abc import Callable
 from itertools import filterfalse
 
+from federation.domain.billing.ledger import ReservationLedger
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import PurgeDecisions, PurgeTasks
 from federation.domain.routing.decisions import DECISION
 from federation.domain.rows import CATALOG, DONE, INDEX, SPEC
-from federation.domain.tasks.billing.ledger import ReservationLedger
-from federation.domain.tasks.store import TaskStore
+from federation.domain.task_state.store import TaskStore
 from intertie.base.values import changed
 from intertie.model.names import order_of_id
 from serverlib.runtime.effects import Erase

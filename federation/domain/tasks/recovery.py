@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from federation.domain.routing.router import Router
-from federation.domain.tasks.lifecycle import failures_in, spec_of
+from federation.domain.task_state.lifecycle import failures_in, spec_of
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.errors import IntertieError

@@ -4,6 +4,7 @@ Each request ID is stored in the same commit as the change that it causes, so a 
 has no second effect.
 """
 
+from federation.domain.billing.ledger import ReservationLedger
 from federation.domain.copies.fallback import CopyFallback
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import (
@@ -19,14 +20,14 @@ from federation.domain.restore.generation import Generations
 from federation.domain.restore.resync_tracker import ResyncTracker
 from federation.domain.routing.router import Router
 from federation.domain.rows import REQUESTS
-from federation.domain.tasks import lifecycle
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.descendants import child_lineage, task_of_run, with_submit_limit
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.admission import Admission
 from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.assignment import send_cancel, send_idle_timeout
-from federation.domain.tasks.billing.ledger import ReservationLedger
 from federation.domain.tasks.checkpoint_waits import explain_restart
 from federation.domain.tasks.dependencies import Dependencies
-from federation.domain.tasks.descendants import child_lineage, task_of_run, with_submit_limit
 from federation.domain.tasks.fence import RunFences
 from federation.domain.tasks.provenance import missing_consent_error, untrusted_input_error
 from federation.domain.tasks.resume import resume_from
@@ -40,7 +41,6 @@ from federation.domain.tasks.retries import (
     with_budget_of,
     with_disk_for_home,
 )
-from federation.domain.tasks.store import TaskStore
 from federation.domain.tasks.update_requests import UpdateRequests
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid

@@ -1,7 +1,7 @@
 """Start a task from the checkpoint of another task (`resume_from`)."""
 
 from federation.domain.routing.router import Router
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.errors import Reason, error

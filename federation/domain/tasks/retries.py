@@ -10,9 +10,9 @@ from msgspec.structs import asdict
 
 from federation.domain.events import RetryTask
 from federation.domain.routing.reclaims import has_lost_too_much
-from federation.domain.tasks import held_tasks, lifecycle
+from federation.domain.task_state import held_tasks, lifecycle
+from federation.domain.task_state.lifecycle import is_fetching_checkpoint
 from federation.domain.tasks.fence import fence_advice, is_run_unreachable
-from federation.domain.tasks.lifecycle import is_fetching_checkpoint
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.code import with_code

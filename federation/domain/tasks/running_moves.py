@@ -14,21 +14,21 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from federation.domain.billing.projects import Projects
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.fleet import Fleet
+from federation.domain.membership.fleet import Fleet
+from federation.domain.offers.rounds import MAX_UNITS, offer_request
 from federation.domain.routing.leaving import MIN_GAIN, SAVINGS, max_share
-from federation.domain.routing.move_gain import MAX_UNSAVED_MS, GainEstimator, MoveGain
-from federation.domain.routing.offers import MAX_UNITS, offer_request
 from federation.domain.routing.quote import quote_class
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClass, may_move
 from federation.domain.routing.score import Scorer
-from federation.domain.tasks import lifecycle
-from federation.domain.tasks.billing.projects import Projects
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.lifecycle import spec_of
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.links import TaskLinks
+from federation.domain.tasks.move_gain import MAX_UNSAVED_MS, GainEstimator, MoveGain
 from federation.domain.tasks.preparations import TaskPreparations
-from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.codes import EventReason

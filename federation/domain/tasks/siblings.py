@@ -3,11 +3,11 @@
 from collections import defaultdict
 from dataclasses import dataclass
 
-from federation.domain.routing.moves import class_after_leaving
+from federation.domain.offers.moves import class_after_leaving
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import Work, work_name
-from federation.domain.tasks.queue import TaskQueue
-from federation.domain.tasks.store import TaskStore
+from federation.domain.task_state.queue import TaskQueue
+from federation.domain.task_state.store import TaskStore
 from intertie.model.states import TaskState
 from intertie.model.task import Task
 

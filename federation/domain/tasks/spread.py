@@ -8,7 +8,7 @@ from collections import Counter
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.routing.router import Router
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from intertie.model.task import Task
 
 

@@ -8,12 +8,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.routing.router import Router
-from federation.domain.tasks import lifecycle
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.blobs import digests_of
 from federation.domain.tasks.provenance import missing_consent_error
-from federation.domain.tasks.store import TaskStore
 from intertie.base.interfaces import NS_PER_S
 from intertie.errors import Reason, error
 from intertie.model.codes import EventReason, HoldCode

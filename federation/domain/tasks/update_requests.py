@@ -6,18 +6,18 @@ While a task has a run, all else waits for that run's region (see `pending_updat
 
 from dataclasses import dataclass
 
+from federation.domain.billing.ledger import ReservationLedger, is_budgeted
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import UpdateTask
-from federation.domain.regions.fleet import Fleet
+from federation.domain.membership.fleet import Fleet
 from federation.domain.routing.quote import granted
 from federation.domain.routing.router import Router
+from federation.domain.task_state.deadlines import is_past_deadline
+from federation.domain.task_state.lifecycle import spec_of
+from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.admission import Admission
 from federation.domain.tasks.arrays import Arrays
-from federation.domain.tasks.billing.ledger import ReservationLedger, is_budgeted
-from federation.domain.tasks.deadlines import is_past_deadline
-from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.pending_updates import is_queued, prices_of, with_settings
-from federation.domain.tasks.store import TaskStore
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.codes import EventReason

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 from federation.domain.effects import EffectBuffer
-from federation.domain.tasks import lifecycle
-from federation.domain.tasks.store import TaskStore
+from federation.domain.task_state import lifecycle
+from federation.domain.task_state.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error

@@ -3,8 +3,8 @@
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 
+from federation.domain.billing.accounts import Accounts
 from federation.domain.events import NotifyProject
-from federation.domain.tasks.billing.accounts import Accounts
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.statements import (
     ChargeSelection,

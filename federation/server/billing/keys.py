@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
-from federation.domain.regions.registry import RegionRecord, membership_error
+from federation.domain.membership.registry import RegionRecord, membership_error
 from federation.server.billing.signing_keys import MAX_STATEMENTS, ROOT_REMEDY, SigningKeys
 from intertie.api.metering.v1 import key_service_pb2 as pb
 from intertie.api.metering.v1 import key_service_pb2_grpc as pb_grpc

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.routing.prices import NO_PRICES
 from federation.server.enrollment.issuer import CertificateIssuer
 from intertie.api.federation.v1 import join_pb2 as pb

@@ -4,9 +4,9 @@ import asyncio
 import re
 from dataclasses import replace
 
+from federation.domain.billing.payers import project_name_error
 from federation.domain.events import CancelTask, ChangeService, SetMember
 from federation.domain.members import role_change_error
-from federation.domain.tasks.billing.payers import project_name_error
 from federation.server.enrollment.context import EnrollmentContext
 from federation.server.enrollment.credentials import (
     CredentialKind,

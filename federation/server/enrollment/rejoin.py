@@ -7,7 +7,7 @@ left, was removed or is banned cannot rejoin this way.
 
 from collections.abc import Sequence
 
-from federation.domain.regions.registry import RegionRecord, membership_error
+from federation.domain.membership.registry import RegionRecord, membership_error
 from federation.server.enrollment.context import EnrollmentContext
 from intertie.api.federation.v1 import enrollment_service_pb2 as pb
 from intertie.api.federation.v1 import join_pb2

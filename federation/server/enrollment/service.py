@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from functools import partial
 
-from federation.domain.tasks.billing.payers import region_name_error
+from federation.domain.billing.payers import region_name_error
 from federation.server.enrollment.context import EnrollmentContext
 from federation.server.enrollment.credentials import CredentialStore
 from federation.server.enrollment.join import JoinHandler

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from intertie.base.interfaces import Clock
 from intertie.errors import Reason, error
 from intertie.identity.identity import Identity

@@ -7,7 +7,7 @@ region may fail over to any of them, and any of them may become the leader.
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.server.policy.egress import UserLocations, location_remedy
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed

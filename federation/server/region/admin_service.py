@@ -7,8 +7,8 @@ from uuid import UUID
 from google.protobuf.duration_pb2 import Duration
 
 from federation.domain.events import CancelDrain, ChangeRegion, CreateDrain
+from federation.domain.membership.registry import RegionRecord, region_not_found
 from federation.domain.regions.drains import DRAIN, RegionDrain, RegionDrainState, newest_first
-from federation.domain.regions.registry import RegionRecord, region_not_found
 from federation.domain.rows import REGION
 from federation.server.enrollment.approvals import Approvals
 from federation.server.enrollment.context import EnrollmentContext

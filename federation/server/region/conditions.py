@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from federation.domain.regions.fleet import FleetMember
-from federation.domain.regions.locations import LocationConflict
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.fleet import FleetMember
+from federation.domain.membership.locations import LocationConflict
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.routing.refusals import RefusalSeries
 from federation.domain.rows import REGION
 from federation.server.billing.metering.logs import MeteringLogs

@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from federation.domain.regions.locations import LocationConflict, find_conflicts
+from federation.domain.membership.locations import LocationConflict, find_conflicts
 from federation.domain.routing.coordinates import MIN_NEIGHBOURS, NO_COORDINATES, fit
 from federation.domain.routing.latency import Estimated, Latencies, Measured
 from intertie.base.interfaces import NS_PER_MS, Clock

@@ -2,7 +2,7 @@
 
 from federation.domain.core import FederationCore
 from federation.domain.events import AcknowledgeCircuitBreaker, ConfirmFederationRestore
-from federation.domain.regions.registry import RegionRecord, region_not_found
+from federation.domain.membership.registry import RegionRecord, region_not_found
 from federation.domain.rows import REGION
 from federation.server.region.homes import home_agreements
 from federation.server.region.latency import LatencyTracker

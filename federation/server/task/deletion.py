@@ -11,8 +11,8 @@ from contextlib import aclosing
 from federation.domain.deletions import DELETION, Deletion
 from federation.domain.events import DeleteTasks
 from federation.domain.rows import SPEC, scope_of
+from federation.domain.task_state.lifecycle import spec_of
 from federation.domain.tasks.blobs import digests_of
-from federation.domain.tasks.lifecycle import spec_of
 from federation.server.blob_access import FederationBlobAccess
 from federation.server.ownership import require_owner
 from federation.server.secrets import Secrets

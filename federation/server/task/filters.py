@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 
-from federation.domain.tasks.index import index_scope
+from federation.domain.task_state.index import index_scope
 from intertie.errors import IntertieError, invalid
 from intertie.model.names import LABEL_KEY
 from intertie.model.spec import Kind, Priority

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from federation.domain.rows import DONE, LIVE, scope_of
-from federation.domain.tasks.descendants import is_visible
+from federation.domain.task_state.descendants import is_visible
 from federation.server.task.filters import (
     ANY_REGION,
     TaskFilter,

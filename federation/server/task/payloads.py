@@ -3,7 +3,7 @@
 import zlib
 
 from federation.domain.core import FederationCore
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from intertie.base.interfaces import Now
 from intertie.model.spec import TaskSpec
 

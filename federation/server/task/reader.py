@@ -8,9 +8,9 @@ from heapq import nlargest
 from federation.domain.core import FederationCore
 from federation.domain.routing.decisions import DECISION
 from federation.domain.rows import DONE, INDEX, LIVE, SPEC
-from federation.domain.tasks.descendants import is_visible
-from federation.domain.tasks.index import index_scope
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.descendants import is_visible
+from federation.domain.task_state.index import index_scope
+from federation.domain.task_state.lifecycle import spec_of
 from federation.server.catalog_reader import decode_task, with_entries
 from federation.server.task.abridged import abridged
 from federation.server.task.filters import shared_spec_term

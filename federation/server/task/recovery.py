@@ -12,7 +12,7 @@ from federation.domain.copies.snapshots import locations_of
 from federation.domain.events import FenceRun, RetryTask, UpdateTask
 from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS, scope_of
-from federation.domain.tasks.lifecycle import spec_of
+from federation.domain.task_state.lifecycle import spec_of
 from federation.domain.tasks.purge import created_ms_of
 from federation.server.ownership import (
     Ownership,

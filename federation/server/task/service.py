@@ -8,12 +8,12 @@ import grpc.aio
 
 from federation.domain.copies.view import payload_of
 from federation.domain.events import PlanTask
+from federation.domain.membership.what_if import WhatIf
 from federation.domain.ownership import AccessKind
-from federation.domain.regions.unreachable import describe_policy
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
-from federation.domain.routing.what_if import WhatIf
 from federation.domain.tasks.admission import unknown_region_warnings
 from federation.domain.tasks.dependencies import producer_of
+from federation.domain.tasks.unreachable import describe_policy
 from federation.server.ownership import (
     Ownership,
 )

@@ -15,9 +15,9 @@ from weakref import WeakValueDictionary
 from federation.domain.events import CreateTask
 from federation.domain.ownership import AccessKind
 from federation.domain.rows import REQUESTS
+from federation.domain.task_state.descendants import child_spec, is_visible, task_of_run
+from federation.domain.task_state.lifecycle import spec_of
 from federation.domain.tasks.blobs import blobs_of
-from federation.domain.tasks.descendants import child_spec, is_visible, task_of_run
-from federation.domain.tasks.lifecycle import spec_of
 from federation.domain.tasks.provenance import untrusted_writer_error
 from federation.server.ownership import (
     Ownership,

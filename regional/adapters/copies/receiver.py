@@ -39,7 +39,7 @@ from regional.adapters.copies.rows import (
     copy_of,
 )
 from regional.adapters.egress import RegionEgress
-from regional.domain.restore.status import brings_data, paused_status
+from regional.domain.runs.restore_status import brings_data, paused_status
 from regional.storage.older_snapshots import OlderSnapshots
 from regional.storage.peers import PeersOf
 from regional.storage.pull import Puller, PullSource, TransferProgress

@@ -39,8 +39,8 @@ from regional.adapters.partners.joining import (
 )
 from regional.domain.core import RegionCore
 from regional.domain.events import AddPartner, LeavePartner, OperatorRequest, RemovePartner
+from regional.domain.pool.run_store import staged_ranks
 from regional.domain.runs.run import RegionRank
-from regional.domain.runs.store import staged_ranks
 from regional.metering.membership_log import LogDeps
 from regional.metering.store import LogStore
 from serverlib.blobs.store import uninterrupted

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from regional.domain.provisioning.observation import PilotCapacity, PilotJob
+from regional.domain.provider_observation import PilotCapacity, PilotJob
 
 
 class ProviderError(Exception):

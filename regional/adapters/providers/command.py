@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from intertie.model.pilots import is_pilot
 from regional.adapters.providers.base import PilotRequest, ProviderError
 from regional.adapters.providers.programs import run_program, start_script
-from regional.domain.provisioning.observation import JobState, PilotCapacity, PilotJob
+from regional.domain.provider_observation import JobState, PilotCapacity, PilotJob
 from regional.provider_config import CommandSection
 
 SCOPE_VARIABLE = "INTERTIE_PROVIDER_SCOPE"

@@ -25,7 +25,7 @@ from lightkube.utils.quantity import parse_quantity
 
 from intertie.model.pilots import MODEL_CACHE, TOKEN_VARIABLE
 from regional.adapters.providers.base import PilotRequest, ProviderError
-from regional.domain.provisioning.observation import JobState, PilotCapacity, PilotJob
+from regional.domain.provider_observation import JobState, PilotCapacity, PilotJob
 from regional.provider_config import KubernetesSection
 
 SCOPE_LABEL = "intertie.io/provider"

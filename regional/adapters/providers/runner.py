@@ -17,7 +17,7 @@ from regional.adapters.providers.base import PilotRequest, Provider, ProviderErr
 from regional.adapters.providers.factory import open_provider, pilot_request
 from regional.config import Config
 from regional.domain.events import ProviderObserved
-from regional.domain.provisioning.observation import Actions, ProviderObservation
+from regional.domain.provider_observation import Actions, ProviderObservation
 from regional.provider_config import SlurmSection
 from serverlib.runtime.commit_loop import CommitLoop
 

@@ -14,7 +14,7 @@ from intertie.base.programs import python_variables
 from intertie.model.units import MIB
 from regional.adapters.providers.base import PilotRequest, ProviderError
 from regional.adapters.providers.programs import last_lines, run_program, start_script
-from regional.domain.provisioning.observation import JobState, PilotCapacity, PilotJob
+from regional.domain.provider_observation import JobState, PilotCapacity, PilotJob
 from regional.provider_config import SlurmSection
 
 MAX_LOGS = 1_000

@@ -1,1 +1,1 @@
-"""Admission: assignments from the federation, the residency policy and the lending policy."""
+"""Accept or refuse what a federation asks for: assignments, changes and partnerships."""

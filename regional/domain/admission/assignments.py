@@ -27,24 +27,21 @@ from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.workspaces import SetIdleTimeout
 from intertie.rules.scheduling.order import FIRST_GUEST
-from regional.domain.admission.lending import Lender
-from regional.domain.admission.lending_rules import admission_refusal, run_limits_of, run_refusal
-from regional.domain.admission.partner_rules import (
-    LEAVING,
-    partner_assignment,
-    partner_refusal,
-    partner_resources,
-)
-from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import Assigned, AssignRefused
+from regional.domain.execution.controller import RunController
+from regional.domain.execution.delayed_stops import DelayedStops
 from regional.domain.federations import FederationSessions
-from regional.domain.moves.delayed_stops import DelayedStops
+from regional.domain.jobs.job import job_of
+from regional.domain.jobs.node_reservations import booked_nodes
+from regional.domain.jobs.queue import RunQueue
+from regional.domain.lending.controller import Lender
+from regional.domain.lending.residency import ResidencyPolicy
 from regional.domain.moves.planner import PreparationPlanner
-from regional.domain.nodes.named import GUESTS_NAME_NO_NODES
+from regional.domain.pool.named import GUESTS_NAME_NO_NODES
+from regional.domain.pool.run_store import RunStore
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.runs.checkpoints import has_saved_since
-from regional.domain.runs.controller import RunController
 from regional.domain.runs.gangs import is_fetching
 from regional.domain.runs.pin_encoding import decode_pins
 from regional.domain.runs.redaction import mask_image_digest
@@ -57,12 +54,15 @@ from regional.domain.runs.run import (
     key_of,
     ranks_of,
 )
-from regional.domain.runs.store import RunStore
-from regional.domain.scheduler.jobs import job_of
 from regional.domain.scheduler.lent_shares import with_lent_share
-from regional.domain.scheduler.node_reservations import booked_nodes
-from regional.domain.scheduler.queue import RunQueue
 from regional.domain.settings import Site
+from regional.domain.terms.lending_rules import admission_refusal, run_limits_of, run_refusal
+from regional.domain.terms.partner_rules import (
+    LEAVING,
+    partner_assignment,
+    partner_refusal,
+    partner_resources,
+)
 
 MAX_TOMBSTONES = 10_000
 """How many closed or cancelled runs are remembered, so that a late assignment is rejected."""

@@ -11,16 +11,16 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.partners import Partner
 from intertie.model.states import Outcome, Party
-from regional.domain.admission.lending import Lender
-from regional.domain.admission.partner_rules import LEAVING
-from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer, ReconnectNodes
 from regional.domain.events import AddPartner, LeavePartner, RemovePartner
 from regional.domain.federations import FederationSessions
+from regional.domain.lending.controller import Lender
+from regional.domain.lending.residency import ResidencyPolicy
+from regional.domain.pool.run_store import RunStore
 from regional.domain.restore.reconciler import RestoreReconciler
 from regional.domain.rows import PARTNER, SHARD
 from regional.domain.runs.run import RunStopper, StopIntent
-from regional.domain.runs.store import RunStore
+from regional.domain.terms.partner_rules import LEAVING
 from serverlib.runtime.effects import Erase, Write
 
 _NO_LEASE = StopIntent(

@@ -16,26 +16,26 @@ from intertie.model.states import Outcome, Party
 from intertie.model.task_updates import UpdateSettings
 from intertie.model.units import format_millis
 from intertie.model.validate.limits import MAX_DURATION_MS
-from regional.domain.admission.lending import Lender
-from regional.domain.admission.lending_rules import (
+from regional.domain.effects import EffectBuffer
+from regional.domain.execution.deadlines import DeadlineTimers
+from regional.domain.federations import FederationSessions
+from regional.domain.jobs.job import RunningJob, job_of
+from regional.domain.jobs.node_reservations import MARGIN_MS, foreign
+from regional.domain.lending.controller import Lender
+from regional.domain.pool.nodes import NodePool
+from regional.domain.pool.run_store import RunStore
+from regional.domain.runs.budgets import used_time_ms
+from regional.domain.runs.commands import time_limit
+from regional.domain.runs.run import RegionRank, RunStopper, StopIntent, key_of
+from regional.domain.scheduler.loop import SchedulingLoop
+from regional.domain.terms.lending_rules import (
     open_ms,
     policy_for_holders,
     rejection_reason,
     run_limits_of,
     run_time_refusal,
 )
-from regional.domain.admission.partner_rules import partner_queue_info
-from regional.domain.effects import EffectBuffer
-from regional.domain.federations import FederationSessions
-from regional.domain.nodes.pool import NodePool
-from regional.domain.runs.budgets import used_time_ms
-from regional.domain.runs.commands import time_limit
-from regional.domain.runs.deadlines import DeadlineTimers
-from regional.domain.runs.run import RegionRank, RunStopper, StopIntent, key_of
-from regional.domain.runs.store import RunStore
-from regional.domain.scheduler.jobs import RunningJob, job_of
-from regional.domain.scheduler.loop import SchedulingLoop
-from regional.domain.scheduler.node_reservations import MARGIN_MS, foreign
+from regional.domain.terms.partner_rules import partner_queue_info
 
 
 @dataclass(eq=False)

@@ -16,7 +16,7 @@ from regional.domain.health.peers import find_outliers
 from regional.domain.health.quarantine import Quarantines, without
 from regional.domain.health.score import Incident
 from regional.domain.health.store import HealthStore
-from regional.domain.nodes.pool import NodePool, PoolNode
+from regional.domain.pool.nodes import NodePool, PoolNode
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
 from regional.domain.runs.run import RegionRank, RunStopper, StopIntent
 from regional.domain.settings import Site

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 from statistics import median
 
 from intertie.model.telemetry import DeviceTelemetry
-from regional.domain.nodes.pool import PoolNode
+from regional.domain.pool.nodes import PoolNode
 
 BUSY = 0.8
 """Only devices with at least this utilization are compared."""

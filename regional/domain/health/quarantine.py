@@ -18,7 +18,7 @@ from regional.domain.effects import Alarm, EffectBuffer, HealthChanged
 from regional.domain.events import QuarantineNode, ReleaseNode
 from regional.domain.health.score import HALF_LIFE_MS, Incident, total_weight
 from regional.domain.health.store import HealthStore, Quarantined
-from regional.domain.nodes.pool import NodePool, node_not_found_error
+from regional.domain.pool.nodes import NodePool, node_not_found_error
 from regional.domain.rows import SHARD
 from regional.domain.settings import Site
 from serverlib.runtime.effects import Record

@@ -18,9 +18,9 @@ from regional.domain.health.score import (
     prune_incidents,
     score_of,
 )
-from regional.domain.nodes.pool import NodePool, PoolNode
+from regional.domain.placement.resources import NodeReliability
+from regional.domain.pool.nodes import NodePool, PoolNode
 from regional.domain.rows import HEALTH, QUARANTINED, SHARD
-from regional.domain.scheduler.resources import NodeReliability
 from regional.domain.settings import Site
 from serverlib.runtime.effects import Erase, Write
 

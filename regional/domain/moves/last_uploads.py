@@ -16,15 +16,15 @@ from intertie.model.states import Outcome, Party
 from intertie.model.task import CheckpointRef
 from regional.domain.effects import EffectBuffer
 from regional.domain.federations import FederationSessions
+from regional.domain.jobs.job import job_of
 from regional.domain.moves.planner import PreparationPlanner
+from regional.domain.placement.placer import RankPlacement
+from regional.domain.pool.run_store import RunStore
 from regional.domain.runs import local_resumes, usage
 from regional.domain.runs.checkpoints import choose_snapshot
 from regional.domain.runs.run import PinnedSnapshot, RegionRank, key_of
-from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.interface import PlaceRun
-from regional.domain.scheduler.jobs import job_of
 from regional.domain.scheduler.loop import SchedulingLoop
-from regional.domain.scheduler.placement import RankPlacement
 from regional.domain.settings import Timing
 
 _REVIEW_MS = 1_000

@@ -15,20 +15,20 @@ from intertie.model.federation_session import PreparationRequest
 from intertie.model.pool import ResourceRequest
 from intertie.model.preparations import MAX_PREPARATION_MS, has_slow_staging
 from intertie.model.states import RunState
-from regional.domain.admission.lending import Lender
-from regional.domain.admission.lending_rules import rejection_reason, restrict_to_lent_models
-from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
 from regional.domain.federations import FederationSessions
+from regional.domain.jobs.job import job_of
+from regional.domain.jobs.node_reservations import closed_nodes
+from regional.domain.lending.controller import Lender
+from regional.domain.lending.residency import ResidencyPolicy
 from regional.domain.moves.preparations import NodePreparations
-from regional.domain.nodes.pool import NodePool
+from regional.domain.placement.placer import Placer, RankPlacement
+from regional.domain.pool.nodes import NodePool
+from regional.domain.pool.run_store import RunStore
 from regional.domain.runs.checkpoints import is_local_checkpoint
 from regional.domain.runs.run import RegionRank
-from regional.domain.runs.store import RunStore
-from regional.domain.scheduler.jobs import job_of
-from regional.domain.scheduler.node_reservations import closed_nodes
-from regional.domain.scheduler.placement import Placer, RankPlacement
 from regional.domain.scheduler.start_estimates import StartEstimate
+from regional.domain.terms.lending_rules import rejection_reason, restrict_to_lent_models
 
 MAX_PER_PROJECT = 4
 MAX_PER_NODE = 2

@@ -26,7 +26,7 @@ from intertie.model.units import HOUR_MS
 from regional.domain.effects import EffectBuffer, ImportCheckpoint
 from regional.domain.events import ImportEnded
 from regional.domain.federations import FederationSessions
-from regional.domain.nodes.pool import NodePool
+from regional.domain.pool.nodes import NodePool
 from regional.domain.rows import LISTED, PREPARATION, PREPARED, SHARD
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.commands import ZonePaths, start_command, with_access

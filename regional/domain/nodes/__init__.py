@@ -1,1 +1,1 @@
-"""Nodes: sessions, leases, fencing and the handling of unreachable nodes."""
+"""The controllers of nodes: sessions, drains, reservations and unreachable nodes."""

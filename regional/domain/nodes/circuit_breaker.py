@@ -7,9 +7,9 @@ from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.model.circuit_breaker import CircuitBreakerStatus
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import AcknowledgeCircuitBreaker
-from regional.domain.nodes.leases import NodeLeases
 from regional.domain.nodes.monitor import moves_at_expiry
-from regional.domain.nodes.pool import NodePool
+from regional.domain.pool.leases import NodeLeases
+from regional.domain.pool.nodes import NodePool
 from regional.domain.settings import Timing
 from serverlib.scheduling.breaker_monitor import BreakerMonitor, not_open_error
 from serverlib.scheduling.circuit_breaker import CircuitBreaker

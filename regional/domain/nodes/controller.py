@@ -11,13 +11,13 @@ from intertie.model.token import Token
 from regional.domain.accounts import without_rival_volumes
 from regional.domain.effects import EffectBuffer, RejectNode
 from regional.domain.events import NodeConnected, NodeDisconnected, NodeMessage
+from regional.domain.execution.controller import RunController
 from regional.domain.health.controller import HealthController
-from regional.domain.nodes.extensions import abandoned_runs
-from regional.domain.nodes.fencing import Fencing
-from regional.domain.nodes.leases import NodeLeases
-from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.nodes.removal import NodeRemoval
-from regional.domain.runs.controller import RunController
+from regional.domain.pool.extensions import abandoned_runs
+from regional.domain.pool.fencing import Fencing
+from regional.domain.pool.leases import NodeLeases
+from regional.domain.pool.nodes import NodePool, PoolNode
 from regional.domain.settings import Site, Timing
 
 

@@ -18,12 +18,12 @@ from intertie.model.pilots import PilotStatus
 from intertie.model.spec import Kind
 from intertie.model.states import FailureClass, Outcome, Party, RunState
 from regional.domain.effects import EffectBuffer, RejectNode
-from regional.domain.moves.delayed_stops import DelayedStops, save_time_ms
-from regional.domain.nodes.pool import NodePool, PoolNode
+from regional.domain.execution.controller import RunController
+from regional.domain.execution.delayed_stops import DelayedStops, save_time_ms
+from regional.domain.pool.nodes import NodePool, PoolNode
+from regional.domain.pool.run_store import RunStore
 from regional.domain.runs.commands import grace_ms, save_grace_ms
-from regional.domain.runs.controller import RunController
 from regional.domain.runs.run import RegionRank, StopIntent
-from regional.domain.runs.store import RunStore
 from regional.domain.serving import takes_requests
 from regional.domain.settings import Timing
 

@@ -14,11 +14,11 @@ from intertie.model.failure import Attestation
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import FenceRun
-from regional.domain.nodes.pool import NodePool
+from regional.domain.execution.completion import RunCompletion
+from regional.domain.pool.nodes import NodePool
+from regional.domain.pool.run_store import RunStore
 from regional.domain.rows import SHARD
-from regional.domain.runs.completion import RunCompletion
 from regional.domain.runs.run import RegionRank
-from regional.domain.runs.store import RunStore
 from regional.domain.settings import Timing
 from serverlib.runtime.effects import Record
 

@@ -14,12 +14,12 @@ from intertie.model.states import WaitReason
 from intertie.model.task import Wait
 from intertie.rules.failure.recovery import costs_no_attempt
 from regional.domain.effects import EffectBuffer
-from regional.domain.nodes.leases import NodeLeases
-from regional.domain.nodes.pool import SIMULATION_REFUSED, NodePool
-from regional.domain.restore.status import RestoreStatus
-from regional.domain.runs.completion import RunCompletion
-from regional.domain.runs.controller import RunController
+from regional.domain.execution.completion import RunCompletion
+from regional.domain.execution.controller import RunController
+from regional.domain.pool.leases import NodeLeases
+from regional.domain.pool.nodes import SIMULATION_REFUSED, NodePool
 from regional.domain.runs.lifecycle import transition
+from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Timing
 from serverlib.runtime.timers import earliest

@@ -14,9 +14,9 @@ from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.units import HOUR_MS
 from regional.domain.effects import EffectBuffer, RejectNode
 from regional.domain.events import NodeConnected
-from regional.domain.nodes.fencing import Fencing
-from regional.domain.nodes.leases import NodeLeases
-from regional.domain.nodes.pool import NodePool
+from regional.domain.pool.fencing import Fencing
+from regional.domain.pool.leases import NodeLeases
+from regional.domain.pool.nodes import NodePool
 from regional.domain.rows import PILOT, SHARD
 from regional.domain.settings import Site
 from serverlib.runtime.effects import Erase

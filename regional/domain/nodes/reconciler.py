@@ -20,18 +20,18 @@ from intertie.model.token import Token
 from regional.domain.bulkhead import REPORT_FAILED
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import LinkChanged, ReportFailed
-from regional.domain.nodes.fencing import Fencing, incarnation_of, is_dead, kill_failed
-from regional.domain.nodes.pool import NodePool, PoolNode
-from regional.domain.restore.status import RestoreStatus
-from regional.domain.runs.barrier import StartBarrier
+from regional.domain.execution.barrier import StartBarrier
+from regional.domain.execution.completion import RunCompletion
+from regional.domain.execution.controller import RunController
+from regional.domain.execution.first_cause import FirstCause
+from regional.domain.pool.fencing import Fencing, incarnation_of, is_dead, kill_failed
+from regional.domain.pool.nodes import NodePool, PoolNode
+from regional.domain.pool.run_store import RunStore
 from regional.domain.runs.commands import probe_command
-from regional.domain.runs.completion import RunCompletion
-from regional.domain.runs.controller import RunController
-from regional.domain.runs.first_cause import FirstCause
 from regional.domain.runs.lifecycle import placement_age_ms, transition
 from regional.domain.runs.pins import new_pins
+from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.runs.run import RegionRank, StopIntent, placement_id
-from regional.domain.runs.store import RunStore
 from regional.domain.runs.usage import clamp_start_ms
 
 

@@ -15,10 +15,10 @@ from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import RemoveNode
-from regional.domain.nodes.fencing import incarnation_of, kill_failed
-from regional.domain.nodes.pool import NodeAllocation, NodePool, PoolNode, node_not_found_error
+from regional.domain.execution.completion import RunCompletion
+from regional.domain.pool.fencing import incarnation_of, kill_failed
+from regional.domain.pool.nodes import NodeAllocation, NodePool, PoolNode, node_not_found_error
 from regional.domain.rows import REMOVED, SHARD
-from regional.domain.runs.completion import RunCompletion
 from regional.domain.runs.run import placement_id
 from serverlib.runtime.effects import Erase, Record, Write
 

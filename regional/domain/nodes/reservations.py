@@ -1,6 +1,6 @@
 """Store the operator's reservations, and clear their nodes in time (docs/operate/reservations.md).
 
-The scheduler decides what may start (`regional.domain.scheduler.node_reservations`). A run that is
+The scheduler decides what may start (`regional.domain.jobs.node_reservations`). A run that is
 in the way all the same is warned, and then preempted so early that its notice ends before the
 period. A holder's run that has only reserved nodes is booked: lending limits do not apply to it.
 
@@ -23,26 +23,26 @@ from intertie.model.run_conditions import ConditionKind
 from intertie.model.texts import abbreviated
 from intertie.model.units import HOUR_MS
 from intertie.model.validate.lending import PSEUDONYM
-from regional.domain.admission.lending import Lender
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import CreateReservation, DeleteReservation
-from regional.domain.nodes.drains import NodeDrains
-from regional.domain.nodes.pool import NodePool, node_not_found_error
-from regional.domain.restore.status import RestoreStatus
-from regional.domain.rows import RESERVATION, SHARD
-from regional.domain.runs.commands import stop_command
-from regional.domain.runs.controller import RunController
-from regional.domain.runs.run import RegionRank, key_of
-from regional.domain.runs.store import RunStore
-from regional.domain.scheduler.jobs import Job, full_notice_ms, job_of
-from regional.domain.scheduler.node_reservations import (
+from regional.domain.execution.controller import RunController
+from regional.domain.jobs.job import Job, full_notice_ms, job_of
+from regional.domain.jobs.node_reservations import (
     booked_nodes,
     described,
     foreign,
     latest_start_ms,
     notice_due_ms,
 )
-from regional.domain.scheduler.running import RunningJobs
+from regional.domain.jobs.running import RunningJobs
+from regional.domain.lending.controller import Lender
+from regional.domain.nodes.drains import NodeDrains
+from regional.domain.pool.nodes import NodePool, node_not_found_error
+from regional.domain.pool.run_store import RunStore
+from regional.domain.rows import RESERVATION, SHARD
+from regional.domain.runs.commands import stop_command
+from regional.domain.runs.restore_status import RestoreStatus
+from regional.domain.runs.run import RegionRank, key_of
 from serverlib.runtime.effects import Erase, Write
 from serverlib.runtime.timers import earliest
 

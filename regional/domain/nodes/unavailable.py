@@ -11,9 +11,9 @@ from intertie.model.pool import NodeClass, UnavailableNodes
 from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.texts import shortened
 from regional.domain.health.store import Quarantined
-from regional.domain.nodes.classes import NodeClasses
-from regional.domain.nodes.pool import NodePool
-from regional.domain.scheduler.resources import Hardware, NodeResources
+from regional.domain.placement.resources import Hardware, NodeResources
+from regional.domain.pool.classes import NodeClasses
+from regional.domain.pool.nodes import NodePool
 
 _MAX_GROUPS = 16
 _MAX_CLASSES = 4

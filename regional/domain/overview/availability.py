@@ -4,7 +4,7 @@ from intertie.model.health import HealthState
 from intertie.model.pool import Device
 from intertie.model.pool_overview import Availability
 from regional.domain.health.store import HealthStore
-from regional.domain.nodes.pool import PoolNode
+from regional.domain.pool.nodes import PoolNode
 
 
 def node_availability(node: PoolNode, health: HealthStore) -> Availability:

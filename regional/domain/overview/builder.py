@@ -20,9 +20,9 @@ from intertie.model.pool_overview import (
 from intertie.model.states import RunState
 from intertie.model.units import DAY_MS, HOUR_MS
 from regional.domain.health.store import HealthStore
-from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.overview.availability import device_availability, node_availability
 from regional.domain.overview.history import IDLE_BELOW, IdleTimes, sum_users, utilizations
+from regional.domain.pool.nodes import NodePool, PoolNode
 from regional.domain.runs.run import RegionRank
 
 MAX_NODES = 100

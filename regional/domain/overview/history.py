@@ -7,7 +7,7 @@ from intertie.model.pool import WHOLE
 from intertie.model.pool_overview import DeviceHistory, DeviceTime, PoolHour, UserDeviceTime
 from intertie.model.states import RunState
 from intertie.model.units import HOUR_MS
-from regional.domain.nodes.pool import PoolNode
+from regional.domain.pool.nodes import PoolNode
 
 IDLE_BELOW = 0.05
 """A display server or a monitoring tool stays below this utilization."""

@@ -14,9 +14,9 @@ from intertie.model.pilots import PilotRecord
 from intertie.model.providers import PilotInfo, ProviderStatus
 from regional.domain.effects import EffectBuffer, WakeProvider
 from regional.domain.events import ProviderObserved
-from regional.domain.nodes.pool import NodeAllocation, NodePool, PoolNode
+from regional.domain.pool.nodes import NodeAllocation, NodePool, PoolNode
+from regional.domain.provider_observation import Actions, JobState
 from regional.domain.provisioning.demand import Demand, DemandPlanner
-from regional.domain.provisioning.observation import Actions, JobState
 from regional.domain.provisioning.provider import Pilot, ProviderState
 from regional.domain.provisioning.record import ProviderRecord
 from regional.domain.provisioning.startable import StartableCapacity

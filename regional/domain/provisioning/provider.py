@@ -15,14 +15,14 @@ from intertie.model.texts import abbreviated
 from intertie.model.units import format_millis
 from intertie.rules.capability.derive import NodeHistory, derive_tags
 from intertie.rules.capability.topology import domain_of, required_level
-from regional.domain.provisioning.observation import (
+from regional.domain.placement.resources import Hardware, NodeResources
+from regional.domain.provider_observation import (
     JobState,
     PilotCapacity,
     PilotJob,
     ProviderObservation,
 )
 from regional.domain.provisioning.record import ProviderRecord, lasting_capability
-from regional.domain.scheduler.resources import Hardware, NodeResources
 from regional.domain.settings import ProviderPolicy
 
 FIRST_BACKOFF_MS = 10_000

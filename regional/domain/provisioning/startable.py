@@ -9,13 +9,13 @@ from intertie.model.lending import Quantity
 from intertie.model.pool import NodeClass, ResourceRequest
 from intertie.model.units import format_millis
 from regional.domain.effects import EffectBuffer
-from regional.domain.nodes.classes import NodeClasses
-from regional.domain.nodes.pool import NodePool, PoolNode
+from regional.domain.jobs.job import Job
+from regional.domain.pool.classes import NodeClasses
+from regional.domain.pool.nodes import NodePool, PoolNode
+from regional.domain.provider_observation import JobState, PilotJob
 from regional.domain.provisioning.demand import lasts_for
-from regional.domain.provisioning.observation import JobState, PilotJob
 from regional.domain.provisioning.provider import Pilot, ProviderState
 from regional.domain.scheduler.interface import Outlook
-from regional.domain.scheduler.jobs import Job
 
 START_MS = 5_000
 """The assumed wait for a pilot if the cluster has free resources."""

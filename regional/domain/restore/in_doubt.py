@@ -19,14 +19,14 @@ from intertie.model.partners import federation_of_task
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer, ReconnectNodes
 from regional.domain.federations import FederationSessions
-from regional.domain.nodes.fencing import kill_failed
-from regional.domain.nodes.leases import NodeLeases
-from regional.domain.nodes.pool import NodePool, PoolNode
-from regional.domain.restore.status import AwaitedNode, RestoreStatus
+from regional.domain.pool.fencing import kill_failed
+from regional.domain.pool.leases import NodeLeases
+from regional.domain.pool.nodes import NodePool, PoolNode
+from regional.domain.pool.run_store import RunStore
 from regional.domain.rows import AWAITED, SHARD
 from regional.domain.runs.local_resumes import resumes_left
+from regional.domain.runs.restore_status import AwaitedNode, RestoreStatus
 from regional.domain.runs.run import RegionRank
-from regional.domain.runs.store import RunStore
 from serverlib.runtime.effects import Erase, Write
 
 

@@ -28,15 +28,15 @@ from intertie.model.token import Token
 from regional.domain.effects import CloseFederationSession, EffectBuffer, ReconnectNodes
 from regional.domain.events import ConfirmRegionRestore, LogReplayed, RestoreDetected
 from regional.domain.federations import FederationSessions
-from regional.domain.nodes.pool import NodePool, PoolNode
 from regional.domain.nodes.removal import NodeRemoval
+from regional.domain.pool.nodes import NodePool, PoolNode
+from regional.domain.pool.run_store import RunStore
 from regional.domain.restore.in_doubt import InDoubtRuns
-from regional.domain.restore.replay import LoggedRun, apply_log
-from regional.domain.restore.status import RestoreMarker, RestoreStatus
 from regional.domain.rows import PAUSE, RESTORED, SHARD, SINGLETON_KEY, federation_key
 from regional.domain.runs.commands import probe_command
+from regional.domain.runs.replay import LoggedRun, apply_log
+from regional.domain.runs.restore_status import RestoreMarker, RestoreStatus
 from regional.domain.runs.run import RegionRank, key_of, ranks_of
-from regional.domain.runs.store import RunStore
 from serverlib.runtime.effects import Erase, Fail, Reply, Write
 
 

@@ -1,1 +1,1 @@
-"""Runs: their state, lifecycle, timers, usage and checkpoints."""
+"""A run's stored state, and pure functions for its transitions, usage and checkpoints."""

@@ -1,1 +1,1 @@
-"""The regional scheduler: the run queue, placement decisions and capacity offers."""
+"""The regional scheduler: which queued run starts next, and what the region can offer."""

@@ -8,22 +8,22 @@ from intertie.model.egress import RankEndpoint, has_overlay
 from intertie.model.states import Outcome, Party
 from intertie.rules.scheduling.order import PRIORITY_NAMES
 from intertie.rules.scheduling.settings import PreemptionRule
-from regional.domain.admission.lending import Lender
-from regional.domain.admission.residency import ResidencyPolicy, rejection
 from regional.domain.effects import EffectBuffer
+from regional.domain.execution.controller import RunController
 from regional.domain.federations import FederationSessions
-from regional.domain.nodes.fencing import incarnation_of
-from regional.domain.nodes.pool import NodePool, PoolNode
+from regional.domain.jobs.job import job_of, occupied_rate
+from regional.domain.jobs.node_reservations import booked_nodes
+from regional.domain.lending.controller import Lender
+from regional.domain.lending.residency import ResidencyPolicy, rejection
+from regional.domain.pool.fencing import incarnation_of
+from regional.domain.pool.nodes import NodePool, PoolNode
+from regional.domain.pool.run_store import RunStore
 from regional.domain.runs import lifecycle, local_resumes, usage
-from regional.domain.runs.controller import RunController
 from regional.domain.runs.endpoints import choose_endpoints
 from regional.domain.runs.rendezvous import rendezvous_address
 from regional.domain.runs.restarts import reason_to_return, with_snapshot_to_restore
 from regional.domain.runs.run import PinnedSnapshot, RegionRank, StopIntent
-from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.interface import PlaceRun, PreemptRun, SchedulingPlan
-from regional.domain.scheduler.jobs import job_of, occupied_rate
-from regional.domain.scheduler.node_reservations import booked_nodes
 from regional.domain.settings import Site
 
 

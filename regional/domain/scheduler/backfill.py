@@ -17,7 +17,11 @@ from itertools import chain
 from intertie.base.values import changed
 from intertie.model.pool import ResourceRequest
 from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
-from regional.domain.admission.lending_rules import restrict_to_lent_models
+from regional.domain.jobs.job import Job, RunningJob
+from regional.domain.jobs.node_reservations import booked_nodes, closing, last_resort_nodes
+from regional.domain.jobs.pilots import has_time_for
+from regional.domain.jobs.queue import JobClass
+from regional.domain.jobs.running import RunningJobs
 from regional.domain.scheduler.cursor import QueueCursor, is_first_of_project
 from regional.domain.scheduler.fair_share import Donor
 from regional.domain.scheduler.interface import (
@@ -27,15 +31,11 @@ from regional.domain.scheduler.interface import (
     Reservation,
     SchedulingPlan,
 )
-from regional.domain.scheduler.jobs import Job, RunningJob
-from regional.domain.scheduler.node_reservations import booked_nodes, closing, last_resort_nodes
-from regional.domain.scheduler.pilots import has_time_for
 from regional.domain.scheduler.preemption import Candidate, Preemption
-from regional.domain.scheduler.queue import JobClass
 from regional.domain.scheduler.replicas import update_reservations
 from regional.domain.scheduler.reservations import Reservations
-from regional.domain.scheduler.running import RunningJobs
 from regional.domain.scheduler.search import FoundPlacement, Search
+from regional.domain.terms.lending_rules import restrict_to_lent_models
 
 MAX_BLOCKED_CLASSES = 1_000
 """A pass ends after this many classes that cannot start."""

@@ -4,10 +4,10 @@ import heapq
 from collections.abc import Iterator, Sequence
 
 from intertie.rules.scheduling.order import service_rate
+from regional.domain.jobs.job import Job
+from regional.domain.jobs.queue import JobClass, QueueEntry
 from regional.domain.scheduler.fair_share import ProjectShares
 from regional.domain.scheduler.interface import ClusterState
-from regional.domain.scheduler.jobs import Job
-from regional.domain.scheduler.queue import JobClass, QueueEntry
 
 _ClassHead = tuple[QueueEntry, int, JobClass, Sequence[QueueEntry]]
 

@@ -22,8 +22,8 @@ from typing import NamedTuple
 from intertie.base.values import changed
 from intertie.model.pool import ResourceRequest
 from intertie.rules.scheduling.order import OrderMode, UserTurn, service_rate
+from regional.domain.jobs.job import Job, RunningJob, occupied_rate
 from regional.domain.scheduler.interface import ClusterState
-from regional.domain.scheduler.jobs import Job, RunningJob, occupied_rate
 
 _GUARANTEED_PART = 0.5
 """Without it, nearly idle projects would dilute the guarantee. YARN uses the same threshold."""

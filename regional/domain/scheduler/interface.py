@@ -15,11 +15,11 @@ from intertie.model.pilots import PilotRecord
 from intertie.model.pool import ResourceRequest
 from intertie.model.reservations import NodeReservation
 from intertie.rules.scheduling.settings import PreemptionRule
-from regional.domain.admission.lending_rules import Quota
-from regional.domain.scheduler.jobs import Job
-from regional.domain.scheduler.placement import Placer, RankPlacement
-from regional.domain.scheduler.queue import JobClass, RunQueue
-from regional.domain.scheduler.running import RunningJobs
+from regional.domain.jobs.job import Job
+from regional.domain.jobs.queue import JobClass, RunQueue
+from regional.domain.jobs.running import RunningJobs
+from regional.domain.placement.placer import Placer, RankPlacement
+from regional.domain.terms.lending_rules import Quota
 
 
 class Reservation(Value, frozen=True, kw_only=True):
@@ -124,9 +124,9 @@ class ClusterState:
     may_preempt: bool = True
     """False after a restart, until the nodes have had time to reconnect."""
     pilots: Mapping[str, PilotRecord] = dataclasses.field(default_factory=dict)
-    """The nodes that are pilots. They take only some jobs (`regional.domain.scheduler.pilots`)."""
+    """The nodes that are pilots. They take only some jobs (`regional.domain.jobs.pilots`)."""
     node_reservations: Sequence[NodeReservation] = ()
-    """The operator's reservations (`regional.domain.scheduler.node_reservations`)."""
+    """The operator's reservations (`regional.domain.jobs.node_reservations`)."""
 
 
 class Scheduler(Protocol):

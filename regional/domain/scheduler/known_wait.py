@@ -7,12 +7,12 @@ The federation compares it with the time to move the job's checkpoint. The predi
 import heapq
 from itertools import islice
 
+from regional.domain.jobs.job import Job, RunningJob
+from regional.domain.jobs.node_reservations import closed_nodes
+from regional.domain.placement.placer import RankPlacement
+from regional.domain.placement.resources import Claim
 from regional.domain.scheduler.cursor import QueueCursor
 from regional.domain.scheduler.interface import ClusterState
-from regional.domain.scheduler.jobs import Job, RunningJob
-from regional.domain.scheduler.node_reservations import closed_nodes
-from regional.domain.scheduler.placement import RankPlacement
-from regional.domain.scheduler.resources import Claim
 
 _MAX_JOBS = 256
 """How many running and how many queued jobs are examined."""

@@ -7,18 +7,18 @@ from dataclasses import dataclass
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.rules.scheduling.settings import SchedulerSettings
-from regional.domain.admission.lending_rules import Quota
 from regional.domain.effects import EffectBuffer
 from regional.domain.federations import FederationSessions
-from regional.domain.nodes.pool import NodePool
-from regional.domain.restore.status import RestoreStatus
-from regional.domain.runs.store import RunStore
+from regional.domain.jobs.job import Job
+from regional.domain.jobs.queue import RunQueue
+from regional.domain.jobs.running import RunningJobs
+from regional.domain.pool.nodes import NodePool
+from regional.domain.pool.run_store import RunStore
+from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.scheduler.backfill import BackfillScheduler
 from regional.domain.scheduler.interface import ClusterState, Reservation, Scheduler, SchedulingPlan
-from regional.domain.scheduler.jobs import Job
-from regional.domain.scheduler.queue import RunQueue
-from regional.domain.scheduler.running import RunningJobs
 from regional.domain.settings import Timing
+from regional.domain.terms.lending_rules import Quota
 from serverlib.runtime.timers import earliest
 
 _UPDATE_DELAY_MS = 100

@@ -18,12 +18,20 @@ from intertie.model.partners import OWN_FEDERATION, federation_of
 from intertie.model.pool import ResourceRequest
 from intertie.model.reservations import NodeReservation
 from intertie.rules.scheduling.order import priority_number, service_rate
-from regional.domain.admission.lending_rules import Quota, restrict_to_lent_models
-from regional.domain.admission.partner_rules import projects_of
-from regional.domain.admission.residency import ResidencyPolicy
 from regional.domain.effects import EffectBuffer
-from regional.domain.nodes.named import GUESTS_NAME_NO_NODES
-from regional.domain.nodes.pool import OWNER_USE
+from regional.domain.jobs.job import Job
+from regional.domain.jobs.node_reservations import (
+    NO_BOOKED_NODE,
+    Openings,
+    booked_nodes,
+    closed_nodes,
+    risks,
+)
+from regional.domain.jobs.queue import RunQueue
+from regional.domain.lending.residency import ResidencyPolicy
+from regional.domain.placement.placer import Placer, describe_saturation
+from regional.domain.pool.named import GUESTS_NAME_NO_NODES
+from regional.domain.pool.nodes import OWNER_USE
 from regional.domain.runs.commands import grace_ms
 from regional.domain.scheduler.interface import (
     ClusterState,
@@ -32,21 +40,13 @@ from regional.domain.scheduler.interface import (
     PreemptRun,
     SchedulingPlan,
 )
-from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.known_wait import known_wait_ms
 from regional.domain.scheduler.lent_shares import with_lent_share
-from regional.domain.scheduler.node_reservations import (
-    NO_BOOKED_NODE,
-    Openings,
-    booked_nodes,
-    closed_nodes,
-    risks,
-)
-from regional.domain.scheduler.placement import Placer, describe_saturation
-from regional.domain.scheduler.queue import RunQueue
 from regional.domain.scheduler.start_estimates import StartEstimator
 from regional.domain.scheduler.status import MAX_REPORTED
 from regional.domain.settings import Site, Timing
+from regional.domain.terms.lending_rules import Quota, restrict_to_lent_models
+from regional.domain.terms.partner_rules import projects_of
 
 MAX_HOLDS = 1_000
 """Beyond this many holds, offers are still made but hold nothing."""

@@ -18,10 +18,10 @@ from dataclasses import dataclass
 
 from intertie.rules.scheduling.order import FIRST_GUEST, OWNER, service_rate
 from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
+from regional.domain.jobs.job import OPPORTUNISTIC, Job, RunningJob
+from regional.domain.jobs.running import Entries, RunningJobs
 from regional.domain.scheduler.fair_share import Donor, ProjectShares
 from regional.domain.scheduler.interface import ClusterState
-from regional.domain.scheduler.jobs import OPPORTUNISTIC, Job, RunningJob
-from regional.domain.scheduler.running import Entries, RunningJobs
 
 Candidate = tuple[int, RunningJob]
 """A tier and a job. Victims of a lower tier are always preferred."""

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from intertie.model.validate.defaults import MAX_DRAIN_MS
 from intertie.rules.scheduling.order import service_rate
+from regional.domain.jobs.job import Job, RunningJob
 from regional.domain.scheduler.interface import ClusterState, Reservation
-from regional.domain.scheduler.jobs import Job, RunningJob
 
 _SPREAD_NODES = 3
 """Replicas never end, so spreading them further would keep many nodes from large tasks."""

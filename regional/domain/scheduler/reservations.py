@@ -15,14 +15,14 @@ from functools import partial
 from intertie.base.values import changed
 from intertie.model.pool import ResourceRequest
 from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
-from regional.domain.admission.lending_rules import Quota
+from regional.domain.jobs.job import Job, RunningJob
+from regional.domain.jobs.node_reservations import closed_nodes
+from regional.domain.jobs.pilots import admits
+from regional.domain.placement.placer import RankPlacement
+from regional.domain.placement.resources import Claim, NodeResources
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, Reservation
-from regional.domain.scheduler.jobs import Job, RunningJob
-from regional.domain.scheduler.node_reservations import closed_nodes
-from regional.domain.scheduler.pilots import admits
-from regional.domain.scheduler.placement import RankPlacement
 from regional.domain.scheduler.replicas import crowded_nodes
-from regional.domain.scheduler.resources import Claim, NodeResources
+from regional.domain.terms.lending_rules import Quota
 
 
 class Reservations:

@@ -10,11 +10,11 @@ from itertools import islice
 
 from intertie.base.values import Value
 from intertie.model.pool import ResourceRequest
+from regional.domain.jobs.job import Job, RunningJob
+from regional.domain.placement.resources import Claim, NodeResources
 from regional.domain.scheduler.interface import ClusterState
-from regional.domain.scheduler.jobs import Job, RunningJob
 from regional.domain.scheduler.preemption import Candidate
 from regional.domain.scheduler.reservations import Reservations
-from regional.domain.scheduler.resources import Claim, NodeResources
 
 _LOOKAHEAD = 64
 """How many more candidates a search for victims tries, in case another node loses less work."""

@@ -13,12 +13,12 @@ from intertie.base.values import Value, changed
 from intertie.model.pool import ResourceRequest
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.rules.scheduling.settings import QueuePolicy
+from regional.domain.jobs.job import Job, RunningJob
+from regional.domain.jobs.node_reservations import Openings
+from regional.domain.jobs.queue import JobClass
 from regional.domain.scheduler.cursor import QueueCursor
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, Reservation, SchedulingPlan
-from regional.domain.scheduler.jobs import Job, RunningJob
-from regional.domain.scheduler.node_reservations import Openings
 from regional.domain.scheduler.preemption import Preemption
-from regional.domain.scheduler.queue import JobClass
 
 _MAX_COUNTED_SLOTS = 4_096
 _SLOTS_TTL_MS = 60_000

@@ -15,14 +15,14 @@ from intertie.model.units import MINUTE_MS, format_millis
 from intertie.rules.scheduling.order import PRIORITY_NAMES, service_rate
 from intertie.rules.scheduling.settings import PreemptionRule
 from regional.domain.effects import EffectBuffer
-from regional.domain.restore.status import PAUSED, RestoreStatus
-from regional.domain.runs.controller import RunController
+from regional.domain.execution.controller import RunController
+from regional.domain.jobs.job import Job
+from regional.domain.jobs.node_reservations import Openings, booked_nodes
+from regional.domain.pool.run_store import RunStore
 from regional.domain.runs.lifecycle import transition
-from regional.domain.runs.store import RunStore
+from regional.domain.runs.restore_status import PAUSED, RestoreStatus
 from regional.domain.scheduler.interface import ClusterState, Outlook, Reservation
-from regional.domain.scheduler.jobs import Job
 from regional.domain.scheduler.loop import SchedulingLoop
-from regional.domain.scheduler.node_reservations import Openings, booked_nodes
 from regional.domain.scheduler.start_estimates import StartEstimate, StartEstimator
 
 MAX_REPORTED = 1_000

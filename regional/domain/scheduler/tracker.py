@@ -8,16 +8,16 @@ from intertie.base.values import Value
 from intertie.model.partners import tenant_of
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer
+from regional.domain.jobs.job import MIN_CLOCK_STEP_MS, job_of, running_job_of
+from regional.domain.jobs.queue import RunQueue
+from regional.domain.jobs.run_times import MeanRunTime
+from regional.domain.jobs.running import RunningJobs
+from regional.domain.placement.fragmentation import TaskMix
+from regional.domain.pool.run_store import RunStore
 from regional.domain.rows import SHARD, USAGE
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.run import RegionRank, key_of
-from regional.domain.runs.store import RunStore
-from regional.domain.scheduler.fragmentation import TaskMix
-from regional.domain.scheduler.jobs import MIN_CLOCK_STEP_MS, job_of, running_job_of
 from regional.domain.scheduler.loop import SchedulingLoop
-from regional.domain.scheduler.queue import RunQueue
-from regional.domain.scheduler.run_times import MeanRunTime
-from regional.domain.scheduler.running import RunningJobs
 from serverlib.runtime.effects import Write
 
 _SAVE_USAGE_EVERY_MS = 60_000

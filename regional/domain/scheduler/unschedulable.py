@@ -25,13 +25,13 @@ from intertie.model.states import Outcome, Party
 from intertie.model.units import HOUR_MS
 from regional.domain.effects import EffectBuffer
 from regional.domain.federations import FederationSessions
-from regional.domain.nodes.named import why_no_node
-from regional.domain.nodes.pool import NodePool
+from regional.domain.jobs.job import Job
+from regional.domain.jobs.queue import JobClass, RunQueue
+from regional.domain.pool.named import why_no_node
+from regional.domain.pool.nodes import NodePool
+from regional.domain.pool.run_store import RunStore
 from regional.domain.runs.run import RegionRank, RunStopper, StopIntent
-from regional.domain.runs.store import RunStore
 from regional.domain.scheduler.interface import Outlook
-from regional.domain.scheduler.jobs import Job
-from regional.domain.scheduler.queue import JobClass, RunQueue
 from regional.domain.settings import Timing
 
 _AWAIT_NODE_NS = HOUR_MS * NS_PER_MS

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.base.interfaces import Clock
 from intertie.errors import Reason, error
+from regional.domain.pool.run_store import staged_ranks
 from regional.domain.runs.run import RegionRank
-from regional.domain.runs.store import staged_ranks
 from serverlib.runtime.view import CommittedView
 
 _RECHECK_S = 1.0

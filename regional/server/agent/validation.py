@@ -38,8 +38,8 @@ from intertie.model.validate.limits import MAX_BYTES, MAX_CPU, MAX_OUTPUTS
 from intertie.rules.capability.topology import topology_error
 from intertie.rules.residency.cache_keys import is_valid_summary
 from intertie.transport.versions import negotiate
+from regional.domain.placement.resources import device_kind
 from regional.domain.runs.usage import MAX_INSTANT_MS, sample_error
-from regional.domain.scheduler.resources import device_kind
 
 MAX_INCARNATION = 128
 MAX_DEVICES = 1_024

@@ -20,9 +20,9 @@ from intertie.rules.residency.parser import decode_policy
 from intertie.rules.scheduling.rehearsal import Change
 from intertie.wire.canonical import check_request_id
 from intertie.wire.mapping import mapper
-from regional.domain.admission.residency import KnownPolicy
 from regional.domain.core import RegionCore
 from regional.domain.events import CreateReclaim, ReturnReclaim, SetLending
+from regional.domain.lending.residency import KnownPolicy
 from regional.domain.rows import LENDING, POLICY, RECLAIM, RECLAIMS, SHARD, SINGLETON_KEY
 from regional.server.pool.requests import submit_request
 from regional.server.validation import check_reason, page_size

@@ -15,9 +15,9 @@ from intertie.wire.mapping import mapper
 from intertie.wire.pool import capability_to_pb, checkpoint_to_pb, token_to_pb
 from intertie.wire.tasks import OUTPUT_TREE
 from regional.domain.core import RegionCore
-from regional.domain.nodes.named import why_no_node
-from regional.domain.nodes.pool import OWNER_USE, PoolNode
 from regional.domain.overview.availability import node_availability
+from regional.domain.pool.named import why_no_node
+from regional.domain.pool.nodes import OWNER_USE, PoolNode
 from regional.domain.runs.run import RegionRank
 
 _HEALTH = mapper(Health, pb.Health)

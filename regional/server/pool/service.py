@@ -34,7 +34,7 @@ from intertie.wire.pool import FORECAST, PARTNER_STATUS, PROVIDER_STATUS, QUEUE_
 from intertie.wire.tasks import requested_spec
 from regional.domain.core import RegionCore
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun, RemoveNode
-from regional.domain.nodes.pool import node_not_found_error
+from regional.domain.pool.nodes import node_not_found_error
 from regional.domain.rows import DONE, LISTED, RUN, SHARD
 from regional.domain.runs.run import RegionRank, key_of
 from regional.metering.store import LogStore

@@ -13,10 +13,10 @@ from intertie.model.project import Project
 from intertie.model.spec import Placement, Priority, Residency, TaskSpec
 from intertie.rules.residency import payload
 from intertie.rules.scheduling.snapshot import RegionSnapshot, TwinSnapshot
-from regional.domain.admission.lending_rules import rank_quantity
 from regional.domain.core import RegionCore
 from regional.domain.rows import DONE, LISTED
 from regional.domain.runs.run import RegionRank
+from regional.domain.terms.lending_rules import rank_quantity
 from serverlib.rpc.snapshots import paced, read_recent
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error

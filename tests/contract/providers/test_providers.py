@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from regional.adapters.providers.base import Provider, ProviderError
-from regional.domain.provisioning.observation import JobState, PilotJob
+from regional.domain.provider_observation import JobState, PilotJob
 from tests.support.providers import TOKEN, Backend, new_scope, request
 from tests.support.waiting import eventually
 

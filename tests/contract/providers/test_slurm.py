@@ -7,7 +7,7 @@ import pytest
 
 from regional.adapters.providers.base import ProviderError
 from regional.adapters.providers.slurm import SlurmProvider
-from regional.domain.provisioning.observation import PilotCapacity
+from regional.domain.provider_observation import PilotCapacity
 from regional.provider_config import SlurmSection
 from tests.support.providers import new_scope, request
 from tests.support.slurm import GRACE_TIME_S, KILL_WAIT_S, Slurm

@@ -23,8 +23,8 @@ from devcluster.cluster import StoreChoice
 from devcluster.layout import TRUST_DOMAIN
 from devcluster.plan import read_plan
 from devcluster.postgres import postgres_programs
-from federation.domain.copies.entries import CatalogEntry
 from federation.domain.rows import CATALOG
+from federation.domain.task_state.catalog_entries import CatalogEntry
 from federation.server.rows import DECODERS as FEDERATION_ROWS
 from federation.server.task.lists import decode_event
 from intertie.base.clock import SystemClock

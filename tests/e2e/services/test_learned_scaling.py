@@ -7,8 +7,8 @@ from copy import deepcopy
 import pytest
 
 from federation.domain.effects import GLOBAL_SHARD
+from federation.domain.scaling_policy import HOUR_STEPS, MAX_IDLE_STEPS
 from federation.domain.services.scaling.history import RegionDemand
-from federation.domain.services.scaling.policy import HOUR_STEPS, MAX_IDLE_STEPS
 from federation.domain.services.scaling.store import _SAVE_STEPS
 from intertie.base.clock import SystemClock
 from intertie.base.codec import encode

@@ -11,8 +11,8 @@ import pytest
 
 from federation.adapters.mirror.rows import ENTRY, TILE, put_entry
 from federation.app import Application
+from federation.domain.billing.ledger import SETTLEMENT
 from federation.domain.rows import GRANT
-from federation.domain.tasks.billing.ledger import SETTLEMENT
 from federation.server.billing.metering.grants import Grants
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub

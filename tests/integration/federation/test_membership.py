@@ -11,7 +11,7 @@ import pytest
 
 from federation.adapters.restore.etcd_monitor import KEY
 from federation.adapters.restore.new_generation import restore
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.rows import REGION
 from intertie.api.etcd.v3 import etcd_pb2
 from intertie.api.federation.v1 import region_service_pb2 as region_pb

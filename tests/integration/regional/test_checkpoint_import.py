@@ -170,7 +170,7 @@ async def test_a_node_reads_what_has_arrived_but_cannot_start_before_all_is_veri
     harness: RegionHarness, spec: TaskSpec, source: Source, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        "regional.domain.runs.imports._ends_within", lambda event, _: event.done_bytes
+        "regional.domain.execution.imports._ends_within", lambda event, _: event.done_bytes
     )
     await harness.start()
     agent = await harness.agent()

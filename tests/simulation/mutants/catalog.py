@@ -45,7 +45,7 @@ MUTANTS = (
         ("I27",),
         (
             Cut(
-                "federation.domain.tasks.lifecycle:_result_run",
+                "federation.domain.task_state.lifecycle:_result_run",
                 "run.n if has_started else task.result_run",
                 "0",
             ),

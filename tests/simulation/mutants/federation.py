@@ -2,8 +2,10 @@
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
+_MEMBERSHIP = "federation.domain.membership"
 _REGIONS = "federation.domain.regions"
 _TASKS = "federation.domain.tasks"
+_TASK_STATE = "federation.domain.task_state"
 
 MUTANTS = (
     Mutant(
@@ -79,7 +81,7 @@ MUTANTS = (
         ("I14",),
         (
             Cut(
-                f"{_TASKS}.store:TaskStore.update",
+                f"{_TASK_STATE}.store:TaskStore.update",
                 "self.record_event(before, after, reason, message, actor=actor)",
                 "pass",
             ),
@@ -91,7 +93,7 @@ MUTANTS = (
         ("I1",),
         (
             Cut(
-                f"{_TASKS}.store:TaskStore._write",
+                f"{_TASK_STATE}.store:TaskStore._write",
                 "self.write_row(task)",
                 "task.is_final or self.write_row(task)",
             ),
@@ -103,7 +105,7 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                f"{_REGIONS}.unreachable:reschedule_at_ns",
+                f"{_TASKS}.unreachable:reschedule_at_ns",
                 "return max(requested_ns, fleet.lease_expiry_ns(task.region))",
                 "return requested_ns",
             ),
@@ -127,7 +129,7 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                f"{_REGIONS}.fleet:Fleet.assume_lease_at_start",
+                f"{_MEMBERSHIP}.fleet:Fleet.assume_lease_at_start",
                 "self._record_lease(region, self.started_ns, max(lease_ms, self._timing.lease_ms))",
                 "self._lease_expiry[region] = self.started_ns",
             ),
@@ -139,13 +141,11 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                f"{_REGIONS}.unreachable:UnreachableRegions._is_move_due",
+                f"{_TASKS}.unreachable:UnreachableRegions._is_move_due",
                 "is_movable(task)",
                 "True",
             ),
-            Cut(
-                f"{_REGIONS}.unreachable:UnreachableRegions._check_region", "is_movable(t)", "True"
-            ),
+            Cut(f"{_TASKS}.unreachable:UnreachableRegions._check_region", "is_movable(t)", "True"),
         ),
     ),
     Mutant(
@@ -202,7 +202,7 @@ MUTANTS = (
         ("I4",),
         (
             Cut(
-                f"{_TASKS}.lifecycle:_newest_checkpoint",
+                f"{_TASK_STATE}.lifecycle:_newest_checkpoint",
                 "(old.token, old.step) >= (new.token, new.step)",
                 "False",
             ),
@@ -254,7 +254,7 @@ MUTANTS = (
         ("I5", "OWN"),
         (
             Cut(
-                f"{_TASKS}.lifecycle:assign",
+                f"{_TASK_STATE}.lifecycle:assign",
                 "assert epoch > task.epoch",
                 "assert [epoch := task.epoch if task.epoch.n else epoch]",
             ),
@@ -276,7 +276,7 @@ MUTANTS = (
         "update_finished_task",
         "A task with a final result accepts no further updates",
         ("I3", "I14"),
-        (Cut(f"{_TASKS}.store:TaskStore.update", "del self.live[after.id]", "pass"),),
+        (Cut(f"{_TASK_STATE}.store:TaskStore.update", "del self.live[after.id]", "pass"),),
     ),
     Mutant(
         "retry_without_backoff",

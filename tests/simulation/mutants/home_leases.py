@@ -2,14 +2,20 @@
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
-_EXTENSIONS = "regional.domain.nodes.extensions:LeaseExtensions"
+_EXTENSIONS = "regional.domain.pool.extensions:LeaseExtensions"
 
 MUTANTS = (
     Mutant(
         "reassign_run_at_home",
         "A run leaves an unreachable home only after a fence",
         ("I2a",),
-        (Cut("federation.domain.tasks.lifecycle:stops_with_region_lease", "run.at_home", "False"),),
+        (
+            Cut(
+                "federation.domain.task_state.lifecycle:stops_with_region_lease",
+                "run.at_home",
+                "False",
+            ),
+        ),
     ),
     Mutant(
         "give_guests_a_home_lease",
@@ -17,7 +23,7 @@ MUTANTS = (
         ("I2c",),
         (
             Cut(
-                "regional.domain.runs.controller:RunController.send_start",
+                "regional.domain.execution.controller:RunController.send_start",
                 "run.node, command",
                 "run.node, changed(command, has_home_lease=run.is_move)",
             ),
@@ -35,7 +41,7 @@ MUTANTS = (
         ("I2a",),
         (
             Cut(
-                "regional.domain.nodes.leases:NodeLeases.run_expiry_ns",
+                "regional.domain.pool.leases:NodeLeases.run_expiry_ns",
                 "run.has_home_lease",
                 "False",
             ),

@@ -9,7 +9,7 @@ MUTANTS = (
         ("I29",),
         (
             Cut(
-                "regional.domain.runs.lingering:LingeringRuns._review",
+                "regional.domain.execution.lingering:LingeringRuns._review",
                 "self._end_without_files(run)",
                 "pass",
             ),

@@ -71,7 +71,7 @@ MUTANTS = (
         ("I24",),
         (
             Cut(
-                "regional.domain.admission.residency:ResidencyPolicy.update",
+                "regional.domain.lending.residency:ResidencyPolicy.update",
                 "federation = event.federation",
                 "federation = OWN_FEDERATION",
             ),

@@ -2,7 +2,8 @@
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
-_TASKS = "federation.domain.tasks"
+_BILLING = "federation.domain.billing"
+_TASK_STATE = "federation.domain.task_state"
 
 MUTANTS = (
     Mutant(
@@ -11,7 +12,7 @@ MUTANTS = (
         ("I17",),
         (
             Cut(
-                f"{_TASKS}.billing.ledger:_left_ms",
+                f"{_BILLING}.ledger:_left_ms",
                 " - account.reserved",
                 "",
             ),
@@ -23,7 +24,7 @@ MUTANTS = (
         ("I17",),
         (
             Cut(
-                f"{_TASKS}.billing.funds:Funds._budget_ms",
+                f"{_BILLING}.funds:Funds._budget_ms",
                 " - self._by_project[hold.project].nanos",
                 "",
             ),
@@ -47,7 +48,7 @@ MUTANTS = (
         ("I18",),
         (
             Cut(
-                "regional.domain.scheduler.running:RunningJobs.served_ms",
+                "regional.domain.jobs.running:RunningJobs.served_ms",
                 "max(protected_ms, ",
                 "max(0, ",
             ),
@@ -97,6 +98,6 @@ MUTANTS = (
         "end_stopped_workspace",
         "A workspace stops where another task would end",
         ("I21",),
-        (Cut(f"{_TASKS}.lifecycle:transition", "and task.is_workspace", "and False"),),
+        (Cut(f"{_TASK_STATE}.lifecycle:transition", "and task.is_workspace", "and False"),),
     ),
 )

@@ -58,7 +58,7 @@ MUTANTS = (
         ("I2a", "I3", "I8", "OWN", "L3"),
         (
             Cut(
-                "regional.domain.runs.store:RunStore.find_on_node",
+                "regional.domain.pool.run_store:RunStore.find_on_node",
                 "run.node == node_id and run.token == token",
                 "run.token.epoch == token.epoch",
             ),
@@ -70,7 +70,7 @@ MUTANTS = (
         ("I2a", "I6"),
         (
             Cut(
-                "regional.domain.nodes.leases:NodeLeases._expiry_ns",
+                "regional.domain.pool.leases:NodeLeases._expiry_ns",
                 "max(granted_ns + over_ns, self._old_expiry_ns(old_ms))",
                 "granted_ns + over_ns // 2",
             ),
@@ -94,7 +94,7 @@ MUTANTS = (
         ("I6",),
         (
             Cut(
-                "regional.domain.nodes.fencing:Fencing.add_unfenced",
+                "regional.domain.pool.fencing:Fencing.add_unfenced",
                 "allocation.add_unfenced(run)",
                 "return",
             ),
@@ -135,7 +135,7 @@ MUTANTS = (
         ("I12", "OWN"),
         (
             Cut(
-                "regional.domain.nodes.pool:PoolNode.is_schedulable",
+                "regional.domain.pool.nodes:PoolNode.is_schedulable",
                 "self.pending_ends or self.quarantined or ",
                 "",
             ),
@@ -157,7 +157,7 @@ MUTANTS = (
                 "in enumerate(ranks[:2]):",
             ),
             Cut(
-                "regional.domain.runs.controller:RunController.send_start",
+                "regional.domain.execution.controller:RunController.send_start",
                 "if awaits_rank_0(run):",
                 "if awaits_rank_0(run) or not run.node:",
             ),
@@ -169,7 +169,7 @@ MUTANTS = (
         ("OWN", "I8"),
         (
             Cut(
-                "regional.domain.runs.progress:RunProgress.on_sample",
+                "regional.domain.execution.progress:RunProgress.on_sample",
                 "if sample.interval == run.placement.intervals + 1 and run.is_live:",
                 "if run.is_live:",
             ),
@@ -181,7 +181,7 @@ MUTANTS = (
         ("I13", "L2"),
         (
             Cut(
-                "regional.domain.runs.progress:RunProgress.on_sample",
+                "regional.domain.execution.progress:RunProgress.on_sample",
                 "self._meter(run, sample, node, grid)",
                 "pass",
             ),
@@ -193,7 +193,7 @@ MUTANTS = (
         ("I6", "OWN"),
         (
             Cut(
-                "regional.domain.scheduler.resources:NodeResources.__init__",
+                "regional.domain.placement.resources:NodeResources.__init__",
                 "self.cpu -= claim.request.cpu",
                 "pass",
             ),
@@ -205,7 +205,7 @@ MUTANTS = (
         ("I14",),
         (
             Cut(
-                "regional.domain.runs.store:RunStore.save",
+                "regional.domain.pool.run_store:RunStore.save",
                 "self.effects.emit(Record(SHARD, key, after.project, _audit_fact(after)))",
                 "pass",
             ),
@@ -217,7 +217,7 @@ MUTANTS = (
         ("I8",),
         (
             Cut(
-                "regional.domain.runs.controller:RunController.finish",
+                "regional.domain.execution.controller:RunController.finish",
                 "[usage.run_end_body(after, self.region)]",
                 "[] if after.node else [usage.run_end_body(after, self.region)]",
             ),
@@ -241,7 +241,7 @@ MUTANTS = (
         ("I9",),
         (
             Cut(
-                "regional.domain.admission.lending:Lender._excess_guests",
+                "regional.domain.lending.controller:Lender._excess_guests",
                 "placed = {run.key: run for run in self._guest_runs()}",
                 "return []",
             ),
@@ -258,12 +258,12 @@ MUTANTS = (
                 "True",
             ),
             Cut(
-                "regional.domain.admission.residency:ResidencyPolicy.check",
+                "regional.domain.lending.residency:ResidencyPolicy.check",
                 "decide(self.policy_of(federation), constraints_of(spec, places),",
                 "decide(EMPTY_POLICY, build_constraints(Residency()),",
             ),
             Cut(
-                "regional.domain.admission.residency:ResidencyPolicy.check_offer",
+                "regional.domain.lending.residency:ResidencyPolicy.check_offer",
                 "policy, build_constraints(bounds),",
                 "EMPTY_POLICY, build_constraints(Residency()),",
             ),

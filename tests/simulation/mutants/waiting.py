@@ -2,7 +2,7 @@
 
 from tests.simulation.mutants.rewriting import Cut, Mutant
 
-_WAITING = "federation.domain.routing.waiting"
+_WAITING = "federation.domain.offers.waiting"
 _WAKEUPS = f"{_WAITING}.wakeups:Wakeups"
 _CORE = "federation.domain.core:FederationCore"
 
@@ -62,7 +62,7 @@ MUTANTS = (
         "miss_spill_after",
         "when `spill_after` has passed",
         Cut(
-            "federation.domain.routing.offers:OfferRounds._on_empty_round",
+            "federation.domain.offers.rounds:OfferRounds._on_empty_round",
             "timers_ns.append(queue.spill_at_ns)",
             "pass",
         ),

@@ -15,7 +15,7 @@ from intertie.model.pilots import is_pilot
 from intertie.model.states import OnDisconnect
 from intertie.model.task import Task
 from intertie.model.token import Epoch
-from regional.domain.nodes.extensions import LeaseExtension
+from regional.domain.pool.extensions import LeaseExtension
 from regional.domain.rows import EXTENDED
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, MessageSent, ProcessEvent

@@ -15,8 +15,8 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from federation.domain.tasks.billing.ledger import RESERVATION, RunTimeReservation
-from federation.domain.tasks.lifecycle import is_fetching_checkpoint
+from federation.domain.billing.ledger import RESERVATION, RunTimeReservation
+from federation.domain.task_state.lifecycle import is_fetching_checkpoint
 from intertie.base.values import changed
 from intertie.model.dependencies import input_tasks
 from intertie.model.disconnect import disconnect_policy, waits_for_destination

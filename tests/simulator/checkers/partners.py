@@ -15,8 +15,8 @@ from intertie.model.partners import Partner, federation_of_task
 from intertie.model.token import Token
 from intertie.rules.residency.policy import NO_POLICY
 from regional.domain.events import PolicyReceived
-from regional.domain.restore.status import RestoreMarker
 from regional.domain.rows import PARTNER, PENDING
+from regional.domain.runs.restore_status import RestoreMarker
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import (
     ClusterHealed,

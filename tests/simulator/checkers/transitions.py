@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from edge_agent.domain.run import TRANSITIONS, NodeRun
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from intertie.model.states import (
     REGION_TRANSITIONS,
     RUN_TRANSITIONS,

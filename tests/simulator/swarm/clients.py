@@ -19,7 +19,7 @@ from federation.domain.events import (
     UpdateTask,
 )
 from federation.domain.events import FenceRun as FenceTask
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.rows import DONE, LIVE, PROJECT, REGION, REQUESTS
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import SignedPrices

@@ -20,7 +20,6 @@ from intertie.model.restore import RestorePause
 from intertie.model.spec import Residency, Resources, RunSpec, TaskSpec
 from intertie.model.task import Task
 from regional.domain.events import ConfirmRegionRestore
-from regional.domain.restore.status import RestoreMarker
 from regional.domain.rows import (
     METERED,
     PARTNER,
@@ -32,6 +31,7 @@ from regional.domain.rows import (
     SINGLETON_KEY,
     federation_key,
 )
+from regional.domain.runs.restore_status import RestoreMarker
 from regional.domain.runs.run import RegionRank
 from tests.simulator.engine.history import StoreRestored
 from tests.simulator.engine.host import EventFactory

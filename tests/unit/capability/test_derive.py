@@ -13,7 +13,7 @@ from intertie.rules.capability.derive import NodeHistory, derive_tags
 from intertie.rules.capability.devices import _TABLE, data_sheet
 from intertie.rules.capability.performance import capped
 from intertie.rules.capability.simulated import simulated_devices
-from regional.domain.scheduler.resources import Hardware, share_on
+from regional.domain.placement.resources import Hardware, share_on
 from tests.support.datasets import data_file
 
 SMALL = NodeCapability(

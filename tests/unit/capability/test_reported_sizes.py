@@ -14,8 +14,8 @@ from intertie.rules.capability.derive import NodeHistory, derive_tags
 from intertie.rules.capability.devices import data_sheet, virtual_partition
 from intertie.rules.capability.matching import device_share
 from intertie.rules.capability.topology import topology_error
-from regional.domain.nodes.classes import NodeClasses
-from regional.domain.scheduler.resources import Hardware, NodeResources
+from regional.domain.placement.resources import Hardware, NodeResources
+from regional.domain.pool.classes import NodeClasses
 
 ONE = ResourceRequest(cpu=1, memory=1, disk=1, devices=1)
 SHARE = changed(ONE, sharing="none")

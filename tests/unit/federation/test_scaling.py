@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 from federation.domain.events import ScalerTrained
+from federation.domain.scaling_policy import DAY_STEPS, HOUR_STEPS, MAX_IDLE_STEPS, STEP_MS
 from federation.domain.services.scaling.history import KEPT_DAYS, RegionDemand, decode_loads
-from federation.domain.services.scaling.policy import DAY_STEPS, HOUR_STEPS, MAX_IDLE_STEPS, STEP_MS
 from federation.domain.services.scaling.training import train
 from intertie.base.values import changed
 from intertie.model.services import ScalingReason, ScalingRule

@@ -13,7 +13,7 @@ from intertie.model.states import RunState
 from intertie.model.token import Epoch
 from intertie.model.units import GIB, HOUR_MS, MIB
 from regional.domain.events import FederationDisconnected, ImportMeasured
-from regional.domain.moves.delayed_stops import save_time_ms
+from regional.domain.execution.delayed_stops import save_time_ms
 from tests.support.regional import Region, present, sent, task_name
 
 

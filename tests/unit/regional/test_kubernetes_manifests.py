@@ -7,7 +7,7 @@ import pytest
 
 from regional.adapters.providers.factory import pilot_request
 from regional.adapters.providers.kubernetes import job_manifest, pilot_job, pilots_per_node
-from regional.domain.provisioning.observation import JobState
+from regional.domain.provider_observation import JobState
 from regional.provider_config import KubernetesSection
 from tests.support.providers import TOKEN, request
 

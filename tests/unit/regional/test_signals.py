@@ -8,9 +8,9 @@ from intertie.model.spec import Accelerators, Gang, Resources, RunSpec, TaskSpec
 from intertie.model.telemetry import DeviceTelemetry, NodeTelemetry
 from intertie.model.validate import resource_requests
 from intertie.rules.capability.simulated import simulated_devices
-from regional.domain.nodes.load import assess_signals
-from regional.domain.scheduler.placement import RankPlacement
-from regional.domain.scheduler.signals import NO_SIGNALS
+from regional.domain.placement.placer import RankPlacement
+from regional.domain.placement.signals import NO_SIGNALS
+from regional.domain.pool.load import assess_signals
 from tests.support.regional import CAPABILITY, TIMING, Region
 
 NODES = ("n1", "n2", "n3")

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 import numpy as np
 from numpy.typing import NDArray
 
-from federation.domain.regions.fleet import FleetMember
+from federation.domain.membership.fleet import FleetMember
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.model.federation_session import RegionHello
 from intertie.model.pool import LendingTerms, NodeClass, ResourceRequest

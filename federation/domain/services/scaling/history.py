@@ -15,7 +15,7 @@ from math import nan
 
 import numpy as np
 
-from federation.domain.services.scaling.policy import DAY_STEPS, STEP_MS, Floats, LoadFeatures
+from federation.domain.scaling_policy import DAY_STEPS, STEP_MS, Floats, LoadFeatures
 from intertie.base.values import Value
 
 KEPT_DAYS = 14

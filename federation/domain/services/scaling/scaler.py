@@ -4,9 +4,7 @@ from statistics import median_low
 
 import numpy as np
 
-from federation.domain.services.autoscaling import ReactiveScaler
-from federation.domain.services.scaling.history import LoadHistory, RegionDemand
-from federation.domain.services.scaling.policy import (
+from federation.domain.scaling_policy import (
     DAY_STEPS,
     HOUR_STEPS,
     STEP_MS,
@@ -14,6 +12,8 @@ from federation.domain.services.scaling.policy import (
     ScalingPolicy,
     recommend,
 )
+from federation.domain.services.autoscaling import ReactiveScaler
+from federation.domain.services.scaling.history import LoadHistory, RegionDemand
 from federation.domain.services.scaling.training import TrainingRequest
 from intertie.model.services import ScalingReason, ScalingRule, ScalingStatus
 

@@ -6,8 +6,8 @@ from copy import deepcopy
 
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import ScalerTrained
+from federation.domain.scaling_policy import STEP_MS, ScalingPolicy
 from federation.domain.services.scaling.history import LoadSummary
-from federation.domain.services.scaling.policy import STEP_MS, ScalingPolicy
 from federation.domain.services.scaling.scaler import RegionScaler
 from intertie.base.values import Value
 

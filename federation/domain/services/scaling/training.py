@@ -8,8 +8,7 @@ from collections.abc import Callable
 
 import numpy as np
 
-from federation.domain.services.scaling.history import decode_loads
-from federation.domain.services.scaling.policy import (
+from federation.domain.scaling_policy import (
     DAY_STEPS,
     HOUR_STEPS,
     KEEP_WARM,
@@ -22,6 +21,7 @@ from federation.domain.services.scaling.policy import (
     ScalingPolicy,
     recommend,
 )
+from federation.domain.services.scaling.history import decode_loads
 from intertie.base.values import Value, changed
 
 _GENERATIONS = 12

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Callable
 
-from federation.domain.regions.registry import region_not_found
+from federation.domain.membership.registry import region_not_found
 from federation.server.billing.feed.reader import FeedReader
 from federation.server.billing.feed.tables import FEDERATION_FEED, payer_feed, region_feed
 from federation.server.billing.metering.billing import Billing

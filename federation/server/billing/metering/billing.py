@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.server.billing.feed.publisher import FeedPublisher
 from federation.server.billing.metering.imports import InvoiceImporter
 from federation.server.billing.metering.logs import MeteringLogs

@@ -8,13 +8,13 @@ import asyncio
 import re
 from collections.abc import Sequence
 
-from federation.domain.rows import GRANT
-from federation.domain.tasks.billing.ledger import (
+from federation.domain.billing.ledger import (
     RESERVATION,
     RESYNCED,
     SETTLEMENT,
     RunTimeReservation,
 )
+from federation.domain.rows import GRANT
 from intertie.base.codec import decoder
 from intertie.base.interfaces import Clock, Delete, Row, ShardCommit, ShardHead, Store
 from intertie.billing.metering.dsse import StatementSigner

@@ -7,7 +7,7 @@ nothing about their usage (docs/billing/metering.md).
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Any, Protocol
 
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.server.region.validation import origin_of
 from intertie.billing.metering import canonical
 from intertie.billing.metering.errors import MeteringError

@@ -3,7 +3,7 @@
 import json
 from collections.abc import AsyncIterator, Callable, Sequence
 
-from federation.domain.tasks.billing.payers import project_name_error
+from federation.domain.billing.payers import project_name_error
 from federation.server.billing.metering import statements
 from federation.server.billing.metering.archiver import Archiver
 from federation.server.billing.metering.billing import Billing

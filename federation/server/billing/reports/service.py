@@ -5,7 +5,7 @@ from calendar import timegm
 from collections.abc import AsyncIterator
 from decimal import Decimal
 
-from federation.domain.regions.registry import region_not_found
+from federation.domain.membership.registry import region_not_found
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.logs import LogCatalog
 from federation.server.billing.reports.homes import check_days, home_rows, read_lent, sums_for

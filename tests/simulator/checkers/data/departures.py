@@ -7,7 +7,7 @@ that member is no fault of the departure.
 
 from types import NoneType
 
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.rows import DONE, LIVE
 from intertie.base.values import changed
 from intertie.model.spec import TaskSpec

@@ -4,8 +4,13 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from federation.domain.copies.entries import CatalogEntry, queue_rows, region_rows, with_entry
 from federation.domain.rows import CATALOG, DONE, INDEX
+from federation.domain.task_state.catalog_entries import (
+    CatalogEntry,
+    queue_rows,
+    region_rows,
+    with_entry,
+)
 from intertie.model.task import Task
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, StoreRestored

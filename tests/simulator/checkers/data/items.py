@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from federation.domain.copies.snapshots import is_superseded
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from intertie.base.values import changed
 from intertie.model.result_runs import result_runs
 from intertie.model.snapshot_choice import as_of_run, written_by

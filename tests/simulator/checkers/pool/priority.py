@@ -14,9 +14,9 @@ from intertie.base.values import changed
 from intertie.model.reservations import NodeReservation
 from intertie.model.states import RunState
 from intertie.model.units import HOUR_MS
+from regional.domain.placement.resources import Hardware, NodeResources
 from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.run import RegionRank
-from regional.domain.scheduler.resources import Hardware, NodeResources
 from tests.simulator.checkers.base import Checker
 from tests.simulator.checkers.pool.reservations import StoredReservations
 from tests.simulator.engine.history import Committed, NodeJoined, StoreRestored

@@ -14,7 +14,7 @@ import msgspec
 from intertie.billing.metering.record_ids import unique_key
 from intertie.model.pool import NodeCapability
 from intertie.model.token import Token
-from regional.domain.restore.status import RestoreMarker
+from regional.domain.runs.restore_status import RestoreMarker
 from regional.domain.runs.run import RegionRank, key_of
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, NodeJoined, StoreRestored

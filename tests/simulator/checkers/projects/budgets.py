@@ -13,9 +13,9 @@ from typing import Any
 
 import msgspec
 
+from federation.domain.billing.ledger import RunTimeReservation
+from federation.domain.billing.price_changes import AnnouncedPrices
 from federation.domain.routing.prices import NO_PRICES
-from federation.domain.tasks.billing.ledger import RunTimeReservation
-from federation.domain.tasks.billing.price_changes import AnnouncedPrices
 from intertie.billing.metering.grant import Grant, parse_grant
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.money import Money

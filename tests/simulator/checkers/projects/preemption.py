@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import NoneType
 from typing import Any
 
-from federation.domain.tasks.lifecycle import MAX_RUNS
+from federation.domain.task_state.lifecycle import MAX_RUNS
 from intertie.model.partners import tenant_of
 from intertie.model.project import Project
 from intertie.model.reservations import NodeReservation

@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from federation.domain.billing.price_changes import AnnouncedPrices
 from federation.domain.routing.prices import Prices
-from federation.domain.tasks.billing.price_changes import AnnouncedPrices
 from intertie.model.pool import Summary
 from intertie.model.spec import Objective, TaskSpec
 from intertie.model.task import Run, Task

@@ -3,7 +3,7 @@
 import pytest
 
 from federation.domain.effects import Send
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.rows import REGION
 from intertie.base.values import changed
 from intertie.model.federation_session import InventoryEntry, LeaseGrant

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from devcluster.plan import read_plan
-from federation.domain.regions.locations import find_conflicts
+from federation.domain.membership.locations import find_conflicts
 from intertie.model.position import Position
 from intertie.rules.latency import Matrix, Stats
 

@@ -1,7 +1,7 @@
 """Leases are extended and stored before a planned stop."""
 
 from federation.domain.events import PlannedStop
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from intertie.model.federation_session import LeaseGrant
 from intertie.model.states import OnDisconnect, TaskState
 from serverlib.runtime.effects import Reply

@@ -1,6 +1,6 @@
 """A region cannot change its jurisdiction or share its name with a project."""
 
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from federation.domain.rows import REGION
 from intertie.errors import IntertieError, Reason
 from serverlib.runtime.effects import Fail, Reply, Write

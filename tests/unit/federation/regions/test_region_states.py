@@ -4,7 +4,7 @@ import pytest
 
 from federation.domain.effects import CloseSession
 from federation.domain.events import AdmitRegion, ChangeRegion, CreateDrain
-from federation.domain.regions.registry import RegionRecord
+from federation.domain.membership.registry import RegionRecord
 from intertie.errors import Reason
 from intertie.model.federation_session import OfferRequest
 from intertie.model.states import RegionState, RunState, TaskState

@@ -21,9 +21,9 @@ from intertie.model.task import Plan
 from intertie.model.units import GIB
 from intertie.model.validate.requests import resource_requests
 from intertie.rules.capability.simulated import simulated_devices
-from regional.domain.admission.lending_rules import with_lent_ratios
-from regional.domain.nodes.classes import NodeClasses
-from regional.domain.scheduler.resources import Claim, Hardware, NodeResources
+from regional.domain.placement.resources import Claim, Hardware, NodeResources
+from regional.domain.pool.classes import NodeClasses
+from regional.domain.terms.lending_rules import with_lent_ratios
 from tests.support.federation import CoreHarness, messages, present, reply
 
 LARGE = ("H100:8", 192, 2_000)

@@ -4,12 +4,12 @@ from typing import Any
 
 import pytest
 
+from federation.domain.billing.ledger import ReservationLedger
 from federation.domain.effects import FederationAlarm, SendAssignment
 from federation.domain.events import PlanTask
 from federation.domain.routing import history
 from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClasses
-from federation.domain.tasks.billing.ledger import ReservationLedger
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.federation_session import OfferRequest

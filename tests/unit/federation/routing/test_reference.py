@@ -6,7 +6,7 @@ from typing import Any
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from federation.domain.regions.fleet import Fleet
+from federation.domain.membership.fleet import Fleet
 from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
 from federation.domain.routing.prices import Prices

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from federation.domain.events import ChangeRegion, PlanTask, PolicyChanged
+from federation.domain.membership.what_if import WhatIf
 from federation.domain.routing.prices import Prices
-from federation.domain.routing.what_if import WhatIf
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.federation_session import OfferRequest
 from intertie.model.money import Money

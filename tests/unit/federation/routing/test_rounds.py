@@ -6,11 +6,11 @@ import pytest
 
 from federation.domain.effects import SendAssignment
 from federation.domain.events import PlanTask
+from federation.domain.membership.what_if import WhatIf
 from federation.domain.routing.decisions import DECISION, replay_differences
 from federation.domain.routing.history import HistoryRecord, RunHistory
 from federation.domain.routing.latency import Estimated, KnownLatencies, Measured
 from federation.domain.routing.prices import Prices
-from federation.domain.routing.what_if import WhatIf
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.decision import Decision

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 import pytest
 
 from federation.domain.effects import SendAssignment
-from federation.domain.routing.offers import MAX_OUTSTANDING_OFFERS
-from federation.domain.routing.waiting.budget import BURST_ROUNDS
+from federation.domain.offers.rounds import MAX_OUTSTANDING_OFFERS
+from federation.domain.offers.waiting.budget import BURST_ROUNDS
 from intertie.base.values import changed
 from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import Accelerators, Placement, Resources, RunSpec, TaskSpec

@@ -2,8 +2,8 @@
 
 import pytest
 
+from federation.domain.billing.ledger import RESERVATION, SETTLEMENT, RunTimeReservation
 from federation.domain.events import RetryTask
-from federation.domain.tasks.billing.ledger import RESERVATION, SETTLEMENT, RunTimeReservation
 from intertie.billing.metering.grant import parse_grant
 from intertie.billing.metering.observation import RunObservation
 from intertie.billing.pricing.prices import PriceList

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from federation.domain.effects import SendAssignment
-from federation.domain.tasks.lifecycle import MAX_RUNS
+from federation.domain.task_state.lifecycle import MAX_RUNS
 from intertie.base.values import changed
 from intertie.model.federation_session import CancelRun
 from intertie.model.spec import CheckpointSpec, IfUnavailable

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from federation.domain.events import SetProjectTrust
-from federation.domain.tasks.descendants import (
+from federation.domain.task_state.descendants import (
     MAX_DEPTH,
     MAX_SUBMITTERS,
     child_spec,

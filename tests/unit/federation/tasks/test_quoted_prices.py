@@ -9,10 +9,10 @@ import pytest
 
 from federation.adapters.prices import register_prices
 from federation.config import Config
+from federation.domain.billing.price_changes import HOLD_MS
 from federation.domain.effects import SendAssignment
 from federation.domain.events import PublishTariff
 from federation.domain.routing.prices import Prices
-from federation.domain.tasks.billing.price_changes import HOLD_MS
 from federation.server.billing.metering.price_lists import PriceLists
 from intertie.api.metering.v1.metering_service_pb2 import PublishTariffRequest
 from intertie.base.interfaces import NS_PER_MS

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from federation.domain.effects import SendAssignment
-from federation.domain.tasks.lifecycle import accept_late_checkpoint
+from federation.domain.task_state.lifecycle import accept_late_checkpoint
 from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant, resources_of
 from intertie.billing.pricing.prices import PriceList

@@ -22,9 +22,9 @@ from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import Accelerators, Residency, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.sdk.resources import LENDING
-from regional.domain.admission import lending_rules
-from regional.domain.admission.lending_rules import Guest
 from regional.domain.events import CreateNative, CreateReclaim, ReturnReclaim, SetLending
+from regional.domain.terms import lending_rules
+from regional.domain.terms.lending_rules import Guest
 from serverlib.runtime.effects import Fail, Reply, Tick
 from tests.support.regional import (
     Region,

@@ -15,7 +15,7 @@ from intertie.model.names import project_of
 from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.states import Outcome, RunState
 from regional.domain.events import CreateNative
-from regional.domain.runs.lingering import UPLOAD_GRACE_MS
+from regional.domain.execution.lingering import UPLOAD_GRACE_MS
 from serverlib.runtime.effects import Tick
 from tests.support.regional import Region, gpus, sent
 from tests.unit.regional.admission.test_lending import GIB, HOUR, NODE, guests, lend, reclaim, task

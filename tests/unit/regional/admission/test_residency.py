@@ -13,8 +13,8 @@ from intertie.model.spec import DataItem, Residency, TaskSpec
 from intertie.model.states import Outcome
 from intertie.rules.residency import NO_POLICY, OnDeny, Policy, TransferRule, Zone
 from intertie.rules.residency.parser import decode_policy
-from regional.domain.admission.residency import KnownPolicy
 from regional.domain.events import CreateNative, PolicyReceived
+from regional.domain.lending.residency import KnownPolicy
 from regional.domain.rows import POLICY, SINGLETON_KEY
 from tests.support.regional import (
     Region,

@@ -13,8 +13,8 @@ from intertie.model.federation_session import AssignAck, RunUpdate
 from intertie.model.lending import Lending
 from intertie.model.spec import CheckpointSpec, Gang, Kind, ServiceSpec, WorkspaceSpec
 from intertie.model.states import Outcome
-from regional.domain.scheduler.jobs import job_of
-from regional.domain.scheduler.pilots import pilot_time_ms
+from regional.domain.jobs.job import job_of
+from regional.domain.jobs.pilots import pilot_time_ms
 from tests.support.regional import TIMING, Region, sent
 from tests.unit.regional.admission.test_run_changes import answer, change
 from tests.unit.regional.scheduler.test_queueing import (

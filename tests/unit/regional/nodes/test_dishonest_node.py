@@ -33,8 +33,8 @@ from intertie.model.task import OutputTree, StoredFile
 from intertie.model.telemetry import DeviceTelemetry, NodeTelemetry
 from intertie.model.validate.limits import MAX_CPU
 from regional.domain.effects import ToFederation, ToNode
+from regional.domain.jobs.job import occupied_rate
 from regional.domain.runs.usage import MAX_SKEW_MS
-from regional.domain.scheduler.jobs import occupied_rate
 from regional.server.agent import validation
 from regional.server.pool.messages import node_to_pb, run_to_pb
 from serverlib.runtime.effects import Tick

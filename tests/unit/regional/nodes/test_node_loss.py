@@ -13,7 +13,7 @@ from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.states import Outcome, Party, Reachability, RunState
 from regional.domain.effects import RejectNode
 from regional.domain.events import RenewalSent
-from regional.domain.nodes.leases import LeaseDuration
+from regional.domain.pool.leases import LeaseDuration
 from regional.domain.rows import LEASED
 from serverlib.runtime.effects import Tick
 from tests.support.regional import (

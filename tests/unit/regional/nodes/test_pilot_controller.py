@@ -16,14 +16,14 @@ from intertie.model.states import Outcome
 from intertie.model.validate.requests import resource_requests
 from regional.domain.effects import WakeProvider
 from regional.domain.events import ProviderObserved, SetLending
-from regional.domain.provisioning import provider
-from regional.domain.provisioning.observation import (
+from regional.domain.provider_observation import (
     Actions,
     JobState,
     PilotCapacity,
     PilotJob,
     ProviderObservation,
 )
+from regional.domain.provisioning import provider
 from regional.domain.provisioning.record import FIRST_EXCLUSION_MS
 from regional.provider_config import CommandSection
 from serverlib.runtime.effects import Reply, Tick

@@ -12,8 +12,8 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from regional.domain.effects import ReconnectNodes, RejectNode
 from regional.domain.events import CreateNative, NoFederation, RestoreDetected
-from regional.domain.restore.status import RestoreMarker
 from regional.domain.rows import RESTORED, SINGLETON_KEY
+from regional.domain.runs.restore_status import RestoreMarker
 from tests.support.regional import (
     Backup,
     Region,

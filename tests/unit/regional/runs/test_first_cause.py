@@ -10,7 +10,7 @@ from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.federation_session import RunUpdate
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, RunState
-from regional.domain.runs.first_cause import HOLD_MS
+from regional.domain.execution.first_cause import HOLD_MS
 from tests.support.regional import Region, new_region, sent
 
 F = FailureClass

@@ -18,9 +18,9 @@ from intertie.rules.capability.simulated import simulated_devices
 from intertie.rules.scheduling.settings import PlacementPolicy
 from regional.domain.effects import Alarm
 from regional.domain.events import SetLending
-from regional.domain.scheduler.fragmentation import TaskMix
-from regional.domain.scheduler.placement import Placer, RankPlacement
-from regional.domain.scheduler.resources import Claim, Hardware, NodeResources
+from regional.domain.placement.fragmentation import TaskMix
+from regional.domain.placement.placer import Placer, RankPlacement
+from regional.domain.placement.resources import Claim, Hardware, NodeResources
 from tests.support.configs import region_site
 from tests.support.regional import CAPABILITY, Region, gpu_spec, gpus, sent
 

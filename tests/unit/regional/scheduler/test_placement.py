@@ -11,7 +11,7 @@ from intertie.model.spec import Accelerators, Priority, Resources, RunSpec, Task
 from intertie.model.states import RunState
 from regional.domain.effects import ToNode
 from regional.domain.events import CreateNative
-from regional.domain.scheduler.placement import Placer
+from regional.domain.placement.placer import Placer
 from serverlib.runtime.effects import Tick
 from tests.support.configs import region_site
 from tests.support.regional import (

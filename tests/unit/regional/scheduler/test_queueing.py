@@ -36,7 +36,7 @@ from intertie.model.validate import resource_requests
 from intertie.rules.scheduling.order import OrderMode, OrderPolicy, UserShares
 from intertie.rules.scheduling.settings import QueuePolicy, SchedulerSettings
 from regional.domain.events import CreateNative, SchedulerChanged, SetLending
-from regional.domain.nodes.classes import NodeClasses
+from regional.domain.pool.classes import NodeClasses
 from regional.domain.scheduler.backfill import BackfillScheduler
 from regional.domain.scheduler.interface import ClusterState, SchedulingPlan
 from regional.domain.scheduler.loop import SchedulingLoop

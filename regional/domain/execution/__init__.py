@@ -1,0 +1,1 @@
+"""The controllers of placed runs: their start, progress, stop and end."""

@@ -1,0 +1,1 @@
+"""Find the best nodes and devices for one request."""

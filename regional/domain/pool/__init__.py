@@ -1,0 +1,1 @@
+"""The nodes and runs that the region has now, with their leases and fences."""

@@ -1,0 +1,1 @@
+"""The rules that say what a guest or a partner may use."""
