@@ -363,7 +363,7 @@ class OfferRounds:
             scorer = self._scorer(queue)
             ranked = scorer.rank(queue.offers, self._moves.waited_ms(queue))
             if round_.preferred:  # It would not wait longer for a preferred region here either.
-                max_wait_ms = queue.scheduling_class.spill_after_ms
+                max_wait_ms = queue.scheduling_class.placement.spill_after
                 ranked = [
                     changed(part, units=0) if part.wait_ms > max_wait_ms or part.saturated else part
                     for part in ranked
@@ -455,14 +455,14 @@ class OfferRounds:
         self, scheduling_class: SchedulingClass, region: str, offer: Offer
     ) -> bool:
         """Check the offered variant, which may cost more than the one that routing checked."""
-        if scheduling_class.per_hour is None:
+        if scheduling_class.budget.per_hour is None:
             single = scheduling_class.of_variant(offer.variant)
             return self._router.has_usual_price(single, region, self._effects.now)
         request = scheduling_class.requests[max(offer.variant, 0)]
         classes = self._fleet.members[region].classes
         prices = self._router.prices.of(region, scheduling_class.price_epoch)
         price = quote(request, prices, 0, classes, scheduling_class.priority).per_hour
-        return price is None or price.total_nanos <= scheduling_class.per_hour.total_nanos
+        return price is None or price.total_nanos <= scheduling_class.budget.per_hour.total_nanos
 
     def _assign_tasks(
         self,
@@ -594,7 +594,7 @@ class OfferRounds:
         }
         refusals = "; ".join(f"{region}: {why}" for region, why in reasons.items() if why)
         detail = refusals or _NOTHING_FREE
-        if round_.preferred and (limit_ms := queue.scheduling_class.spill_after_ms):
+        if round_.preferred and (limit_ms := queue.scheduling_class.placement.spill_after):
             detail = refusals or f"{', '.join(round_.regions)} cannot start it now"
             detail += f"; it tries other regions after {format_millis(limit_ms)} (`spill_after`)"
         if waits := [(o.expected_wait_ms, r) for r, o in round_.offers.items() if o.position]:
@@ -672,11 +672,11 @@ def offer_request(
         queue=info,
         interruptible=scheduling_class.interruptible,
         timeout_ms=scheduling_class.timeout_ms,
-        write_ms=scheduling_class.write_ms,
+        write_ms=scheduling_class.checkpoint.write_time,
         at_home=region == scheduling_class.home,
         wants_known_wait=region == scheduling_class.checkpoint_region,
         estimate_ms=scheduling_class.work.ms if scheduling_class.work.source == "estimate" else 0,
-        checkpoint_ms=scheduling_class.checkpoint_ms,
+        checkpoint_ms=scheduling_class.checkpoint.interval,
         user=scheduling_class.name_at(region),
     )
 

@@ -54,7 +54,7 @@ def with_scores(
         others = [region for region in idle if region not in wanted]
         ranked = [part for part in ranked if part.region in wanted]
         if others and all(part.wait_ms for part in ranked):
-            limit = format_millis(scheduling_class.spill_after_ms)
+            limit = format_millis(scheduling_class.placement.spill_after)
             return changed(
                 plan,
                 chosen=ranked[0].region if ranked else "",
@@ -82,12 +82,12 @@ def awaited_regions(
     waited_ms: int,
 ) -> set[str]:
     """Return the only regions that are asked until `spill_after` has passed, if there are such."""
-    if waited_ms >= scheduling_class.spill_after_ms:
+    if waited_ms >= scheduling_class.placement.spill_after:
         return set()
     feasible = [v.region for v in verdicts if v.feasible]
     if waits_for_best(scheduling_class):
         return set(best_regions(scheduling_class, (members[each] for each in feasible), facts))
-    return set(feasible) & set(scheduling_class.prefer)
+    return set(feasible) & set(scheduling_class.placement.prefer)
 
 
 def slow_device_advice(

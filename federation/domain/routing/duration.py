@@ -165,7 +165,7 @@ def estimate_time(
         restart_ms += steps_ms(resume_steps(scheduling_class, size, region, member, facts))
     if source := scheduling_class.checkpoint_region:
         resume_ms = steps_ms(resume_steps(scheduling_class, size, source, member, facts))
-    interval_ms = scheduling_class.checkpoint_ms
+    interval_ms = scheduling_class.checkpoint.interval
     reclaim_rate = member.pressure(devices=scheduling_class.uses_devices).reclaim_risk
     if not is_home(scheduling_class, region, member.terms):
         reclaim_rate = max(reclaim_rate, facts.history.reclaims_per_hour(region, facts.now.utc_ms))
@@ -174,7 +174,8 @@ def estimate_time(
         transfer_ms=min(transfer_ms, MAX_ESTIMATE_MS),
         resume_ms=resume_ms,
         run_ms=run_ms,
-        overhead=1.0 + (scheduling_class.write_ms / interval_ms if interval_ms else 0.0),
+        overhead=1.0
+        + (scheduling_class.checkpoint.write_time / interval_ms if interval_ms else 0.0),
         checkpoint_ms=interval_ms,
         restart_ms=restart_ms,
         ends_ms=ends_ms,

@@ -102,10 +102,12 @@ def _reachable(s: FilterInput) -> tuple[str, str, bool]:
 
 def _placement(s: FilterInput) -> tuple[str, str, bool]:
     scheduling_class, need = s.scheduling_class, []
-    if scheduling_class.only:
-        need.append("one of " + ", ".join(scheduling_class.only))
+    if scheduling_class.placement.only:
+        need.append("one of " + ", ".join(scheduling_class.placement.only))
     if scheduling_class.barred:
-        need.append("none of " + ", ".join((*scheduling_class.never, *scheduling_class.excluded)))
+        need.append(
+            "none of " + ", ".join((*scheduling_class.placement.never, *scheduling_class.excluded))
+        )
     if scheduling_class.only_nodes:
         need.append("the project's home, because the task names nodes")
     passed = scheduling_class.is_placement_allowed(s.region)
@@ -241,7 +243,7 @@ def usual_price_check(s: FilterInput) -> Check:
 
 
 def _budget(s: FilterInput) -> tuple[str, str, bool] | Check:
-    total, per_hour = s.scheduling_class.total, s.scheduling_class.per_hour
+    total, per_hour = s.scheduling_class.budget.total, s.scheduling_class.budget.per_hour
     usual = usual_price_check(s)
     if not usual.passed or (total is None and per_hour is None):
         return usual
@@ -272,8 +274,8 @@ def within_budget(scheduling_class: SchedulingClass, price: Quote) -> bool:
         if scheduling_class.work.source == "estimate"
         else Money(price.total.currency, 0)
     )
-    return _covers(scheduling_class.total, cost) and _covers(
-        scheduling_class.per_hour, price.per_hour
+    return _covers(scheduling_class.budget.total, cost) and _covers(
+        scheduling_class.budget.per_hour, price.per_hour
     )
 
 

@@ -45,7 +45,7 @@ def _with_booking(
         terms.booked_users,
         project=scheduling_class.project,
         user=scheduling_class.name_at(region),
-        principal=scheduling_class.principal,
+        principal=scheduling_class.submitter.principal,
     ):
         return terms
     return changed(
@@ -64,8 +64,8 @@ def _with_booking(
 
 def lending_rejection(scheduling_class: SchedulingClass, region: str, terms: LendingTerms) -> str:
     """Return why a region's terms exclude a scheduling class, or "" if they allow it."""
-    if scheduling_class.principal in terms.banned_users:
-        return f"has banned the user {scheduling_class.principal}"
+    if scheduling_class.submitter.principal in terms.banned_users:
+        return f"has banned the user {scheduling_class.submitter.principal}"
     if is_home(scheduling_class, region, terms):
         return run_time_rejection(scheduling_class, region, terms)
     terms = _with_booking(scheduling_class, region, terms)
@@ -98,7 +98,7 @@ def run_time_rejection(scheduling_class: SchedulingClass, region: str, terms: Le
     has_only_estimate = (
         not scheduling_class.timeout_ms and scheduling_class.work.source == "estimate"
     )
-    total_ms = limits.default_ms * (1 + scheduling_class.requeues)
+    total_ms = limits.default_ms * (1 + scheduling_class.checkpoint.max_requeues)
     if has_only_estimate and 0 < total_ms < _known_ms(scheduling_class):
         default = format_millis(limits.default_ms)
         return f"stops a task without run.timeout after {default}, and estimate.duration is longer"
@@ -138,7 +138,7 @@ def run_time_warnings(
         if is_refused_at_home and any(each.feasible for each in verdicts):
             remedy = run_time_remedy(scheduling_class, region, terms)
             warnings.append(f"it cannot run at home, because {region} {rejection}. {remedy}")
-    if defaults and not (scheduling_class.timeout_ms or scheduling_class.requeues):
+    if defaults and not (scheduling_class.timeout_ms or scheduling_class.checkpoint.max_requeues):
         warnings.append(f"it has no run.timeout, so it is stopped after {abbreviated(defaults)}.")
     return warnings
 
@@ -172,7 +172,7 @@ def _reclaim_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -
     if not terms.reclaims_for_home:
         return ""
     term = "takes machines back for its own people"
-    if scheduling_class.has_lost_too_much:
+    if scheduling_class.earlier.has_lost_too_much:
         return f"{term}, and the task has already lost much unsaved work that way"
     return (
         ""
@@ -207,8 +207,11 @@ def policy_rejection(scheduling_class: SchedulingClass, terms: LendingTerms) -> 
         return (
             "gives guests no network, which gangs, links, mounts and `run.network: internet` need"
         )
-    if scheduling_class.write_ms > terms.notice_ms:
-        notice, takes = format_millis(terms.notice_ms), format_millis(scheduling_class.write_ms)
+    if scheduling_class.checkpoint.write_time > terms.notice_ms:
+        notice, takes = (
+            format_millis(terms.notice_ms),
+            format_millis(scheduling_class.checkpoint.write_time),
+        )
         return f"gives notice of {notice}, and writing a checkpoint takes {takes}"
     if not scheduling_class.interruptible and 0 < terms.closes_in_ms < _known_ms(scheduling_class):
         left = terms.closes_in_ms // 60_000

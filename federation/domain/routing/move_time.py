@@ -44,7 +44,7 @@ def resume_steps(
 ) -> list[StepTime]:
     """Return the steps that bring `size` bytes from the region `source` to a member's nodes."""
     region, rates = member.hello.region, member.rates
-    if single.saves_to_s3:
+    if single.checkpoint.uri:
         return [_step("restore", size, 0, bandwidth_of(region, facts)[0])]
     request = single.requests[0]
     is_divided = SHARED_DIRECTORIES not in request.requires
@@ -63,10 +63,14 @@ def move_steps(
 ) -> list[StepTime]:
     """Return the steps between SIGTERM and the next start, for a class with one variant."""
     source = old.hello.region
-    save = [StepTime("save", single.write_ms, is_assumed=False)] if single.write_ms else []
+    save = (
+        [StepTime("save", single.checkpoint.write_time, is_assumed=False)]
+        if single.checkpoint.write_time
+        else []
+    )
     request = single.requests[0]
     upload = upload_time(size, 1 if SHARED_DIRECTORIES in request.requires else request.nodes, old)
-    if single.saves_to_s3:
+    if single.checkpoint.uri:
         upload = _step("upload", size, 0, bandwidth_of(source, facts)[0])
     return [*save, upload, *resume_steps(single, size, source, new, facts)]
 
@@ -87,7 +91,7 @@ def with_move_pause(
     usable = {v.region: v for v in verdicts if v.feasible or v.region == plan.chosen}
     source = plan.chosen or next(iter(usable), "")
     size = scheduling_class.checkpoint_bytes
-    if source not in usable or not (size or scheduling_class.checkpoint_ms):
+    if source not in usable or not (size or scheduling_class.checkpoint.interval):
         return plan
     single = scheduling_class.of_variant(usable.pop(source).variant)
     moves = {
@@ -103,7 +107,7 @@ def with_move_pause(
     )
     if steps[-1].overlap_ms:
         text += " The last two overlap."
-    if not single.saves_to_s3:
+    if not single.checkpoint.uri:
         text += " If the destination is free, the upload overlaps with the later steps."
     return changed(plan, move_pause=text)
 

@@ -110,7 +110,9 @@ class StartTimes:
     ) -> None:
         self._objective, self._now_ms = scheduling_class.objective, facts.now.utc_ms
         members = list(members)
-        members = [m for m in members if m.hello.region in scheduling_class.prefer] or members
+        members = [
+            m for m in members if m.hello.region in scheduling_class.placement.prefer
+        ] or members
         horizon_ms = min(scheduling_class.deadline_ms, _HORIZON_MS)
         starts = [
             s for m in members for s in possible_starts(scheduling_class, m, facts, horizon_ms)

@@ -54,7 +54,7 @@ class PriceLimits:
 
     def of(self, single: SchedulingClass, prices: Prices, now: Now) -> int | None:
         """Return the limit of a class with one variant, in nanos per hour, or None."""
-        if single.per_hour is not None or not prices.by_region:
+        if single.budget.per_hour is not None or not prices.by_region:
             return None
         revision = (prices.revision, self._fleet.hardware_revision, now.utc_ms // CACHE_MS)
         if revision != self._revision or len(self._cached) > _MAX_CACHED:

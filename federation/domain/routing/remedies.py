@@ -215,8 +215,8 @@ def _budget_advice(check: Check, v: Verdict, scheduling_class: SchedulingClass) 
         return _unusual_price_advice(v)
     changes = []
     limits = (
-        ("per_hour", scheduling_class.per_hour, v.per_hour),
-        ("total", scheduling_class.total, v.cost),
+        ("per_hour", scheduling_class.budget.per_hour, v.per_hour),
+        ("total", scheduling_class.budget.total, v.cost),
     )
     for field, limit, price in limits:
         if limit is None or v.per_hour is None:
@@ -234,8 +234,8 @@ def _placement(scheduling_class: SchedulingClass, region: str) -> str:
         return f"The task was rejected or failed at {region}. Fix that, then: intertie task retry."
     if scheduling_class.only_nodes and region != scheduling_class.home:
         return f"{region} is not the project's home: remove `placement.only_nodes` to run there."
-    if region in scheduling_class.never:
-        also = " and add it to `placement.only`" if scheduling_class.only else ""
+    if region in scheduling_class.placement.never:
+        also = " and add it to `placement.only`" if scheduling_class.placement.only else ""
         return f"Remove {region} from `placement.never`{also}."
     return f"Add {region} to `placement.only`."
 
@@ -245,7 +245,7 @@ def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
     terms = guest_terms(scheduling_class, member) or member.terms
     assert terms is not None, "a region without lending terms accepts all tasks"
     refusal = f"The owner of {region} {lending_rejection(scheduling_class, region, terms)}"
-    if scheduling_class.principal in terms.banned_users:
+    if scheduling_class.submitter.principal in terms.banned_users:
         return f"{refusal}: use another region, or contact the owner."
     is_guest = not is_home(scheduling_class, region, terms)
     if is_guest and not terms.open:
@@ -256,7 +256,7 @@ def _lending(scheduling_class: SchedulingClass, member: FleetMember) -> str:
         return f"{refusal}. {run_time_remedy(scheduling_class, region, terms)}"
     if size_rejection(scheduling_class, terms):
         return f"{refusal}, so it can never run there: request less, or ask the owner to lend more."
-    if scheduling_class.has_lost_too_much:
+    if scheduling_class.earlier.has_lost_too_much:
         return f"{refusal}. No safe region can run it now. To borrow again: `intertie task retry`."
     if scheduling_class.kind is Kind.WORKSPACE:
         return (

@@ -281,7 +281,7 @@ class Router:
         """
         scheduling_class = self.classes.of_task(task)
         fails = self.candidate_set(scheduling_class, now).fails
-        others = set(scheduling_class.only or self.places) & self.places.keys()
+        others = set(scheduling_class.placement.only or self.places) & self.places.keys()
         result = {}
         for other in others - {region, FEDERATION, *scheduling_class.barred}:
             member = self._fleet.members.get(other)
@@ -445,7 +445,7 @@ class Router:
         self, scheduling_class: SchedulingClass, rows: Sequence[int], now: Now
     ) -> list[int]:
         regions = self._columns.regions
-        best = set(scheduling_class.prefer)
+        best = set(scheduling_class.placement.prefer)
         if waits_for_best(scheduling_class):
             members = (self._fleet.members[regions[row]] for row in rows)
             best = best_regions(scheduling_class, members, self.facts(now))

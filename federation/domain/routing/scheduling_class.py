@@ -22,10 +22,10 @@ from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
 from intertie.model.dependencies import with_input_locations
 from intertie.model.features import used_features
 from intertie.model.inputs import FEDERATION, HUB_SCHEMES, REMOTE, items_of, volume_requirements
-from intertie.model.money import Money
 from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.project import TRUST_ALL, ProjectTrust
 from intertie.model.spec import (
+    Budget,
     CheckpointSpec,
     DataItem,
     Gang,
@@ -109,7 +109,37 @@ class LeftQueue(Value, frozen=True):
     is_repeated: bool
 
 
+class EarlierRuns(Value, frozen=True):
+    """What the earlier runs of a task mean for its next one.
+
+    `failed_in` is the region that has failed its last run, if it has only one attempt left.
+    """
+
+    failed_in: str = ""
+    has_lost_too_much: bool = False
+    left_queues: tuple[LeftQueue, ...] = ()
+
+
+class Submitter(Value, frozen=True):
+    """Who has submitted the tasks of a class.
+
+    Attributes:
+        principal: The pseudonym.
+        name: The name, for which a region may have reserved nodes.
+        limited_user: The same name, but only if the project limits the devices of each user.
+    """
+
+    principal: str = ""
+    name: str = ""
+    limited_user: str = ""
+
+
 _NO_WORK = Work()
+_NO_CHECKPOINT = CheckpointSpec()
+_NO_BUDGET = Budget()
+_ANYWHERE = Placement()
+_NO_RUNS = EarlierRuns()
+_NOBODY = Submitter()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
@@ -117,78 +147,78 @@ class SchedulingClass:
     """The routing requirements of equivalent tasks.
 
     Instances are interned by `SchedulingClasses` and compared by identity. Durations are in ms, and
-    0 means none. `requests` has one entry for each variant. `checkpoint_ms` is the
-    checkpoint interval and `write_ms` the time to write one. `barred` combines `never` and
-    `excluded`. `level` is the feedback level in the queue order. `price_epoch` is that of its
-    tasks, or None for the current prices.
-
-    `names` and `speeds` (0 if not declared) are those of the variants, or empty. `pinned` is the
-    only variant that can resume the checkpoint, if there is such a limit. `user` is set only if the
-    project limits the devices of each user.
+    0 means none. A section of the spec is kept whole, so routing can read a new field of it.
     """
 
-    requests: tuple[ResourceRequest, ...]
-    residency: Constraints = _NO_CONSTRAINTS
-    trust: ProjectTrust = TRUST_ALL
-    only: tuple[str, ...] = ()
-    never: tuple[str, ...] = ()
-    excluded: tuple[str, ...] = ()
-    prefer: tuple[str, ...] = ()
-    spill_after_ms: int = 0
-    home: str = ""
-    """The region that the project has named as its home. See `lending.is_home`."""
-    failed_in: str = ""
-    """The region that has failed its last run, if it has only one attempt left."""
-    left_queues: tuple[LeftQueue, ...] = ()
-    reclaimable: bool = True
-    has_lost_too_much: bool = False
+    # Sections of the spec
+    placement: Placement = _ANYWHERE
+    budget: Budget = _NO_BUDGET
+    checkpoint: CheckpointSpec = _NO_CHECKPOINT
     origin: Latency | None = None
-    latency: Latency | None = None
-    """The same as `origin` if it has a limit, otherwise None."""
     kind: Kind = Kind.GENERIC
+    priority: Priority = Priority.NORMAL
+
+    # Derived from the spec
+    residency: Constraints = _NO_CONSTRAINTS
     objective: Objective = Objective.SUCCESS
-    total: Money | None = None
-    per_hour: Money | None = None
     work: Work = _NO_WORK
     inputs: tuple[Input, ...] = ()
-    checkpoint_ms: int = 0
-    write_ms: int = 0
-    checkpoint_bytes: int = 0
-    checkpoint_region: str = ""
-    """Where the checkpoint is stored that the next run restores."""
-    saves_to_s3: bool = False
+    links: tuple[LinkPeer, ...] = ()
+    reclaimable: bool = True
     interruptible: bool = False
     moves_for_speed: bool = False
     """Whether its runs save, and move when a faster device becomes free."""
     deadline_ms: int = 0
     timeout_ms: int = 0
-    requeues: int = 0
-    attempts: int = 1
-    project: str = ""
-    user: str = ""
-    principal: str = ""
-    """The pseudonym of the submitter."""
-    submitter: str = ""
-    """The submitter's name, for which a region may have reserved nodes."""
-    priority: Priority = Priority.NORMAL
-    level: int = 0
     needs_gateway: bool = False
     own_region_need: str = ""
     """Why its tasks cannot run in a region of another federation. See `partner_regions`."""
-    stored_bytes: int = 0
-    """The space for its snapshots in a region: the two that it keeps, and the next one."""
-    price_epoch: int | None = None
+
+    # One entry for each variant. Without variants, only `requests` has one.
+    requests: tuple[ResourceRequest, ...]
     names: tuple[str, ...] = ()
     speeds: tuple[float, ...] = ()
-    pinned: int | None = None
-    links: tuple[LinkPeer, ...] = ()
+    """0 if it is not declared."""
     all_requests: tuple[ResourceRequest, ...] = ()
     """In a class from `of_variant`, the requests of all variants."""
+
+    # The project
+    project: str = ""
+    submitter: Submitter = _NOBODY
+    trust: ProjectTrust = TRUST_ALL
+    home: str = ""
+    """The region that the project has named as its home. See `lending.is_home`."""
+    price_epoch: int | None = None
+    """That of its tasks, or None for the current prices."""
+
+    # What has happened to its tasks
+    earlier: EarlierRuns = _NO_RUNS
+    excluded: tuple[str, ...] = ()
+    attempts: int = 1
+    level: int = 0
+    """The feedback level in the queue order."""
+    pinned: int | None = None
+    """The only variant that can resume the checkpoint, if there is such a limit."""
+    checkpoint_bytes: int = 0
+    checkpoint_region: str = ""
+    """Where the checkpoint is stored that the next run restores."""
+
     barred: frozenset[str] = field(init=False)
+    """`placement.never` and `excluded`."""
 
     def __post_init__(self) -> None:
         assert self.requests, "a class needs a resource request"
-        object.__setattr__(self, "barred", frozenset((*self.never, *self.excluded)))
+        object.__setattr__(self, "barred", frozenset((*self.placement.never, *self.excluded)))
+
+    @property
+    def latency(self) -> Latency | None:
+        """The same as `origin` if it has a limit, otherwise None."""
+        return self.origin if self.origin is not None and self.origin.max_rtt else None
+
+    @property
+    def stored_bytes(self) -> int:
+        """The space for its snapshots in a region: the two that it keeps, and the next one."""
+        return 0 if self.checkpoint.uri else 3 * self.checkpoint.size
 
     @property
     def variants(self) -> Sequence[int]:
@@ -198,7 +228,7 @@ class SchedulingClass:
     @property
     def total_timeout_ms(self) -> int:
         """The time that `run.timeout` allows over all requeues, or 0 for no limit."""
-        return self.timeout_ms * (1 + self.requeues)
+        return self.timeout_ms * (1 + self.checkpoint.max_requeues)
 
     @property
     def only_nodes(self) -> tuple[str, ...]:
@@ -209,7 +239,9 @@ class SchedulingClass:
         """Return whether the tasks' placement and their earlier runs allow a region."""
         if self.only_nodes and region != self.home:
             return False
-        return (not self.only or region in self.only) and region not in self.barred
+        return (
+            not self.placement.only or region in self.placement.only
+        ) and region not in self.barred
 
     def with_features(self, more: Sequence[str]) -> "SchedulingClass":
         """Return the class of a task that uses more features. The result is not interned."""
@@ -255,21 +287,24 @@ class SchedulingClass:
 
     def name_at(self, region: str) -> str:
         """Return the submitter's name if the project lists a region as trusted, or else ""."""
-        return self.submitter if region in self.trust.regions else ""
+        return self.submitter.name if region in self.trust.regions else ""
 
     def has_left_twice(self, region: str) -> bool:
         """Return whether the tasks have repeatedly waited in vain in a region's queue."""
-        return any(each.region == region and each.is_repeated for each in self.left_queues)
+        return any(each.region == region and each.is_repeated for each in self.earlier.left_queues)
 
     def has_outwaited_preference(self, waited_ms: int = 0) -> bool:
         """Return whether `spill_after` is set and has passed, counting the queues that it left."""
-        waited_ms += sum(each.waited_ms for each in self.left_queues)
-        return 0 < self.spill_after_ms <= waited_ms
+        waited_ms += sum(each.waited_ms for each in self.earlier.left_queues)
+        return 0 < self.placement.spill_after <= waited_ms
 
     @property
     def has_preference(self) -> bool:
         """Whether its placement tries some regions, or its best variant, before the others."""
-        return bool(self.prefer or self.spill_after_ms) and not self.has_outwaited_preference()
+        return (
+            bool(self.placement.prefer or self.placement.spill_after)
+            and not self.has_outwaited_preference()
+        )
 
     @property
     def within(self) -> tuple[str, ...]:
@@ -366,16 +401,17 @@ class SchedulingClasses:
         """Add what follows from earlier runs."""
         if not task.runs:
             return shared
-        failed_in = _last_failure_region(task) if shared.attempts == 1 else ""
-        has_lost = has_lost_too_much(task)
-        left = left_queues(task)
-        if not (failed_in or has_lost or left):
+        earlier = EarlierRuns(
+            failed_in=_last_failure_region(task) if shared.attempts == 1 else "",
+            has_lost_too_much=has_lost_too_much(task),
+            left_queues=left_queues(task),
+        )
+        if earlier == _NO_RUNS:
             return shared
-        key = (shared, failed_in, has_lost, left)
-        own = self._interned.get(key)
+        own = self._interned.get((shared, earlier))
         if own is None:
-            own = replace(shared, failed_in=failed_in, has_lost_too_much=has_lost, left_queues=left)
-            self._interned.put(key, own)
+            own = replace(shared, earlier=earlier)
+            self._interned.put((shared, earlier), own)
         return own
 
     def of_user(
@@ -384,7 +420,7 @@ class SchedulingClasses:
         """Return a submitter's own class, so that their tasks do not queue behind a colleague's."""
         own = self._interned.get((shared, principal, name, user))
         if own is None:
-            own = replace(shared, principal=principal, submitter=name, user=user)
+            own = replace(shared, submitter=Submitter(principal, name, user))
             self._interned.put((shared, principal, name, user), own)
         return own
 
@@ -538,7 +574,7 @@ def _new_class(
     pinned: int | None,
 ) -> SchedulingClass:
     placement: Placement = spec.placement
-    budget, checkpoint = spec.budget, spec.checkpoint or _NO_CHECKPOINT
+    checkpoint = spec.checkpoint or _NO_CHECKPOINT
     if variants := range(len(spec.run.variants)):
         requests = resource_requests(spec)
     else:
@@ -559,24 +595,17 @@ def _new_class(
         speeds=tuple(declared_speed(spec, index) for index in variants),
         pinned=pinned,
         residency=residency,
-        only=placement.only,
-        never=placement.never,
+        placement=placement,
+        budget=spec.budget or _NO_BUDGET,
+        checkpoint=checkpoint,
         excluded=excluded,
         project=project,
-        prefer=placement.prefer,
-        spill_after_ms=placement.spill_after,
         origin=spec.latency,
-        latency=spec.latency if spec.latency is not None and spec.latency.max_rtt else None,
         kind=spec.kind,
         objective=_objective(spec),
-        total=budget.total if budget is not None else None,
-        per_hour=budget.per_hour if budget is not None else None,
         work=work,
         inputs=inputs,
-        checkpoint_ms=checkpoint.interval,
-        write_ms=checkpoint.write_time,
         checkpoint_bytes=checkpoint.size,
-        saves_to_s3=bool(checkpoint.uri),
         interruptible=spec.tolerance.interruptible,
         moves_for_speed=may_move(spec)
         and bool(checkpoint.interval)
@@ -584,9 +613,7 @@ def _new_class(
         reclaimable=is_reclaimable(spec),
         deadline_ms=spec.tolerance.deadline,
         timeout_ms=spec.run.timeout,
-        requeues=spec.max_requeues,
         attempts=attempts,
-        stored_bytes=0 if checkpoint.uri else 3 * checkpoint.size,
         needs_gateway=spec.payload is not None,
         priority=spec.priority,
     )
@@ -698,7 +725,6 @@ def _work_name(project: str, name: str) -> str:
 _ASSUMED = Work()
 _CORES_PER_DEVICE = 64
 """A server CPU of this size draws about as much power as an accelerator: 300 to 400 W."""
-_NO_CHECKPOINT = CheckpointSpec()
 _MAX_REPORTED_BYTES = 1 << 40
 """The size that one region reports for an input counts against all regions that lack it."""
 _MAX_SOURCE_CHARS = 200

@@ -106,7 +106,9 @@ class Scorer:
         base = self._base_part(region, offer, estimate, price)
         slowdown = SATURATED_SLOWDOWN if offer.saturated else 1.0
         estimate = at_scored_length(estimate, self._class, slowdown)
-        left = next((each for each in self._class.left_queues if each.region == region), None)
+        left = next(
+            (each for each in self._class.earlier.left_queues if each.region == region), None
+        )
         before_ms = left.waited_ms if left is not None else 0
         # A queue can have emptied since the task left it, so a promise to start is believed once
         # more. The task's own home has no reason to lie.
@@ -142,12 +144,12 @@ class Scorer:
     ) -> OfferPart:
         """Return what the units that start now have in common with those that wait."""
         scheduling_class = self._class
-        origin, budget = scheduling_class.origin, scheduling_class.total
+        origin, budget = scheduling_class.origin, scheduling_class.budget.total
         rtt = origin and round_trip(origin, region, self._facts.latencies)
         grid = price.grid_g_per_kwh
         hours = estimate.run_ms / HOUR_MS * scheduling_class.relative_size(offer.variant)
         pressure = self._members[region].pressure(devices=scheduling_class.uses_devices)
-        is_preferred = region in scheduling_class.prefer and not offer.saturated
+        is_preferred = region in scheduling_class.placement.prefer and not offer.saturated
         # The quote leaves out staging, but a run pays for the time of a long copy.
         billed_ms = max(0, estimate.transfer_ms - (offer.staging_allowance_ms or 0))
         staging_nanos = price.per_hour.total_nanos * billed_ms / HOUR_MS if price.per_hour else 0
@@ -174,7 +176,7 @@ class Scorer:
     ) -> OfferPart:
         scheduling_class, weights = self._class, self._weights
         failure = estimate.failure_probability
-        if part.region == scheduling_class.failed_in:
+        if part.region == scheduling_class.earlier.failed_in:
             failure = max(failure, _REPEATED_FAILURE)
         gives_up = failure**scheduling_class.attempts
         # Only the score assumes hours for work of unknown length. A deadline is the user's own.

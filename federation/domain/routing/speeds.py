@@ -128,7 +128,7 @@ class UsualModels:
         # Tasks differ mostly in their other resources, which would fill the cache.
         requests = scheduling_class.all_requests or scheduling_class.requests
         requests = tuple([changed(each, cpu=1, memory=1, disk=0) for each in requests])
-        key = (scheduling_class.home, scheduling_class.only, requests)
+        key = (scheduling_class.home, scheduling_class.placement.only, requests)
         known = self._known.get(key)
         if known is None:
             known = (self._find(*key),)

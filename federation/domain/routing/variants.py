@@ -122,7 +122,7 @@ def best_variant(
 
 def waits_for_best(scheduling_class: SchedulingClass) -> bool:
     """Return whether a class accepts only its best variant until `spill_after` has passed."""
-    return bool(scheduling_class.spill_after_ms) and not scheduling_class.prefer
+    return bool(scheduling_class.placement.spill_after) and not scheduling_class.placement.prefer
 
 
 def variant_verdict(scheduling_class: SchedulingClass, option: VariantOption) -> VariantVerdict:
@@ -184,7 +184,7 @@ def _evaluate(
         free = fitting.free_units(request, member.classes)
         if (terms := guest_terms(single, member)) is not None:
             free = min(free, lendable_units(request, terms))
-    quota = facts.device_quota(single.project, single.user)
+    quota = facts.device_quota(single.project, single.submitter.limited_user)
     counted = counted_request(request, member, guest_terms(single, member), quota)
     return VariantOption(
         variant=variant,

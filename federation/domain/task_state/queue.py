@@ -107,7 +107,9 @@ class ClassQueue:
     @property
     def spill_at_ns(self) -> int:
         """When `spill_after` ends, if the preferred regions have offered nothing."""
-        return self.preferred_empty_since_ns + self.scheduling_class.spill_after_ms * NS_PER_MS
+        return (
+            self.preferred_empty_since_ns + self.scheduling_class.placement.spill_after * NS_PER_MS
+        )
 
     def has_spilled(self, now_ns: int) -> bool:
         """Return whether the preferred regions have offered nothing for `spill_after`."""
@@ -117,7 +119,7 @@ class ClassQueue:
         """Return False if the class still waits for preferred regions, and this is not one."""
         if not self.preferred_regions or self.has_spilled(now_ns):
             return True
-        return region in self.preferred_regions or region in self.scheduling_class.prefer
+        return region in self.preferred_regions or region in self.scheduling_class.placement.prefer
 
 
 class DelayedTask(Value, frozen=True):

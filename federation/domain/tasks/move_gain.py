@@ -95,7 +95,8 @@ class GainEstimator:
         """Return a scorer for a share of the work. `_obstacle` checks deadlines and budgets."""
         work = self._class.work
         work = changed(work, ms=max(1, round(work.ms * share)), source="history")
-        return self._scorer_of(replace(self._class, work=work, deadline_ms=0, total=None))
+        budget = changed(self._class.budget, total=None)
+        return self._scorer_of(replace(self._class, work=work, deadline_ms=0, budget=budget))
 
     def _parts(self, region: str, variant: int, run_ms: float) -> tuple[OfferPart, OfferPart]:
         """Score `run_ms` of the work here, and the same work in another region without the move."""
@@ -187,7 +188,7 @@ class GainEstimator:
         steps = move_steps(single, self._bytes, old, self._members[region], self._facts)
         pause_ms = steps_ms(steps) + option.estimate.transfer_ms + RESTART_MS
         observed_ms = min(self._run.started_ms - self._run.assigned_ms, _MAX_STARTUP_MS)
-        return MAX_UNSAVED_MS + max(pause_ms, self._class.write_ms + observed_ms)
+        return MAX_UNSAVED_MS + max(pause_ms, self._class.checkpoint.write_time + observed_ms)
 
     def _egress_nanos(self) -> float:
         if self._class.objective is Objective.CARBON:

@@ -267,7 +267,7 @@ class Planner:
 def _reclaim_warnings(scheduling_class: SchedulingClass, member: FleetMember) -> tuple[str, ...]:
     """Warn if a task without checkpoints would borrow a machine that can be taken back."""
     terms = guest_terms(scheduling_class, member)
-    if terms is None or not terms.reclaims_for_home or scheduling_class.checkpoint_ms:
+    if terms is None or not terms.reclaims_for_home or scheduling_class.checkpoint.interval:
         return ()
     return (
         f"{member.hello.region} stops guests when its own people need the machine, with a notice "

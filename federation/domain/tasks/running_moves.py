@@ -165,7 +165,7 @@ class RunningMoves:
         review.status += (
             f"after a snapshot that is at most {format_millis(_max_unsaved_ms(task))} old"
         )
-        if not self.router.classes.of_task(task).write_ms:
+        if not self.router.classes.of_task(task).checkpoint.write_time:
             review.status += ". If it saves on SIGTERM, set checkpoint.write_time"
 
     def _reason_to_stay(self, task: Task) -> str:

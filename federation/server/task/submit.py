@@ -29,7 +29,7 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1 import task_spec_pb2
 from intertie.base.interfaces import Clock, IdSource
 from intertie.base.sparse import without_defaults
-from intertie.base.values import changed
+from intertie.base.values import Value, changed
 from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.model.code import CODE_FIELDS, restricted_code_error, with_code
@@ -74,6 +74,29 @@ LIMITED_BATCH = 20
 
 CoreRequest = tuple[EventFactory, RequestKey]
 """A factory for the core's request event, and the idempotency key of the request."""
+
+
+class _Submission(Value, frozen=True, kw_only=True):
+    """One task of a request, with what the server has found out about it so far.
+
+    Attributes:
+        relays: The jurisdictions that its payload passes through.
+        digest: What a repetition of the request must match.
+        source: The task that it resumes from.
+        upstream: The tasks that it depends on.
+    """
+
+    project: str
+    request_id: str
+    actor: str
+    principal: str
+    spec: TaskSpec
+    relays: tuple[str, ...]
+    digest: str
+    must_match: bool = False
+    is_dry_run: bool = False
+    source: Task | None = None
+    upstream: tuple[Task, ...] = ()
 
 
 class Uploads(Protocol):
@@ -161,46 +184,46 @@ class Submissions:
 
         `store_blobs` stores the files that came with the request, if residency allows that.
         """
+        # 1. Read and validate the spec. Nothing is stored for an invalid one.
         project = parse_project(request.parent)
-        requested = await self._read_spec(request, project, Slices())
+        spec = await self._read_spec(request, project, Slices())
         if request.pending_uploads and not request.validate_only:
             raise invalid("pending_uploads", "needs validate_only", remedy="Upload them first.")
+
+        # 2. Check residency before the files, because they may not be allowed to stay here.
         try:
-            relays = await self._ingress.check(project, requested)
+            relays = await self._ingress.check(project, spec)
         except IntertieError as exc:
             if not request.validate_only:
-                await self._discard_if_misplaced(project, requested, exc)
+                await self._discard_if_misplaced(project, spec, exc)
             raise
+
+        # 3. Store the files that came with the request, and check that all others are here.
         if store_blobs is not None:
-            if requested.payload is not None:
+            if spec.payload is not None:
                 raise invalid("blobs", "must be empty, because regions store the task's payload")
             await store_blobs()
-        pending = request.pending_uploads
-        (spec,) = await self._check_uploads(project, [request.request_id], [requested], pending)
-        if not request.validate_only:
-            (spec,) = await self._check_payloads(project, [spec])
-        if isinstance(spec, IntertieError):
-            raise spec
-        digest = _digest(request, spec)  # Admission changes the spec, but only the first time.
-        spec = await self._admit_once(project, request.request_id, spec)
-        source = await self._resume_source(project, request.request_id, spec)
-        upstream = await self._upstream(project, request.request_id, spec, request.validate_only)
-        if request.validate_only:
-            return self._dry_run_task(request, project, spec, principal)
-        must_match = request.fail_if_unmatched
-        make_event, claim = self._core_request(
-            project,
-            request.request_id,
-            digest,
-            spec,
-            str(caller),
-            principal,
-            relays,
-            source,
-            upstream,
-            must_match,
+        await self._check_files(request, project, spec)
+
+        # 4. Resolve what the spec refers to. That can change it, so the digest comes first.
+        submission = _Submission(
+            project=project,
+            request_id=request.request_id,
+            actor=str(caller),
+            principal=principal,
+            spec=spec,
+            relays=relays,
+            digest=_digest(request, spec),
+            must_match=request.fail_if_unmatched,
+            is_dry_run=request.validate_only,
         )
-        return await self._task_of_reply(await self._commit_loop.call(make_event, claim))
+        submission = await self._resolved(submission)
+        if submission.is_dry_run:
+            return self._dry_run_task(submission)
+
+        # 5. Let the core admit the task, and reply only after its commit.
+        reply = await self._commit_loop.call(*self._core_request(submission))
+        return await self._task_of_reply(reply)
 
     async def create_batch(
         self, request: pb.BatchCreateTasksRequest, caller: Identity, principal: str
@@ -245,8 +268,19 @@ class Submissions:
             if isinstance(found, IntertieError):
                 await self._discard_if_misplaced(project, original, found)
                 read.append(found)
+            elif isinstance(spec, IntertieError):
+                read.append(spec)
             else:
-                read.append(await self._batch_item(item, spec, found, project, actor, principal))
+                submission = _Submission(
+                    project=project,
+                    request_id=item.request_id,
+                    actor=actor,
+                    principal=principal,
+                    spec=spec,
+                    relays=found,
+                    digest=_digest(item, spec),
+                )
+                read.append(await self._batch_item(submission))
             await slices.pause()
         accepted = [
             core_request for core_request in read if not isinstance(core_request, IntertieError)
@@ -294,6 +328,17 @@ class Submissions:
         """Delete the new files of a refused spec. Their uploads did not name its residency."""
         if isinstance(spec, TaskSpec) and refusal.reason is Reason.RESIDENCY_VIOLATION:
             await self._uploads.discard_new(project, spec)
+
+    async def _check_files(
+        self, request: pb.CreateTaskRequest, project: str, spec: TaskSpec
+    ) -> None:
+        """Apply `_check_uploads` and `_check_payloads` to a single task, and raise their error."""
+        pending = request.pending_uploads
+        (checked,) = await self._check_uploads(project, [request.request_id], [spec], pending)
+        if not request.validate_only:
+            (checked,) = await self._check_payloads(project, [checked])
+        if isinstance(checked, IntertieError):
+            raise checked
 
     async def _check_uploads(
         self,
@@ -353,42 +398,34 @@ class Submissions:
                 await slices.pause()
         return specs
 
-    async def _admit_once(self, project: str, request_id: str, spec: TaskSpec) -> TaskSpec:
-        """Admit a spec. A repeated request succeeds even if secrets or volumes have changed."""
-        if not (secret_names(spec.run) or volume_requirements(spec, project)):
-            return spec
-        check_request_id(request_id)
-        if await self._commit_loop.store.claims([(REQUESTS, f"{project}/{request_id}")]):
-            return spec
-        return await self.admit(project, spec)
+    async def _resolved(self, submission: _Submission) -> _Submission:
+        """Check the secrets, volumes and other tasks that a spec names, and add them.
 
-    async def _resume_source(self, project: str, request_id: str, spec: TaskSpec) -> Task | None:
-        """Return the task to resume from, or None for a repeated request."""
-        if not spec.resume_from:
-            return None
-        check_request_id(request_id)
-        if await self._commit_loop.store.claims([(REQUESTS, f"{project}/{request_id}")]):
-            return None
-        source = await self._checkpoints.source(project, spec)
-        await self._check_consent(source, spec)
-        return source
+        A repeated request is left as it is, so it succeeds even if those have changed since.
+        """
+        project, spec = submission.project, submission.spec
+        check_request_id(submission.request_id)
+        is_bound = bool(secret_names(spec.run) or volume_requirements(spec, project))
+        if not (is_bound or spec.resume_from or upstreams_of(spec)):
+            return submission
+        if await self._commit_loop.store.claims([(REQUESTS, f"{project}/{submission.request_id}")]):
+            return submission
+        if is_bound:
+            spec = await self.admit(project, spec)
+        source = None
+        if spec.resume_from:
+            source = await self._checkpoints.source(project, spec)
+            await self._check_consent(source, spec)
+        upstream: tuple[Task, ...] = ()
+        if upstreams_of(spec):
+            upstream = await self._checked_upstream(project, spec, is_dry_run=submission.is_dry_run)
+        return changed(submission, spec=spec, source=source, upstream=upstream)
 
     async def _check_consent(self, source: Task, spec: TaskSpec) -> None:
         resumed = changed(source, id="", spec=spec, user=call.caller().name)
         if problem := untrusted_writer_error(resumed, self._tasks.core.router):
             raise problem
         await self._check_writers(resumed)
-
-    async def _upstream(
-        self, project: str, request_id: str, spec: TaskSpec, is_dry_run: bool = False
-    ) -> tuple[Task, ...]:
-        """Return the tasks that a spec depends on, or none for a repeated request."""
-        if not upstreams_of(spec):
-            return ()
-        check_request_id(request_id)
-        if await self._commit_loop.store.claims([(REQUESTS, f"{project}/{request_id}")]):
-            return ()
-        return await self._checked_upstream(project, spec, is_dry_run=is_dry_run)
 
     async def check_start_inputs(self, task: Task, changes: WorkspaceChanges) -> tuple[Task, ...]:
         """Return the upstream tasks of a workspace whose start changes its inputs, or else none."""
@@ -459,42 +496,14 @@ class Submissions:
             )
         return tuple(upstream.values())
 
-    async def _batch_item(
-        self,
-        item: pb.BatchCreateTasksItem,
-        spec: TaskSpec | IntertieError,
-        relays: tuple[str, ...],
-        project: str,
-        actor: str,
-        principal: str,
-    ) -> CoreRequest | IntertieError:
-        if isinstance(spec, IntertieError):
-            return spec
+    async def _batch_item(self, submission: _Submission) -> CoreRequest | IntertieError:
         try:
-            digest = _digest(item, spec)
-            spec = await self._admit_once(project, item.request_id, spec)
-            source = await self._resume_source(project, item.request_id, spec)
-            upstream = await self._upstream(project, item.request_id, spec)
-            return self._core_request(
-                project, item.request_id, digest, spec, actor, principal, relays, source, upstream
-            )
+            return self._core_request(await self._resolved(submission))
         except IntertieError as exc:
             return exc
 
-    def _core_request(
-        self,
-        project: str,
-        request_id: str,
-        digest: str,
-        spec: TaskSpec,
-        actor: str,
-        principal: str,
-        relays: tuple[str, ...],
-        source: Task | None,
-        upstream: tuple[Task, ...],
-        must_match: bool = False,
-    ) -> CoreRequest:
-        check_request_id(request_id)
+    def _core_request(self, submission: _Submission) -> CoreRequest:
+        project, request_id = submission.project, submission.request_id
         id_ = task_id(shard_of(project, request_id), self._ids.uuid7())
         run = call.calling_run()
 
@@ -503,27 +512,25 @@ class Submissions:
                 correlation_id=correlation_id,
                 project=project,
                 id=id_,
-                spec=spec,
-                principal=principal,
-                actor=actor,
+                spec=submission.spec,
+                principal=submission.principal,
+                actor=submission.actor,
                 request_id=request_id,
-                request_digest=digest,
-                fail_if_unmatched=must_match,
-                relays=relays,
-                source=source,
+                request_digest=submission.digest,
+                fail_if_unmatched=submission.must_match,
+                relays=submission.relays,
+                source=submission.source,
                 run=run,
-                upstream=upstream,
+                upstream=submission.upstream,
             )
 
-        return make_event, (REQUESTS, f"{project}/{request_id}", digest)
+        return make_event, (REQUESTS, f"{project}/{request_id}", submission.digest)
 
-    def _dry_run_task(
-        self, request: pb.CreateTaskRequest, project: str, spec: TaskSpec, principal: str
-    ) -> Task:
+    def _dry_run_task(self, submission: _Submission) -> Task:
         """Return the task that a `validate_only` request would create, without an ID."""
-        check_request_id(request.request_id)
+        project, spec = submission.project, submission.spec
         refusal = self._tasks.core.admission.check(
-            project, call.caller().name, spec, 1, must_match=request.fail_if_unmatched
+            project, call.caller().name, spec, 1, must_match=submission.must_match
         )
         if refusal is not None:
             raise refusal
@@ -532,8 +539,8 @@ class Submissions:
             project=project,
             id="",
             spec=spec,
-            principal=principal,
-            request_id=request.request_id,
+            principal=submission.principal,
+            request_id=submission.request_id,
             created_ms=now_ms,
             updated_ms=now_ms,
         )

@@ -21,7 +21,7 @@ def region_options(directory: Path) -> tuple[str, ...]:
         ((), "--lend: is required"),
         (("--lend", "50%"), "--tariff: is required"),
         (("--lend", "150%", "--free"), "not a share from 0% to 100%"),
-        (("--lend", "50%", "--tariff", "missing.yaml"), "missing.yaml: cannot be read"),
+        (("--lend", "50%", "--tariff", "missing.yaml"), "missing.yaml: No such file"),
     ],
 )
 def test_a_script_without_valid_terms_is_refused_and_keeps_its_token(

@@ -238,8 +238,8 @@ MUTANTS = (
         (
             Cut(
                 "federation.domain.routing.scheduling_class:SchedulingClass.__post_init__",
-                "frozenset((*self.never, *self.excluded))",
-                "frozenset(self.never)",
+                "frozenset((*self.placement.never, *self.excluded))",
+                "frozenset(self.placement.never)",
             ),
             Cut(
                 f"{_TASKS}.assignment:Assigner.assign",

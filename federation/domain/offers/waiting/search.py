@@ -205,7 +205,9 @@ class RegionSearch:
 
         def ends_line(queue: ClassQueue, key: OrderKey) -> bool:
             own = queue.scheduling_class
-            if own.project in skipped_projects or (own.only and self.region not in own.only):
+            if own.project in skipped_projects or (
+                own.placement.only and self.region not in own.placement.only
+            ):
                 return True
             if view.has_devices(own):
                 return False
@@ -298,4 +300,4 @@ class _RegionView:
 
 def _reservation_inputs(own: SchedulingClass) -> object:
     """Return what decides whether a class may use reserved nodes, apart from its timeout."""
-    return own.project, own.principal, own.kind, own.checkpoint_ms, own.work
+    return own.project, own.submitter.principal, own.kind, own.checkpoint.interval, own.work

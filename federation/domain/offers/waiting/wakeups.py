@@ -156,7 +156,7 @@ class Wakeups:
         own = queue.scheduling_class
         takes_place = bool(queue.tasks) and not (queue.movable and has_choice)
         state = self._waiting[queue] = WaitingClass(demand_of(queue), takes_place, declined)
-        group = state.demand.kind, state.demand.scale, takes_place, own.only
+        group = state.demand.kind, state.demand.scale, takes_place, own.placement.only
         if queue.blocked is not None:
             blocked = self._blocked.setdefault(own.project, OrderedClasses(self._order_key))
             blocked.add(queue, min(map(min_device_millis, own.requests)))
@@ -340,7 +340,7 @@ class Wakeups:
             if queue.blocked is None or queue.blocked[0] is not WaitReason.QUOTA:
                 return False
             own = queue.scheduling_class
-            limit, used = self._router.device_quota(project, own.user)
+            limit, used = self._router.device_quota(project, own.submitter.limited_user)
             return limit is not None and used + min(map(min_device_millis, own.requests)) > limit
 
         if project in self._blocked:

@@ -218,7 +218,11 @@ class Candidates:
                 (name, np.array([passes(columns.regions[r]) for r in rows.tolist()], bool))
             )
 
-        if scheduling_class.only or scheduling_class.barred or scheduling_class.only_nodes:
+        if (
+            scheduling_class.placement.only
+            or scheduling_class.barred
+            or scheduling_class.only_nodes
+        ):
             by_name("placement", scheduling_class.is_placement_allowed)
         if scheduling_class.residency.is_restricted:
             places = self._allowed(scheduling_class.residency, facts)
@@ -254,7 +258,11 @@ class Candidates:
                 or not lending_rejection(single, columns.regions[row], lending[row])
             )
         limit = facts.price_limit(single, facts.prices, facts.now)
-        if single.total is not None or single.per_hour is not None or limit is not None:
+        if (
+            single.budget.total is not None
+            or single.budget.per_hour is not None
+            or limit is not None
+        ):
             filters["budget"] = _BudgetFilter(single, columns, facts, limit).passes
         if single.deadline_ms and single.work.source == "estimate":
             filters["deadline"] = lambda row, slot: self._in_time(single, row, slot)
@@ -352,7 +360,7 @@ class _BudgetFilter:
         if self._limit is not None:
             asked = typical_nanos(self._scheduling_class, prices, self._columns.classes[row])
             passes = asked <= self._limit
-        if passes and (self._limit is None or self._scheduling_class.total is not None):
+        if passes and (self._limit is None or self._scheduling_class.budget.total is not None):
             node = self._columns.kinds[kind] if kind != NO_KIND else None
             run_ms = stated_run_ms(self._scheduling_class, node)
             request = self._scheduling_class.requests[0]

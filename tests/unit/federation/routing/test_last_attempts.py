@@ -95,4 +95,4 @@ def test_a_task_stays_at_the_volume_that_it_has_used(
     saves = DataItem(name="saves", uri="volume:scratch", mode=mode)
     spec = make_spec(data=(saves,), placement=Placement(only=chosen))
     reclaimed = changed(harness.task(task), spec=spec)
-    assert harness.core.router.classes.of_task(reclaimed).only == allowed
+    assert harness.core.router.classes.of_task(reclaimed).placement.only == allowed

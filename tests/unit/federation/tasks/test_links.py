@@ -181,7 +181,7 @@ def test_the_round_trip_limit_holds_when_the_hub_moves(fleet: ThreeRegions) -> N
     assert fleet.feasible(worker_of(hub, 50)) == {"eu", "fr"}
     worker = fleet.start(worker_of(hub, 50), "fr")
     fleet.end(hub, Outcome.RECLAIMED)
-    assert fleet.core.router.classes.of_task(fleet.task(hub)).prefer == ("eu", "fr")
+    assert fleet.core.router.classes.of_task(fleet.task(hub)).placement.prefer == ("eu", "fr")
     fleet.route("cn")
     assert "160.0 ms" in fleet.stops(REVIEW_S)[0].reason
     fleet.end(worker, Outcome.EVICTED, region="fr")
@@ -213,13 +213,13 @@ def test_many_workers_do_not_hide_the_limits_of_another(fleet: ThreeRegions) -> 
     for _ in range(70):
         fleet.submit(worker_of(hub, placement=Placement(only=("absent",))))
     fleet.start(worker_of(hub, 50), "fr")
-    assert fleet.core.router.classes.of_task(fleet.task(hub)).prefer == ("eu", "fr")
+    assert fleet.core.router.classes.of_task(fleet.task(hub)).placement.prefer == ("eu", "fr")
 
 
 def test_a_hub_avoids_regions_that_need_a_forbidden_relay(fleet: ThreeRegions) -> None:
     hub = fleet.start(make_spec(), "eu")
     fleet.start(worker_of(hub, residency=Residency(within=("DE", "FR"))), "eu")
-    assert fleet.core.router.classes.of_task(fleet.task(hub)).prefer == ("eu",)
+    assert fleet.core.router.classes.of_task(fleet.task(hub)).placement.prefer == ("eu",)
 
 
 @pytest.mark.parametrize(
