@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from intertie.errors import Exit
 from tests.support.joining_harness import JURISDICTION, JoinHarness
 
 
@@ -21,7 +22,6 @@ def region_options(directory: Path) -> tuple[str, ...]:
         ((), "--lend: is required"),
         (("--lend", "50%"), "--tariff: is required"),
         (("--lend", "150%", "--free"), "not a share from 0% to 100%"),
-        (("--lend", "50%", "--tariff", "missing.yaml"), "missing.yaml: No such file"),
     ],
 )
 def test_a_script_without_valid_terms_is_refused_and_keeps_its_token(
@@ -31,6 +31,14 @@ def test_a_script_without_valid_terms_is_refused_and_keeps_its_token(
     assert (
         expected in harness.join(token, *region_options(tmp_path / "eu"), *options, expect=2).output
     )
+    harness.join_region(token, tmp_path / "other")
+
+
+def test_a_missing_tariff_is_reported_like_any_missing_file(harness, tmp_path) -> None:
+    token = harness.token("region", "--region", "eu", "--pre-approved")
+    options = (*region_options(tmp_path / "eu"), "--lend", "50%", "--tariff", "missing.yaml")
+    result = harness.join(token, *options, expect=Exit.NOT_FOUND)
+    assert "missing.yaml: No such file" in result.output
     harness.join_region(token, tmp_path / "other")
 
 
