@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from intertie.base.clock import SystemClock
-from intertie.model.shutdown import SERVING_STATUS
-from intertie.sdk.membership.federation_setup import REPLICA
-from intertie.sdk.membership.region_setup import operator_context
+from serverlib.model.shutdown import SERVING_STATUS
+from serverlib.setup.federation_setup import REPLICA
+from serverlib.setup.region_setup import operator_context
 from tests.support.sites.host import HOME, Host
 from tests.support.sites.internet import close_site, start_internet
 from tests.support.sites.network import Bed

@@ -27,7 +27,6 @@ from bench.datasets import DATA
 from bench.harness import Figure, Report, require
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentHello
 from intertie.model.failure import Diagnosis, EvidenceSource, Failure
 from intertie.model.health import CheckDevices, DeviceError, DeviceReport
 from intertie.model.pool import Device, NodeCapability, ResourceRequest
@@ -40,6 +39,7 @@ from regional.domain.jobs.job import Job
 from regional.domain.pool.nodes import NodePool, PoolNode
 from regional.domain.runs.run import RegionRank, RunPlacement, RunRequest
 from regional.domain.settings import Site
+from serverlib.model.agent_session import AgentHello
 
 STATS = DATA / "failures" / "failure_stats.csv"
 DATASET, DATASET_GPUS, DATASET_HOURS = "llama3_405b_54d", 16_384, 54 * 24

@@ -28,23 +28,7 @@ from intertie.base.codec import encode_body
 from intertie.base.garbage_collection import tune_for_service
 from intertie.base.interfaces import Now
 from intertie.billing.metering.intervals import INTERVAL_MS
-from intertie.billing.metering.sequence import LogState
 from intertie.identity.spiffe import federation_dns_name
-from intertie.model.agent_session import (
-    AgentLease,
-    AgentWelcome,
-    FromRegionToAgent,
-    StartRun,
-    StopRun,
-)
-from intertie.model.federation_session import (
-    Beacons,
-    LeaseGrant,
-    OfferRequest,
-    RoundTrip,
-    RttReport,
-    RunClosed,
-)
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.telemetry import DeviceTelemetry, NodeTelemetry
 from intertie.transport.channels import Channels
@@ -67,11 +51,27 @@ from regional.domain.events import (
     NodeMessage,
 )
 from regional.metering.publisher import Publisher
+from regional.metering.sequence import LogState
 from regional.metering.sequencer import Sequencer
 from regional.metering.signing import DurableSigner
 from regional.metering.store import LogStore
 from regional.metering.witness import WitnessClient
 from serverlib.config import load
+from serverlib.model.agent_session import (
+    AgentLease,
+    AgentWelcome,
+    FromRegionToAgent,
+    StartRun,
+    StopRun,
+)
+from serverlib.model.federation_session import (
+    Beacons,
+    LeaseGrant,
+    OfferRequest,
+    RoundTrip,
+    RttReport,
+    RunClosed,
+)
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import LoadedRow, Runtime
 from serverlib.store.open import open_store

@@ -18,9 +18,9 @@ from bench.harness import CLUSTER, Figure, Report, report, require
 from edge_agent.staging.log_shipper import INTERVAL_S
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
-from intertie.model.federation_session import ReadBytes
 from intertie.model.spec import Resources, RunSpec, TaskSpec
 from intertie.model.task import Task
+from serverlib.model.federation_session import ReadBytes
 from tests.support.cluster import User, connect, make_cluster
 from tests.support.node_logs import LogFiles, NodeLogs
 from tests.support.process_log import create_process_log

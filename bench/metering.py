@@ -24,16 +24,16 @@ from bench.harness import Figure, Report
 from intertie.base.removal import temporary_directory
 from intertie.base.values import changed
 from intertie.billing.metering.log.merkle import CompactRange
-from intertie.billing.metering.log.tiles import TreeEdge
 from intertie.billing.metering.observation import RunObservation
-from intertie.billing.metering.sequence import LogState, sequence
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.reports.feed import page_payload
-from intertie.model.agent_session import StartRun
 from intertie.model.meters import EGRESS_METER, METERS, STORAGE_METER
 from intertie.model.money import Money
 from intertie.model.units import DAY_MS, MIB, MINUTE_MS
 from regional.domain.rows import PENDING
+from regional.metering.sequence import LogState, sequence
+from serverlib.metering.tiles import TreeEdge
+from serverlib.model.agent_session import StartRun
 from serverlib.store.charges import open_charge_store
 from serverlib.store.open import open_store
 from tests.support.billed_month import READER, billed_month, last_month

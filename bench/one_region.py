@@ -15,12 +15,13 @@ from intertie.base.values import Value, changed
 from intertie.model.pool import NodeCapability, ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority
-from intertie.rules.scheduling.order import OWNER, PRIORITY_NUMBERS, service_rate
+from intertie.rules.scheduling.order import service_rate
 from intertie.rules.scheduling.settings import PlacementPolicy, QueuePolicy, SchedulerSettings
 from regional.domain.jobs.job import Job, RunningJob
 from regional.domain.placement.resources import Hardware
 from regional.domain.scheduler.backfill import BackfillScheduler
 from regional.domain.scheduler.interface import ClusterState, PlaceRun, Scheduler, SchedulingPlan
+from serverlib.rules.queue_order import OWNER, PRIORITY_NUMBERS
 from twin.workload.cluster import SimulatedCluster, Timeline
 
 

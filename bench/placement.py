@@ -27,7 +27,6 @@ from bench.datasets import DATA
 from bench.harness import Figure, Report, quantile, require
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentHello, AgentRunUpdate, StartRun
 from intertie.model.pool import WHOLE, Device, NodeCapability, ResourceRequest
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec
 from intertie.model.states import RunState
@@ -43,6 +42,7 @@ from regional.domain.placement.resources import Claim, Hardware, NodeResources
 from regional.domain.rows import RUN
 from regional.domain.runs.run import RegionRank, RunRequest
 from regional.domain.settings import Site, Timing
+from serverlib.model.agent_session import AgentHello, AgentRunUpdate, StartRun
 from serverlib.runtime.runtime import LoadedRow
 
 TRACES = DATA / "traces"

@@ -32,7 +32,6 @@ from intertie.base.garbage_collection import tune_for_service
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.model.features import declared_features
-from intertie.model.federation_session import RegionHello
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.spec import (
     Accelerators,
@@ -43,6 +42,7 @@ from intertie.model.spec import (
     RunSpec,
     TaskSpec,
 )
+from serverlib.model.federation_session import RegionHello
 from tests.support.routers import unrestricted_router
 
 _RELEASE_0_6 = "eca36288f203bd1a370880ef49c7a85b7251cc65"

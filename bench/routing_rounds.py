@@ -6,8 +6,8 @@ from typing import Any
 
 from federation.domain.offers.rounds import MAX_UNITS
 from federation.domain.routing import ranking
-from intertie.model.federation_session import Offer
 from intertie.model.spec import TaskSpec
+from serverlib.model.federation_session import Offer
 
 
 def route(setup: Any, batch: Sequence[TaskSpec], max_units: int = MAX_UNITS) -> int:

@@ -16,9 +16,9 @@ from devcluster.readiness import wait_ready
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_lines, print_structured, print_table
 from intertie.errors import Reason, error
-from intertie.model.egress import parse_egress_rule
-from intertie.rules.capability.simulated import simulated_devices
 from serverlib.haproxy.config import installation_problem
+from serverlib.model.egress import parse_egress_rule
+from serverlib.rules.capability.simulated import simulated_devices
 
 app = typer.Typer(
     name="dev",

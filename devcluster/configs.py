@@ -19,8 +19,8 @@ from intertie.base.text_input import decode_text
 from intertie.errors import Reason, error
 from intertie.identity.files import write_private
 from intertie.model.units import parse_bytes
-from intertie.sdk.membership.node_setup import find_private_path
-from intertie.sdk.membership.selftest import host_problems
+from serverlib.setup.node_setup import find_private_path
+from serverlib.setup.selftest import host_problems
 
 Value = str | int | float | bool | list[str] | dict[str, str] | dict[str, list[str]]
 Table = Mapping[str, Value]

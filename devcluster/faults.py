@@ -14,8 +14,8 @@ from intertie.base.values import changed, fields
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.devices import DeviceSample
 from intertie.model.units import parse_byte_count
-from intertie.rules.capability import simulated
-from intertie.rules.capability.simulated import Faults
+from serverlib.rules.capability import simulated
+from serverlib.rules.capability.simulated import Faults
 
 _SIGNALS = {"kill": signal.SIGKILL, "freeze": signal.SIGSTOP, "thaw": signal.SIGCONT}
 _PRESETS = {

@@ -15,12 +15,12 @@ from intertie.identity.files import read_private, write_private
 from intertie.identity.join_string import Purpose
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.admin import AdminClient
-from intertie.sdk.membership.features import MemberFeatures
 from intertie.sdk.membership.join_client import JoinClient
-from intertie.sdk.membership.node_setup import join_node
 from intertie.sdk.membership.operator import OperatorClient
-from intertie.sdk.membership.region_setup import RegionSettings, join_region
 from intertie.sdk.membership.values import Join
+from serverlib.setup.features import MemberFeatures
+from serverlib.setup.node_setup import join_node
+from serverlib.setup.region_setup import RegionSettings, join_region
 
 HOST = "localhost"
 TOKEN = "token"  # noqa: S105 - the name of a file

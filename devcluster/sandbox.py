@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 from urllib.request import getproxies
 
 from intertie.errors import IntertieError
-from intertie.model.egress import parse_egress_rule
-from intertie.sdk.membership.selftest import host_problems
-from intertie.sdk.membership.site_network import proxy_settings
+from serverlib.model.egress import parse_egress_rule
+from serverlib.setup.selftest import host_problems
+from serverlib.setup.site_network import proxy_settings
 
 _PASSED = re.compile(
     r"(PIP|UV)_((EXTRA_)?INDEX(_URL)?|DEFAULT_INDEX|FIND_LINKS|NO_INDEX|(TRUSTED|INSECURE)_HOST)"

@@ -16,7 +16,7 @@ import msgspec
 import serverlib.runtime.process  # noqa: F401 - keeps rich out of memory
 from edge_agent.domain.settings import AgentSettings
 from intertie.base.exit import exit_process
-from intertie.model.shutdown import DRAIN_SIGNAL
+from serverlib.model.shutdown import DRAIN_SIGNAL
 
 if TYPE_CHECKING:
     from edge_agent.config import Config

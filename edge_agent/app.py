@@ -51,7 +51,6 @@ from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.base.values import changed
 from intertie.identity.load import IdentityDirectory
-from intertie.model.agent_session import AgentHello, AgentRun, StartRun, UsageSample
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import LINKS
 from intertie.model.telemetry import NodeTelemetry
@@ -59,6 +58,7 @@ from intertie.rules.residency.cache_keys import largest
 from intertie.transport.refresh import renew_or_refresh
 from intertie.transport.renewal import Renewal
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
+from serverlib.model.agent_session import AgentHello, AgentRun, StartRun, UsageSample
 from serverlib.rpc.channels import monitored_channels
 from serverlib.runtime.bulkhead import CoreBulkhead
 from serverlib.runtime.commit_loop import CommitLoop

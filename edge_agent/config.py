@@ -25,7 +25,6 @@ from edge_agent.domain.settings import (
 )
 from intertie.base.programs import commands_directory
 from intertie.errors import IntertieError
-from intertie.model.egress import parse_egress_rule
 from intertie.model.inputs import VOLUME_NAME
 from intertie.model.jurisdiction import path_error
 from intertie.model.names import NODE
@@ -33,10 +32,6 @@ from intertie.model.pool import Location
 from intertie.model.report_limits import MAX_LOG_BYTES
 from intertie.model.units import parse_milli
 from intertie.model.unix_accounts import TRUST_NOTICE, volume_path_error
-from intertie.rules.capability.simulated import simulated_devices
-from intertie.rules.capability.sizing import THREADS
-from intertie.rules.capability.topology import DOMAIN_NAME
-from intertie.rules.logscan.rules import load_rules
 from serverlib.config import (
     NESTED,
     ByteCount,
@@ -52,6 +47,11 @@ from serverlib.config import (
     TrustDomain,
     millis,
 )
+from serverlib.logscan.rules import load_rules
+from serverlib.model.egress import parse_egress_rule
+from serverlib.rules.capability.simulated import simulated_devices
+from serverlib.rules.capability.sizing import THREADS
+from serverlib.rules.capability.topology import DOMAIN_NAME
 
 LAST_UID = 2**31
 

@@ -38,10 +38,10 @@ from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
-from intertie.model.agent_session import AgentRunUpdate
-from intertie.model.pilots import PilotStatus
-from intertie.model.shutdown import DRAIN_SIGNAL, stop_timeout_s
 from intertie.model.states import FailureClass
+from serverlib.model.agent_session import AgentRunUpdate
+from serverlib.model.pilots import PilotStatus
+from serverlib.model.shutdown import DRAIN_SIGNAL, stop_timeout_s
 from serverlib.runtime.runtime import LogEntry
 
 _POLL_S = 0.1

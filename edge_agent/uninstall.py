@@ -25,7 +25,7 @@ from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
 from edge_agent.supervisor.machine.containment import kill_groups, machine_mounts
 from intertie.errors import Reason, error
 from intertie.identity.load import CERT, JOIN_ENDPOINTS, KEY, PENDING_KEY, REGION_TRUST, TRUST
-from intertie.model.upgrades import OUTCOME_FILE, PIN_FILE, RETRY_FILE, SESSION_PROBE_FILE
+from serverlib.model.upgrades import OUTCOME_FILE, PIN_FILE, RETRY_FILE, SESSION_PROBE_FILE
 from serverlib.store.journal import JournalStore
 from serverlib.store.lock import StateDirLock
 from serverlib.store.ownership import OWNER_FILE, read_owner

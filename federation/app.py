@@ -37,6 +37,7 @@ from federation.domain.restore.generation import GENERATION, GENERATION_KEY, Gen
 from federation.domain.routing.latency import UNMEASURED
 from federation.domain.routing.prices import Prices
 from federation.domain.rows import LIVE, REGION
+from federation.server.billing.closing import Issuer
 from federation.server.billing.feed.expiry import FeedExpiry
 from federation.server.billing.feed.publisher import FeedPublisher
 from federation.server.billing.keys import ACTIVATION_INTERVAL_S, KeyServicer
@@ -74,13 +75,10 @@ from federation.server.task.reader import TaskReader
 from intertie.base.codec import encode_body
 from intertie.base.interfaces import Clock, IdSource, Now, Store
 from intertie.base.logs import logger
-from intertie.billing.charges.closing import Issuer
 from intertie.billing.charges.rater import Rater
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.pricing.prices import PriceList, SignedPrices
 from intertie.errors import Reason, error
-from intertie.identity.bans import ETCD, Bans
-from intertie.identity.check import PeerCheck
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.requests import JoinRequest
 from intertie.model.names import SHARDS
@@ -104,6 +102,8 @@ from serverlib.etcd.client import EtcdClient
 from serverlib.gate.gate import ChangeGate
 from serverlib.gate.settings import RuntimeSettings
 from serverlib.gate.store import GateStore
+from serverlib.identity.bans import ETCD, Bans
+from serverlib.identity.peer_check import PeerCheck
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.conditions.service import Source
 from serverlib.rpc.server import Server

@@ -13,8 +13,8 @@ from typing import Annotated, ClassVar
 from pydantic import AfterValidator, Field, model_validator
 from pydantic_settings import SettingsConfigDict
 
+from federation.domain.billing.ceiling import PriceCeiling
 from federation.domain.timing import Timing
-from intertie.billing.pricing.ceiling import PriceCeiling
 from intertie.billing.reports.settlement import SettlementTerms
 from intertie.formats.tariff_file import METER_NAMES
 from intertie.model.jurisdiction import path_error

@@ -45,13 +45,13 @@ from intertie.base.interfaces import Clock, FencedError, IdSource, Store, StoreU
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError, Reason
 from intertie.identity.authority import Authority
-from intertie.identity.bans import Bans
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import federation_dns_name
 from intertie.transport.renewal import Renewal, self_renewal
 from intertie.transport.versions import software
 from serverlib.enrollment.ca_directory import CaDirectory
 from serverlib.etcd.client import EtcdClient
+from serverlib.identity.bans import Bans
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.channels import monitored_channels
 from serverlib.rpc.conditions.service import Source

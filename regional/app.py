@@ -15,13 +15,9 @@ from intertie.base.codec import encode_body
 from intertie.base.interfaces import Clock, IdSource, Now, Store
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
-from intertie.identity.bans import Bans
-from intertie.identity.check import PeerCheck
 from intertie.identity.load import IdentityDirectory
 from intertie.model.circuit_breaker import CircuitBreakerChanged
-from intertie.model.federation_session import RegionHello
 from intertie.model.grid import GridData
-from intertie.model.service_routes import ServiceLoadReport
 from intertie.model.shards import METERING_LOG_SHARD, REGION_ENROLLMENT_SHARD
 from intertie.model.unix_accounts import TRUST_NOTICE
 from intertie.rules.scheduling.rehearsal import Change
@@ -92,6 +88,10 @@ from serverlib.gate.gate import ChangeGate
 from serverlib.gate.service import ChangeServicer
 from serverlib.gate.settings import RuntimeSettings
 from serverlib.gate.store import GateStore
+from serverlib.identity.bans import Bans
+from serverlib.identity.peer_check import PeerCheck
+from serverlib.model.federation_session import RegionHello
+from serverlib.model.service_routes import ServiceLoadReport
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.methods import REGION_METHODS
 from serverlib.rpc.server import Server

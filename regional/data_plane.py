@@ -16,7 +16,6 @@ from intertie.base.interfaces import Clock
 from intertie.base.timeouts import scaled
 from intertie.errors import Reason, error
 from intertie.identity.spiffe import Role
-from intertie.model.federation_session import ReadBytes
 from intertie.model.inputs import uploaded_digests
 from intertie.model.names import project_of
 from intertie.model.partners import (
@@ -71,6 +70,7 @@ from serverlib.blobs.scrub import POLL_S, Scrubber
 from serverlib.blobs.service import BlobServicer
 from serverlib.blobs.space import StoreSpace
 from serverlib.blobs.store import BlobStore
+from serverlib.model.federation_session import ReadBytes
 from serverlib.rpc.call import caller
 from serverlib.rpc.server import Server
 from serverlib.runtime.commit_loop import CommitLoop

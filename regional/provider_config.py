@@ -8,12 +8,12 @@ from pydantic import AfterValidator, Field, model_validator
 
 from intertie.model.features import declared_features
 from intertie.model.names import PROJECT
-from intertie.model.pilots import PILOT_ARGUMENTS
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import requirement_error
-from intertie.rules.capability.simulated import nominal_devices
 from regional.domain.settings import ProviderPolicy
 from serverlib.config import Bytes, Millis, Section, millis
+from serverlib.model.pilots import PILOT_ARGUMENTS
+from serverlib.rules.capability.simulated import nominal_devices
 
 _SANDBOX = "INTERTIE_AGENT_SANDBOX__"
 _SANDBOX_MODE = f"{_SANDBOX}MODE"

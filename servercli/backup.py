@@ -173,7 +173,7 @@ def restore(
 
     Example: intertie server backup restore /mnt/backups --missing-files --key recovery.key
     """
-    from intertie.sdk.membership import systemd as units
+    from servercli import systemd as units
     from serverlib.store.backup.restore import restore as restore_backup
 
     if missing_files:
@@ -286,10 +286,10 @@ def _add_context(directory: Path, manifest: BackupManifest) -> list[str]:
     """Add the context that `init` or `join` had added, unless this host has a working one."""
     from intertie.identity.sudo import owner_of_path
     from intertie.sdk.contexts import RegionAccess, load_contexts
-    from intertie.sdk.membership.federation_setup import ADMIN
     from intertie.sdk.membership.identity_files import write_context
-    from intertie.sdk.membership.region_setup import operator_context
     from intertie.sdk.membership.values import FederationAccess
+    from serverlib.setup.federation_setup import ADMIN
+    from serverlib.setup.region_setup import operator_context
     from serverlib.store.backup.source import USER_IDENTITIES
 
     owner = manifest.owner

@@ -12,12 +12,12 @@ from intertie.cli.printing import print_fields, print_lines, print_structured
 from intertie.errors import invalid
 from intertie.model.failure import EvidenceSource
 from intertie.model.states import FailureClass
-from intertie.rules.failure.diagnosis import KILLED_IN_SHELL, Observations, diagnose
-from intertie.rules.failure.recovery import Action, action_for
-from intertie.rules.failure.remedies import remedy
-from intertie.rules.logscan.reader import excerpt, read_blocks
-from intertie.rules.logscan.rules import RECLAIM, LogRule, load_rules
-from intertie.rules.logscan.scan import LogFinding, last_line, scan
+from serverlib.logscan.reader import excerpt, read_blocks
+from serverlib.logscan.rules import RECLAIM, LogRule, load_rules
+from serverlib.logscan.scan import LogFinding, last_line, scan
+from serverlib.rules.failure.diagnosis import KILLED_IN_SHELL, Observations, diagnose
+from serverlib.rules.failure.recovery import Action, action_for
+from serverlib.rules.failure.remedies import remedy
 
 _KILLED = LogRule(class_name="OOM_HOST", confidence=0.75, patterns="", summary="SIGKILL ended it")
 """There is no kernel to ask here, and the usual sender of SIGKILL is the OOM killer."""

@@ -16,8 +16,8 @@ from intertie.cli.options import Format, Output
 from intertie.cli.printing import print_fields, print_structured
 from intertie.errors import IntertieError, Reason, error
 from intertie.formats.text import format_size
-from intertie.sdk.membership.selftest import run_selftest
 from serverlib.haproxy.config import installation_problem
+from serverlib.setup.selftest import run_selftest
 
 PROBE_S = 30
 _NO_GUESTS = "the node takes no guests unless sandbox.guests_without_sandbox is set"

@@ -63,13 +63,13 @@ def init(
     Example: intertie server federation init --dir f --host a.org --jurisdiction DE --currency EUR
     """
     # The other commands of this group exec a service, and must not wait for these imports.
-    from intertie.sdk.membership import federation_setup
-    from intertie.sdk.membership import systemd as units
     from intertie.sdk.membership.config_file import read_config
     from intertie.sdk.membership.identity_files import write_context
-    from intertie.sdk.membership.ports import describe_ports, federation_ports
-    from intertie.sdk.membership.site_network import network_settings
     from intertie.sdk.membership.values import FederationAccess
+    from servercli import systemd as units
+    from servercli.ports import describe_ports, federation_ports
+    from serverlib.setup import federation_setup
+    from serverlib.setup.site_network import network_settings
 
     listeners = {"--listen": listen, "--join-listen": join_listen}
     _check(hosts, join_host, jurisdiction, currency, listeners)

@@ -19,8 +19,8 @@ from intertie.base.programs import bundle_directory
 from intertie.base.removal import delete_tree
 from intertie.cli.printing import print_notice
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import read_config
+from servercli import systemd
 from serverlib.store.lock import LOCK_NAME, StateDirLock
 
 _UNCHANGED = "The installation is unchanged."

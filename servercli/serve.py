@@ -117,7 +117,7 @@ agent.command()(resume)
 def _start_replica_unit(file: Path) -> None:
     # The other commands of this module exec a service, and must not wait for these imports.
     from federation.config import Config as FederationConfig
-    from intertie.sdk.membership import systemd as units
+    from servercli import systemd as units
     from serverlib.config import load
 
     units.require_systemd("Omit --systemd to run the replica in the foreground.")

@@ -12,10 +12,10 @@ from intertie.cli.options import Format, Output, Yes, confirm
 from intertie.cli.printing import print_notice, print_result
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.sudo import ServerUser, read_as_owner
-from intertie.model.shutdown import DRAIN_SIGNAL
-from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import read_config
+from servercli import systemd
 from servercli.server_files import ConfigFile, explain_failures, load_server
+from serverlib.model.shutdown import DRAIN_SIGNAL
 from serverlib.store.lock import check_unlocked
 
 _QUESTION = "Stop the service of {}, and remove its unit?"

@@ -39,12 +39,12 @@ from intertie.base.values import changed
 from intertie.errors import FieldViolation, IntertieError, Reason, error
 from intertie.formats.toml_file import parse_toml, toml_place
 from intertie.model.changes import MAX_REHEARSAL_MS
-from intertie.model.egress import parse_egress_rule
 from intertie.model.lookalikes import with_lookalike_hint
 from intertie.model.names import REGION, TRUST_DOMAIN
 from intertie.model.site_network import MIRROR_KINDS, NO_INDEX, PACKAGES, ProjectEgress, SiteNetwork
 from intertie.model.units import format_millis, parse_byte_count, parse_bytes, parse_millis
 from intertie.transport.proxy import parse_proxy
+from serverlib.model.egress import parse_egress_rule
 
 NESTED = "__"
 """Separates the parts of a key in an environment variable: INTERTIE_FEDERATION_TIMING__LEASE."""

@@ -6,7 +6,7 @@ from edge_agent.domain.core import AgentCore
 from edge_agent.domain.events import Event, ExternalEffect, RunKey
 from edge_agent.domain.run import NodeRun
 from edge_agent.domain.state import COMMAND, RUN
-from intertie.model.agent_session import StartRun
+from serverlib.model.agent_session import StartRun
 from serverlib.runtime.runtime import Runtime
 
 

@@ -31,9 +31,9 @@ from edge_agent.supervisor.machine.walk import WalkError, walk
 from edge_agent.supervisor.protocol import Body
 from intertie.base.logs import logger
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
 from intertie.model.names import project_of
 from intertie.model.telemetry import DiskProblem
+from serverlib.model.agent_session import StartRun
 
 _MIN_CACHE_GROWTH = 1.25
 _INTERVAL_S = 1.0

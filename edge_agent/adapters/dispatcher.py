@@ -54,9 +54,9 @@ from edge_agent.staging.stager import Stager
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.evidence import Evidence
 from intertie.model.names import project_of
 from intertie.model.telemetry import DiskProblem
+from serverlib.model.evidence import Evidence
 from serverlib.telemetry.cpu import step_context
 
 _BLAMES_TASK = (Evidence.STAGING_USER, Evidence.STAGING_TRANSIENT)

@@ -7,7 +7,7 @@ from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
 from edge_agent.run_files.directory_cache import DirectoryCache
 from edge_agent.staging.preparer import Preparer
 from intertie.base.interfaces import StoreUnavailableError
-from intertie.model.agent_session import PurgeCache
+from serverlib.model.agent_session import PurgeCache
 from serverlib.store.journal import JournalStore
 
 

@@ -14,7 +14,7 @@ from intertie.base.programs import commands_directory, running_build
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.pool import NodeCapability
-from intertie.model.upgrades import (
+from serverlib.model.upgrades import (
     OUTCOME_FILE,
     PIN_FILE,
     REPORT_DETAIL,

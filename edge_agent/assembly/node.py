@@ -32,7 +32,7 @@ from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.model.pool import Device, NodeCapability
-from intertie.rules.capability.simulated import Simulation
+from serverlib.rules.capability.simulated import Simulation
 from serverlib.store.journal import JournalStore, check_journal_format
 
 _log = logger(__name__)

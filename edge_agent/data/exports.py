@@ -8,7 +8,6 @@ from edge_agent.data.jobs import ExportWriter, Object, PutObjects
 from edge_agent.data.transfers import Transfers
 from edge_agent.run_files.outputs import Outputs, select_outputs
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
 from intertie.model.arrays import INDEX_VARIABLE, array_id_of, member_id
 from intertie.model.manifest import MAX_FILES
 from intertie.model.names import TaskName, created_ms_of_id
@@ -17,6 +16,7 @@ from intertie.model.texts import abbreviated
 from intertie.model.units import format_size
 from intertie.model.variables import expand_uri
 from intertie.tree.reader import RefusedError, TreeReader, link_destination
+from serverlib.model.agent_session import StartRun
 
 MAX_OBJECTS = 4 * MAX_FILES
 """A file is uploaded once for each pattern that selects it."""

@@ -29,7 +29,6 @@ from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.model import inputs
 from intertie.model.chunks import Extent
 from intertie.model.dependencies import INPUT_ROOT, TASK
-from intertie.model.evidence import Evidence
 from intertie.model.manifest import tree_size
 from intertie.model.names import TaskName
 from intertie.model.partners import federation_of
@@ -44,6 +43,7 @@ from intertie.model.variables import expand_uri
 from intertie.tree.paths import local_name, portable_name
 from intertie.tree.reader import RefusedError, TreeReader
 from intertie.tree.writer import TreeWriter
+from serverlib.model.evidence import Evidence
 
 _WRONG_PATH = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG)
 

@@ -2,9 +2,9 @@
 
 from intertie.base.values import Value
 from intertie.errors import Reason
-from intertie.model.egress import EgressRule
 from intertie.model.spec import FileRef
 from intertie.model.token import Token
+from serverlib.model.egress import EgressRule
 
 BLOB_INDEX_BYTES = 4
 SINGLE_FILE = "file"

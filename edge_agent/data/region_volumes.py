@@ -17,7 +17,6 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.files import write_private
-from intertie.model.agent_session import StartRun
 from intertie.model.inputs import VOLUME, volume_of
 from intertie.model.names import project_of
 from intertie.model.partners import federation_of
@@ -29,6 +28,7 @@ from intertie.model.unix_accounts import (
     RegionVolume,
     volume_path_error,
 )
+from serverlib.model.agent_session import StartRun
 
 _log = logger(__name__)
 

@@ -29,11 +29,11 @@ from edge_agent.sandbox.site import proxy_user
 from edge_agent.supervisor.masking import mask_text
 from intertie.base.values import changed
 from intertie.errors import Reason, error
-from intertie.model.agent_session import StartRun
 from intertie.model.names import project_of
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.variables import expand_variables
 from intertie.tree.sources import BlobContent
+from serverlib.model.agent_session import StartRun
 
 VARIABLES = (
     *("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"),

@@ -19,9 +19,9 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model import inputs
-from intertie.model.agent_session import StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.variables import expand_uri
+from serverlib.model.agent_session import StartRun
+from serverlib.model.evidence import Evidence
 
 _MAX_WAIT_S = 10
 """How long the end of a run waits for its caches. They are then finished in the background."""

@@ -21,7 +21,7 @@ from edge_agent.devices.nvidia.driver_files import LIBRARY_DIRECTORY, driver_fil
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.model.pool import Device
-from intertie.rules.capability.simulated import is_simulated
+from serverlib.rules.capability.simulated import is_simulated
 
 _NEED_HOST_LIBRARIES = ("nvidia",)
 """For other vendors, the image has the libraries, or the plug-in lists those of the driver."""

@@ -24,10 +24,10 @@ from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.base.values import changed
 from intertie.identity.files import write_private
-from intertie.model.agent_session import StartRun, UsageSample
 from intertie.model.devices import DeviceEvent, DeviceSample
 from intertie.model.pool import Device
-from intertie.rules.capability.simulated import SETTINGS_VARIABLE, Simulation
+from serverlib.model.agent_session import StartRun, UsageSample
+from serverlib.rules.capability.simulated import SETTINGS_VARIABLE, Simulation
 
 START_TIMEOUT_S = scaled(60.0)
 SAMPLE_TIMEOUT_S = scaled(15.0)

@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun, UsageSample
 from intertie.model.devices import DeviceSample
 from intertie.model.pool import WHOLE
+from serverlib.model.agent_session import StartRun, UsageSample
 
 _MAX_READINGS = 2_000
 """More than a minute of readings, also for a device with 30 shares."""

@@ -13,7 +13,7 @@ from edge_agent.devices.plugin import POSITION, DevicePlugin, EventSource, Expos
 from intertie.base.values import changed
 from intertie.model.devices import DeviceEvent, DeviceSample
 from intertie.model.pool import Device
-from intertie.rules.capability import simulated
+from serverlib.rules.capability import simulated
 
 _VARIABLES = {
     "nvidia": ("CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES"),

@@ -20,7 +20,6 @@ from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.formats.run_status import format_condition
-from intertie.model.agent_session import StartRun
 from intertie.model.debug import (
     HISTORY_INTERVAL_MS,
     HISTORY_SAMPLES,
@@ -30,6 +29,7 @@ from intertie.model.debug import (
 )
 from intertie.model.run_conditions import ConditionKind, RunCondition, find_condition
 from intertie.model.units import format_millis, format_size
+from serverlib.model.agent_session import StartRun
 
 _TICK_S = 1.0
 _WALL = 'for t in /dev/pts/[0-9]*; do printf "\\a\\r\\n%s\\r\\n" "$0" > "$t" & done; wait'

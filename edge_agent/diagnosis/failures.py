@@ -22,16 +22,16 @@ from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model import inputs
-from intertie.model.agent_session import StartRun
 from intertie.model.devices import DeviceEvent
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.states import FailureClass
-from intertie.rules.failure.diagnosis import Observations, diagnose
-from intertie.rules.logscan.reader import BLOCK_BYTES, excerpt
-from intertie.rules.logscan.rules import load_rules
-from intertie.rules.logscan.scan import LogFinding, last_line, scan, strip_controls
 from intertie.tree.reader import RefusedError
+from serverlib.logscan.reader import BLOCK_BYTES, excerpt
+from serverlib.logscan.rules import load_rules
+from serverlib.logscan.scan import LogFinding, last_line, scan, strip_controls
+from serverlib.model.agent_session import StartRun
+from serverlib.model.evidence import Evidence
+from serverlib.rules.failure.diagnosis import Observations, diagnose
 
 _EVENT_DELAY_MS = 1_500
 """Devices are polled, so the event that explains a crash can arrive this much later."""

@@ -26,9 +26,9 @@ from edge_agent.supervisor.machine import procfs
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
 from intertie.model.devices import DeviceSample
 from intertie.model.run_conditions import ConditionKind
+from serverlib.model.agent_session import StartRun
 
 _TICK_S = 1.0
 _MAX_INTERVAL_MS = 5_000

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from edge_agent.domain.events import ConditionChanged, EventSink, RunKey
 from edge_agent.run_files.directories import Directories
 from edge_agent.run_files.shared import shared_entries, sharing_status
-from intertie.model.agent_session import StartRun
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import FailureClass
+from serverlib.model.agent_session import StartRun
 
 _INTERVAL_S = 2
 _WRITABLE_MAPPINGS = (

@@ -20,7 +20,7 @@ from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.supervisor.machine import procfs
 from intertie.base.programs import find_program
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
+from serverlib.model.agent_session import StartRun
 
 _TIMEOUT_S = 10
 _MAX_PROCESSES = 10

@@ -1,7 +1,7 @@
 """Fail only its own run if the core cannot apply a start command (`serverlib.runtime.bulkhead`)."""
 
 from edge_agent.domain.events import Event, RegionMessage, RunKey, StartFailed
-from intertie.model.agent_session import StartRun
+from serverlib.model.agent_session import StartRun
 from serverlib.runtime.bulkhead import Origin
 
 

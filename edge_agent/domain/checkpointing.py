@@ -27,9 +27,9 @@ from edge_agent.domain.state import NodeRunStore, Step
 from edge_agent.domain.timers import TimerKind, TimerQueue
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed
-from intertie.model.agent_session import OUT_OF_STEP, CheckpointVerdict
-from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind
+from serverlib.model.agent_session import OUT_OF_STEP, CheckpointVerdict
+from serverlib.model.evidence import Evidence
 
 REFILL_NS = 600_000 * NS_PER_MS
 """A run may upload its `resources.disk` once in this time, which is the default interval."""

@@ -10,12 +10,12 @@ import re
 from collections.abc import Iterator
 
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
 from intertie.model.inputs import path_of, volume_of
 from intertie.model.names import TaskName
 from intertie.model.spec import RunSpec
 from intertie.model.task import manifests_of
 from intertie.model.texts import relative_path_error
+from serverlib.model.agent_session import StartRun
 
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 

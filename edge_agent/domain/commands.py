@@ -31,13 +31,13 @@ from edge_agent.domain.state import NodeRunStore, Step
 from edge_agent.domain.timers import TimerKind, TimerQueue
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.agent_session import ScheduleStop, SetTimeLimit, StartRun, StopRun
-from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import Outcome
 from intertie.model.telemetry import DiskProblem, NodeTelemetry, reclaim_reason
 from intertie.model.workspaces import SetIdleTimeout
 from intertie.rules.residency.paths import check_path_bounds
+from serverlib.model.agent_session import ScheduleStop, SetTimeLimit, StartRun, StopRun
+from serverlib.model.evidence import Evidence
 
 _SUPERSEDED = Stop(outcome=Outcome.SUPERSEDED, reason="a newer run replaced it", notice_ms=0)
 _NO_SUCH_RUN = {Evidence.LOST: "the node has no such run"}

@@ -57,7 +57,11 @@ from edge_agent.domain.timers import TimerKind, TimerQueue
 from edge_agent.domain.usage import DeviceMeter
 from intertie.base.interfaces import Now
 from intertie.base.values import Value
-from intertie.model.agent_session import (
+from intertie.model.debug import DialBack
+from intertie.model.health import CheckDevices
+from intertie.model.task import KeepSnapshots
+from intertie.model.workspaces import SetIdleTimeout
+from serverlib.model.agent_session import (
     AckRun,
     AckUsage,
     AgentLease,
@@ -76,10 +80,6 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
-from intertie.model.debug import DialBack
-from intertie.model.health import CheckDevices
-from intertie.model.task import KeepSnapshots
-from intertie.model.workspaces import SetIdleTimeout
 from serverlib.runtime.effects import Tick
 from serverlib.runtime.runtime import LoadedRow
 from serverlib.runtime.timers import earliest

@@ -9,14 +9,14 @@ from collections.abc import Callable, Mapping
 from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.snapshot import RunEnding
 from intertie.base.values import Value, field
-from intertie.model.agent_session import CheckpointOffer, FromAgent, FromRegionToAgent, StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
 from intertie.model.run_record import InstalledSoftware
 from intertie.model.task import OutputTree
 from intertie.model.telemetry import DiskProblem, NodeTelemetry
 from intertie.model.token import Token
+from serverlib.model.agent_session import CheckpointOffer, FromAgent, FromRegionToAgent, StartRun
+from serverlib.model.evidence import Evidence
 from serverlib.runtime.effects import Erase, Write
 
 

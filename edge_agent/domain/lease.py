@@ -15,8 +15,8 @@ The runs of each partner of the region have a pair of their own, and no other le
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
 from intertie.errors import Reason, error
-from intertie.model.agent_session import AgentLease, StartRun
 from intertie.model.partners import federation_of_task
+from serverlib.model.agent_session import AgentLease, StartRun
 
 MAX_UNANSWERED = 64
 RECENT_HEARTBEATS = 3

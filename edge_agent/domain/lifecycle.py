@@ -36,9 +36,9 @@ from edge_agent.domain.run import (
 from edge_agent.domain.snapshot import RunEnding
 from edge_agent.domain.state import NodeRunStore, Step
 from intertie.base.values import changed
-from intertie.model.evidence import Evidence
 from intertie.model.images import pinned_image
 from intertie.model.states import Outcome
+from serverlib.model.evidence import Evidence
 
 _EVICTIONS = frozenset({Outcome.EVICTED, Outcome.PREEMPTED, Outcome.RECLAIMED})
 

@@ -9,9 +9,9 @@ from edge_agent.domain.outbox import AgentOutbox
 from edge_agent.domain.slots import Slots
 from edge_agent.domain.state import Step
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentRun
-from intertie.model.evidence import Evidence
 from intertie.model.states import RunState
+from serverlib.model.agent_session import AgentRun
+from serverlib.model.evidence import Evidence
 
 
 class OrphanRuns:

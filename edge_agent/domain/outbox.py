@@ -15,7 +15,9 @@ from edge_agent.domain.state import SAMPLE, SHARD, Step
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import RECORD_MINUTES
-from intertie.model.agent_session import (
+from intertie.model.run_conditions import StagingProgress
+from intertie.model.states import RunState
+from serverlib.model.agent_session import (
     AckUsage,
     CheckpointOffer,
     FromAgent,
@@ -23,9 +25,7 @@ from intertie.model.agent_session import (
     TimeLimitSet,
     UsageSample,
 )
-from intertie.model.evidence import Evidence
-from intertie.model.run_conditions import StagingProgress
-from intertie.model.states import RunState
+from serverlib.model.evidence import Evidence
 from serverlib.runtime.effects import Erase, Write
 
 WINDOW = 64

@@ -27,8 +27,8 @@ from edge_agent.domain.timers import TimerKind, TimerQueue
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import INTERVAL_MS
-from intertie.model.evidence import Evidence
 from intertie.model.partners import federation_of_task
+from serverlib.model.evidence import Evidence
 
 _STARTED = (Phase.RUNNING, Phase.STOPPING)
 

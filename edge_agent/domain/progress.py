@@ -7,11 +7,11 @@ data, or computes on a CPU or a device.
 from collections.abc import Mapping
 
 from intertie.base.values import Value
-from intertie.model.agent_session import StartRun
 from intertie.model.devices import DeviceSample
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.states import FailureClass
 from intertie.model.units import format_millis
+from serverlib.model.agent_session import StartRun
 
 _UNUSED_MS = 180_000
 _LOADED_BYTES = 1 << 30

@@ -11,8 +11,6 @@ from enum import StrEnum
 from edge_agent.domain.events import RunKey
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed, field
-from intertie.model.agent_session import AgentRunUpdate, CheckpointOffer, StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import NODE_KINDS, ConditionKind, RunCondition, with_conditions
 from intertie.model.run_record import InstalledSoftware
@@ -20,6 +18,8 @@ from intertie.model.secrets import secret_names
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import OutputTree, StoredFile
 from intertie.model.token import Token
+from serverlib.model.agent_session import AgentRunUpdate, CheckpointOffer, StartRun
+from serverlib.model.evidence import Evidence
 
 MAX_MESSAGE_CHARS = 2_000
 _HARMLESS = frozenset({Evidence.LEFTOVERS, Evidence.THREADS, Evidence.UNKILLABLE})

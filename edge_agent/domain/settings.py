@@ -7,9 +7,9 @@ seventh of its memory.
 from collections.abc import Mapping
 
 from intertie.base.values import Value, field
-from intertie.model.egress import EgressRule
 from intertie.model.pool import Location
 from intertie.model.site_network import SiteNetwork
+from serverlib.model.egress import EgressRule
 
 CDI_DIRECTORIES = ("/etc/cdi", "/var/run/cdi")
 VOLUME_UIDS = range(2_010_000_000, 2_140_000_000)

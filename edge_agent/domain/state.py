@@ -4,7 +4,7 @@ from edge_agent.domain.events import Effect, RunKey
 from edge_agent.domain.run import NodeRun, Phase
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
+from serverlib.model.agent_session import StartRun
 from serverlib.runtime.effects import Erase, Write
 
 SHARD = 0

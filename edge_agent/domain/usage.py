@@ -10,7 +10,7 @@ from edge_agent.domain.run import NodeRun
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import INTERVAL_MS, split_intervals, split_quantity
-from intertie.model.agent_session import StartRun, UsageSample
+from serverlib.model.agent_session import StartRun, UsageSample
 
 DeviceMeter = Callable[[StartRun, UsageSample], UsageSample]
 """Adds the energy, utilization and memory of a run's devices to one of its samples."""

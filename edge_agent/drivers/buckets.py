@@ -14,8 +14,8 @@ from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.sandbox.site import proxy_user
 from edge_agent.supervisor.container.spec import MountServer
 from intertie.base.programs import SYSTEM_PATH, program, python_variables
-from intertie.model.agent_session import StartRun
 from intertie.tree.s3 import endpoint_of, is_requester_paying, is_virtual_hosted
+from serverlib.model.agent_session import StartRun
 
 _HOME = "/dev/shm"  # noqa: S108 - a private mount
 _START = """

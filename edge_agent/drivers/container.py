@@ -45,10 +45,10 @@ from edge_agent.supervisor.protocol import SHARED_TMP
 from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model import inputs
-from intertie.model.agent_session import StartRun
 from intertie.model.manifest import WORK_PREFIX
 from intertie.model.run_record import CONSTRAINTS_FILE
 from intertie.tree.paths import local_name, portable_name
+from serverlib.model.agent_session import StartRun
 
 SHM_BYTES = 1 << 30
 """Size of /dev/shm for a run without a memory limit."""

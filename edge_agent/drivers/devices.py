@@ -6,9 +6,9 @@ from collections.abc import Mapping
 from edge_agent.fingerprint.host import probe_numa
 from edge_agent.fingerprint.model import Found
 from edge_agent.fingerprint.sysfs import ROOT
-from intertie.model.agent_session import StartRun
 from intertie.model.pool import WHOLE, Device
-from intertie.rules.capability.formats import number_formats
+from serverlib.model.agent_session import StartRun
+from serverlib.rules.capability.formats import number_formats
 
 
 def numa_cpus() -> dict[int, frozenset[int]]:

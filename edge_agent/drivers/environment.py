@@ -24,14 +24,14 @@ from edge_agent.supervisor.machine.process import NOTICE_FILE, NOTICE_VARIABLE
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE
 from intertie.base.programs import SYSTEM_PATH
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
 from intertie.model.entrypoints import entrypoint_warning
 from intertie.model.inputs import VARIABLE
 from intertie.model.pool import Device
-from intertie.model.service_routes import host_port, replica_id
 from intertie.model.spec import RunSpec
 from intertie.model.validate.run import RESERVED_ENV
 from intertie.model.variables import expand_arguments, expand_variables, is_shell
+from serverlib.model.agent_session import StartRun
+from serverlib.model.service_routes import host_port, replica_id
 
 FIRST_PORT = 10_000
 PORTS = 20_000

@@ -8,10 +8,10 @@ from edge_agent.sandbox.nat import MixedGang
 from edge_agent.sandbox.overlay import Overlay
 from edge_agent.sandbox.runtime import GangNetwork
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
-from intertie.model.egress import has_overlay, parse_rank_endpoint
 from intertie.model.launchers import launch_options
 from intertie.model.spec import RunSpec
+from serverlib.model.agent_session import StartRun
+from serverlib.model.egress import has_overlay, parse_rank_endpoint
 
 
 def gang_of(command: StartRun) -> GangNetwork | None:

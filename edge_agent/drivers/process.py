@@ -37,7 +37,7 @@ from edge_agent.supervisor.report import RunView
 from edge_agent.supervisor.spec import StartSpec
 from intertie.base.logs import logger
 from intertie.errors import CallerError, IntertieError
-from intertie.model.evidence import Evidence
+from serverlib.model.evidence import Evidence
 
 _FREEZE_TIMEOUT_S = 2.0
 """A process freezes only after its disk I/O, and the other processes already wait meanwhile."""

@@ -10,7 +10,7 @@ from edge_agent.drivers.peers import gang_of
 from edge_agent.sandbox.addresses import interface_of, source_address
 from edge_agent.sandbox.host import read_text
 from edge_agent.sandbox.overlay import Overlay
-from intertie.model.agent_session import StartRun
+from serverlib.model.agent_session import StartRun
 
 
 def host_rank_address(command: StartRun, node_address: str) -> str:

@@ -35,8 +35,8 @@ from edge_agent.supervisor.container.sockets import init_pid
 from edge_agent.supervisor.machine import procfs
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
 from intertie.tree.reader import RefusedError
+from serverlib.model.agent_session import StartRun
 
 _POLL_S = 0.25
 _DELETED = " (deleted)"

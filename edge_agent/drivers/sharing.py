@@ -25,9 +25,9 @@ from edge_agent.supervisor.container.spec import ContainerSpec, MountServer, Sha
 from edge_agent.supervisor.spec import StartSpec
 from intertie.base.programs import SYSTEM_PATH, program, python_variables
 from intertie.errors import invalid
-from intertie.model.agent_session import StartRun
-from intertie.model.egress import MASTER_PORTS, parse_rank_endpoint
 from intertie.model.texts import with_parents
+from serverlib.model.agent_session import StartRun
+from serverlib.model.egress import MASTER_PORTS, parse_rank_endpoint
 
 _HELPER = (sys.executable, "-I", "-S", str(Path(sharing.__file__).with_name("__main__.py")))
 

@@ -57,10 +57,10 @@ from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE, Limits, StartSpec
 from intertie.base.programs import python_variables
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
 from intertie.model.inputs import written_volumes
 from intertie.model.pool import Device
-from intertie.rules.capability.sizing import max_threads
+from serverlib.model.agent_session import StartRun
+from serverlib.rules.capability.sizing import max_threads
 
 _MIN_LOG_BYTES = 16 << 20
 """Logs do not count as a run's disk, so only a run with a large disk gets a larger buffer."""

@@ -14,10 +14,10 @@ from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.run_files.directories import Directories
 from edge_agent.supervisor.logs import LogReader
 from intertie.base.interfaces import NS_PER_MS, Clock
-from intertie.model.agent_session import StartRun
 from intertie.model.debug import DeviceStats, RankStats
 from intertie.model.devices import DeviceSample
 from intertie.model.pool import Device
+from serverlib.model.agent_session import StartRun
 
 WINDOW_S = 1.0
 """The CPU usage is the average over this time."""

@@ -1,6 +1,6 @@
 """Convert between the supervisor's protocol values and the core's events. No I/O.
 
-The region classifies a failure from its evidence (`intertie.rules.failure`). Each key of the
+The region classifies a failure from its evidence (`serverlib.rules.failure`). Each key of the
 evidence is an observed fact, and its value is a description for users.
 """
 
@@ -19,8 +19,8 @@ from edge_agent.supervisor.protocol import Body, ProtocolError
 from edge_agent.supervisor.report import Ended, RunView, StartFailure
 from edge_agent.supervisor.spec import MAX_MS, MAX_REASON, FencingToken, task_of
 from intertie.base.interfaces import NS_PER_MS
-from intertie.model.evidence import Evidence
 from intertie.model.token import Epoch, Token
+from serverlib.model.evidence import Evidence
 
 _EVIDENCE_BY_CAUSE: Mapping[str, Evidence] = {
     report.BY_STOP: Evidence.STOPPED,

@@ -11,12 +11,12 @@ from edge_agent.drivers.devices import soft_share
 from edge_agent.drivers.supervisor_session import SupervisorSession
 from intertie.base.logs import logger
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
 from intertie.model.pool import Device
 from intertie.model.units import (
     MIB,
     format_bytes,
 )
+from serverlib.model.agent_session import StartRun
 
 INTERVAL_S = 1.0
 _log = logger(__name__)

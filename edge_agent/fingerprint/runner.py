@@ -6,7 +6,7 @@ from edge_agent.domain.settings import AgentSettings
 from edge_agent.fingerprint import node_capability, probe_node
 from intertie.base.values import changed
 from intertie.model.pool import NodeCapability
-from intertie.rules.capability.simulated import with_simulated_host
+from serverlib.rules.capability.simulated import with_simulated_host
 
 
 def probe(directory: Path) -> NodeCapability:

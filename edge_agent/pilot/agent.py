@@ -22,8 +22,8 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.agent_session import AgentHello
-from intertie.model.pilots import PilotStatus
+from serverlib.model.agent_session import AgentHello
+from serverlib.model.pilots import PilotStatus
 from serverlib.runtime.runtime import LogEntry
 
 _POLL_S = 0.25

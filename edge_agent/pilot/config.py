@@ -14,16 +14,16 @@ from pydantic_settings import SettingsConfigDict
 
 from intertie.base.text_input import decode_text
 from intertie.errors import Reason, error
-from intertie.model.pilots import DEFAULT_DISK, MODEL_CACHE, PILOT_PREFIX
 from intertie.model.units import parse_milli
 from serverlib.config import Bytes, Endpoint, Millis, Settings, millis
+from serverlib.model.pilots import DEFAULT_DISK, MODEL_CACHE, PILOT_PREFIX
 
 _FIRST_UID, _UIDS, _RANGES = 61_000, 250, 76
 """The ranges start above that of an ordinary agent, and give each pilot of a host its own ports."""
 
 
 class PilotConfig(Settings):
-    """The variables of `intertie.model.pilots.PilotLaunch`, and the token."""
+    """The variables of `serverlib.model.pilots.PilotLaunch`, and the token."""
 
     model_config = SettingsConfigDict(
         extra="forbid", frozen=True, validate_default=False, env_prefix="INTERTIE_PILOT_"

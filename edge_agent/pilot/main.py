@@ -21,9 +21,9 @@ from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.authority import new_key
-from intertie.model.pilots import TOKEN_VARIABLE
 from intertie.sdk.membership.values import Enrollment
 from serverlib.config import load
+from serverlib.model.pilots import TOKEN_VARIABLE
 from serverlib.runtime.process import command
 
 _RETRY_S = 1.0

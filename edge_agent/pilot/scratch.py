@@ -11,7 +11,7 @@ from pathlib import Path
 
 from edge_agent.run_files.directories import TRAVERSABLE
 from edge_agent.run_files.trees import remove_tree
-from intertie.model.pilots import PILOT_PREFIX
+from serverlib.model.pilots import PILOT_PREFIX
 
 
 @contextmanager

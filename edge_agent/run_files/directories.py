@@ -41,10 +41,10 @@ from edge_agent.domain.settings import VOLUME_UIDS
 from edge_agent.run_files.host_accounts import HostAccount
 from edge_agent.run_files.task_commands import install_task_commands
 from intertie.errors import Reason, error
-from intertie.model.agent_session import StartRun
 from intertie.model.inputs import volume_of, written_volumes
 from intertie.model.names import TaskName
 from intertie.model.partners import federation_of
+from serverlib.model.agent_session import StartRun
 from serverlib.store.ownership import OWNER_FILE, claim_directory
 from serverlib.telemetry import connection_log
 

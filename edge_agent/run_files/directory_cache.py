@@ -46,10 +46,10 @@ from edge_agent.run_files.tree_scan import TreeScan, scan_tree
 from edge_agent.run_files.trees import remove_tree
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.agent_session import StartRun
 from intertie.model.names import project_of
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.units import format_size
+from serverlib.model.agent_session import StartRun
 
 NEEDED_BYTES = "needed_bytes"
 """The key of an entry's size in the metadata of a CACHE_FULL error."""

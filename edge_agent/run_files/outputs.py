@@ -12,7 +12,6 @@ from edge_agent.run_files.reservations import reserve_tree
 from edge_agent.run_files.tool_credentials import tool_credentials_among
 from intertie.base.values import changed
 from intertie.functions.protocol import RESULTS_FILE
-from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_FILES, tree_size
 from intertie.model.outputs import (
     MAX_MATCH_STEPS,
@@ -26,6 +25,7 @@ from intertie.model.task import OutputTree
 from intertie.model.texts import abbreviated, relative_path_error
 from intertie.tree.packer import Listed, Packer, plan_tree
 from intertie.tree.reader import Pace, RefusedError, TreeReader, broken_links, link_destination
+from serverlib.model.agent_session import StartRun
 
 _MAX_RESOLVED_LINKS = 100
 """Each costs a scan. Further links to undeclared files stay links, with a warning."""

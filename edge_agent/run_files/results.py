@@ -17,7 +17,6 @@ from edge_agent.run_files.cpu_allowance import CpuAllowance
 from edge_agent.run_files.directories import RunDirectories, has_entries
 from edge_agent.supervisor.container.layers import Layers, status_of
 from edge_agent.supervisor.container.spec import WRITABLE_LAYER
-from intertie.model.agent_session import StartRun
 from intertie.model.manifest import UPLOAD_PREFIX, WORK_PREFIX
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
@@ -31,6 +30,7 @@ from intertie.tree.reader import (
     leads_outside,
     link_destination,
 )
+from serverlib.model.agent_session import StartRun
 
 WHOLE_DIRECTORY = frozenset({"*", "**", "**/*"})
 """The patterns that select from the work directory only if the output directory is empty."""

@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from edge_agent.domain.events import RunKey
 from edge_agent.run_files.progress import ProgressSink
-from intertie.model.agent_session import StartRun
 from intertie.model.secrets import secret_names
+from serverlib.model.agent_session import StartRun
 
 Fetch = Callable[[StartRun, ProgressSink], Awaitable[Mapping[str, str]]]
 

@@ -17,11 +17,11 @@ from edge_agent.run_files.directories import RunDirectories
 from edge_agent.sharing.settings import STATUS_BYTES, SharingStatus
 from edge_agent.supervisor.container.sharing import DRAIN_SOCKET, STATUS_FILE
 from edge_agent.supervisor.launch import short_address
-from intertie.model.agent_session import StartRun
 from intertie.model.manifest import OUTPUTS_PREFIX, WORK_PREFIX
 from intertie.model.sharing import CHECKPOINT_DIRECTORY, OUTPUT_DIRECTORY
 from intertie.model.spec import FileRef
 from intertie.tree.reader import RefusedError, TreeReader
+from serverlib.model.agent_session import StartRun
 
 _DRAIN_TIMEOUT_S = 3
 _MAX_EXAMINED = 100

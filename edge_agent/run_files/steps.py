@@ -19,8 +19,8 @@ from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.progress import ProgressSink
 from edge_agent.supervisor.container.layers import Layers
 from intertie.base.values import Value, field
-from intertie.model.agent_session import StartRun
 from intertie.model.spec import FileRef
+from serverlib.model.agent_session import StartRun
 
 
 class Mount(Value, frozen=True, kw_only=True):

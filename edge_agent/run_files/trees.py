@@ -25,7 +25,7 @@ from edge_agent.run_files.host_accounts import HostAccount
 from edge_agent.supervisor.machine import project_quota
 from intertie.base.logs import logger
 from intertie.base.removal import delete_tree
-from intertie.model.agent_session import StartRun
+from serverlib.model.agent_session import StartRun
 
 ROOT_MODE = 0o750
 """Mode of a tree's root directory, which belongs to the run's group. Other tasks cannot enter it,

@@ -19,7 +19,7 @@ from ipaddress import (
 )
 
 from edge_agent.supervisor.container import veth
-from intertie.model.egress import EgressRule
+from serverlib.model.egress import EgressRule
 
 Address = IPv4Address | IPv6Address
 IpNetwork = IPv4Network | IPv6Network

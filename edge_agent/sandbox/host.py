@@ -13,7 +13,7 @@ from pathlib import Path
 from edge_agent.sandbox.egress import DENIED, NAMESERVER, EgressPolicy, IpNetwork
 from edge_agent.supervisor.machine import linux
 from intertie.base.programs import BUNDLED, python_library_path, python_variables
-from intertie.model.egress import EgressRule
+from serverlib.model.egress import EgressRule
 
 _SYSTEM = ("usr", "bin", "sbin", "lib", "lib32", "lib64")
 _ETC = (

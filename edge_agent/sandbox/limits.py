@@ -5,8 +5,8 @@ import math
 from edge_agent.supervisor.container.limited_helper import INTERRUPTED, OUT_OF_DISK, OUT_OF_MEMORY
 from intertie.base.values import Value
 from intertie.errors import Reason, error
-from intertie.model.agent_session import StartRun
 from intertie.model.units import format_size
+from serverlib.model.agent_session import StartRun
 
 MIN_CPU_MILLIS = 1_000
 MIN_PIDS = 256

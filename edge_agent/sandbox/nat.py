@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from edge_agent.sandbox.egress import GATEWAY, TCP_UDP, EgressPolicy, chain
 from edge_agent.sandbox.overlay import Overlay
 from edge_agent.supervisor.container.veth import HOST_ADDRESS, PREFIX, VethSpec
-from intertie.model.egress import GANG_PORTS, RankEndpoint
+from serverlib.model.egress import GANG_PORTS, RankEndpoint
 
 MAX_CONNECTIONS = 16_384
 MAX_NEW_PER_S = 500

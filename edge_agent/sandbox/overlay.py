@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from edge_agent.sandbox.egress import chain
 from edge_agent.supervisor.container.veth import HOST_ADDRESS, OVERLAY_INTERFACE, OverlaySpec
-from intertie.model.egress import RankEndpoint
+from serverlib.model.egress import RankEndpoint
 
 _NETWORK = "169.254.201"
 """A /24, which has space for the largest gang."""

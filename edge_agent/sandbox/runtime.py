@@ -57,9 +57,9 @@ from intertie.base.programs import SYSTEM_PATH, find_program, program, python_va
 from intertie.base.system_trust import write_trusted_cas
 from intertie.base.values import changed
 from intertie.errors import Reason, error
-from intertie.model.egress import EgressRule, parse_egress_rule
 from intertie.model.names import project_of
 from intertie.model.site_network import CA_VARIABLES, SiteNetwork, proxy_variables
+from serverlib.model.egress import EgressRule, parse_egress_rule
 
 NO_NETWORK, FILTERED, HOST_NETWORK = "none", "filtered", "host"
 TMP = "/tmp"  # noqa: S108 - a private mount point

@@ -6,9 +6,9 @@ from contextlib import suppress
 from urllib.parse import urlsplit
 
 from intertie.base.values import Value
-from intertie.model.agent_session import StartRun
-from intertie.model.egress import EgressRule, parse_egress_rule
 from intertie.model.site_network import MIRROR_KINDS, NO_INDEX, PACKAGES, SiteNetwork
+from serverlib.model.agent_session import StartRun
+from serverlib.model.egress import EgressRule, parse_egress_rule
 
 SITE_DIRECTORY = "/dev/site"
 """Has `CA_FILE` and `REGISTRIES_FILE` in every sandbox, if the site has a table."""

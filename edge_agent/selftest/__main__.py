@@ -29,7 +29,7 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.debug import SessionKind
 from intertie.model.site_network import MODELSCOPE_HUB, PROXY, SOURCE_TAGS
-from intertie.rules.capability.simulated import Simulation
+from serverlib.rules.capability.simulated import Simulation
 
 _ANY_TASK_UID = 60_999
 

@@ -20,7 +20,7 @@ from edge_agent.selftest.trials import Trial, TrialResult, Trials, TrialSettings
 from intertie.base.logs import logger
 from intertie.base.values import Value, changed
 from intertie.model.pool import Device
-from intertie.rules.capability.simulated import is_simulated
+from serverlib.rules.capability.simulated import is_simulated
 
 IN_IMAGE = "image"
 """The check whose failure affects only tasks with an image."""

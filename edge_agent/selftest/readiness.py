@@ -7,7 +7,7 @@ from edge_agent.selftest.result import Support
 from intertie.base.values import changed
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.requires import DEVICE_IMAGES
-from intertie.rules.capability.simulated import is_simulated
+from serverlib.rules.capability.simulated import is_simulated
 
 
 class DeviceReadiness:

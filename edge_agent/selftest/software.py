@@ -23,9 +23,9 @@ from edge_agent.software.images import ImageStep
 from edge_agent.software.python import PythonStep
 from intertie.base.programs import SYSTEM_PATH
 from intertie.base.values import changed
-from intertie.model.egress import parse_egress_rule
 from intertie.model.site_network import PACKAGES, SiteNetwork
 from intertie.model.spec import PythonSpec, RunSpec
+from serverlib.model.egress import parse_egress_rule
 
 _MAX_BYTES = 1 << 30
 _OCI = "application/vnd.oci.image"

@@ -30,9 +30,9 @@ from edge_agent.supervisor.spec import StartSpec, StopRequest
 from intertie.base.timeouts import scaled
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
 from intertie.model.spec import RunSpec
 from intertie.model.token import Epoch, Token
+from serverlib.model.agent_session import StartRun
 
 _SHELL = "/bin/sh"
 _SCRIPT = "trial.sh"

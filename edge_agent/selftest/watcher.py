@@ -15,8 +15,8 @@ from edge_agent.sandbox.runtime import NO_NETWORK
 from edge_agent.selftest.result import Support
 from intertie.base.background import wait_first
 from intertie.base.timeouts import scaled
-from intertie.model.agent_session import StartRun
 from intertie.model.inputs import MOUNT
+from serverlib.model.agent_session import StartRun
 
 POLL_S = scaled(2.0)
 MIN_INTERVAL_S, MAX_INTERVAL_S = scaled(30.0), 3_600.0

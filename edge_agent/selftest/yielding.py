@@ -10,7 +10,7 @@ from edge_agent.supervisor.machine import procfs
 from edge_agent.supervisor.machine.cgroup import CgroupFs
 from edge_agent.supervisor.machine.containment import YIELDING, machine_mounts
 from edge_agent.supervisor.machine.weights import with_low_weight
-from intertie.model.shutdown import AGENT_SLICE
+from serverlib.model.shutdown import AGENT_SLICE
 
 _CPU_DEFAULTS = {"cpu.weight": 100, "cpu.shares": 1_024}
 _IO_DEFAULTS = {"io.weight": 100, "io.bfq.weight": 100, "blkio.bfq.weight": 100}

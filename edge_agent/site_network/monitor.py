@@ -20,7 +20,6 @@ from intertie.base.logs import logger
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.files import write_private
-from intertie.model.evidence import Evidence
 from intertie.model.pool import NO_TASKS, NodeCapability
 from intertie.model.site_network import (
     CONDA,
@@ -30,6 +29,7 @@ from intertie.model.site_network import (
     SiteNetwork,
     sources_of,
 )
+from serverlib.model.evidence import Evidence
 
 PROBE_INTERVAL_S = 60
 RECOVERY_INTERVAL_S = 10

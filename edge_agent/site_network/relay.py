@@ -21,10 +21,10 @@ from edge_agent.site_network.routes import RouteError, ServerRoute
 from edge_agent.software.index import index_servers
 from intertie.base.background import cancel_and_wait, wait_first
 from intertie.base.logs import logger
-from intertie.model.egress import RENDEZVOUS_PORTS
 from intertie.model.names import project_of
 from intertie.model.site_network import PROXY
 from intertie.transport.http_stream import Headers, HttpStream, LocalReply
+from serverlib.model.egress import RENDEZVOUS_PORTS
 
 _PORTS = range(RENDEZVOUS_PORTS.stop, 32_768)
 """The port is also taken inside each sandbox, so it should not be an ephemeral one."""

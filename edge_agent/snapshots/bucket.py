@@ -23,7 +23,6 @@ from edge_agent.run_files.trees import remove_tree
 from edge_agent.snapshots.pinned_disks import PinnedDisks
 from intertie.base.background import in_order
 from intertie.errors import IntertieError, Reason
-from intertie.model.agent_session import StartRun
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.manifest import MAX_BYTES, MAX_FILES, Manifest, decode_manifest
 from intertie.model.names import TaskName
@@ -40,6 +39,7 @@ from intertie.tree.s3 import (
     verified_manifest,
 )
 from serverlib.blobs.window import MAX_CHUNKS
+from serverlib.model.agent_session import StartRun
 
 _BATCH_BYTES = 1 << 30
 """What one start of the transfer helper downloads."""

@@ -18,7 +18,6 @@ from edge_agent.run_files.snapshot_tree import SnapshotReader, snapshot_places
 from edge_agent.snapshots.disk_rules import exceptions, recorded_upload
 from edge_agent.supervisor.container.layers import follow, is_whiteout, names_in, status_of
 from edge_agent.supervisor.machine import linux
-from intertie.model.agent_session import StartRun
 from intertie.model.manifest import MAX_SNAPSHOT_FILES, OUTPUTS_PREFIX, WORK_PREFIX, DiskNotes
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.secrets import secret_names
@@ -27,6 +26,7 @@ from intertie.model.texts import relative_path_error
 from intertie.model.workspaces import MAX_HOME_ENTRIES
 from intertie.tree.paths import open_parent, portable_name
 from intertie.tree.reader import RefusedError, directory_entry, portable_mtime
+from serverlib.model.agent_session import StartRun
 
 _MAX_PROBLEMS = 100
 _MAX_HOLE_BYTES = 2 << 40

@@ -9,13 +9,13 @@ from pathlib import Path
 from edge_agent.run_files.directories import RunDirectories
 from edge_agent.run_files.results import WHOLE_DIRECTORY, WorkDirectory
 from intertie.model import inputs
-from intertie.model.agent_session import StartRun
 from intertie.model.manifest import OUTPUTS_PREFIX, UPLOAD_PREFIX, WORK_PREFIX
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.secrets import CREDENTIAL_PATHS
 from intertie.model.spec import FileRef
 from intertie.model.texts import with_parents
 from intertie.tree.packer import Listed
+from serverlib.model.agent_session import StartRun
 
 _HOME_SETTINGS = frozenset({*CREDENTIAL_PATHS, ".cache", ".config", ".docker"})
 """The work directory is also HOME. Snapshots reach other operators, and must not carry its keys."""

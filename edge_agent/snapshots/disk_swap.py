@@ -23,12 +23,12 @@ from edge_agent.snapshots.snapshot_restore import OldSetup, RestorePlan, is_with
 from edge_agent.supervisor.container.layers import status_of
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
 from intertie.model.manifest import WORK_PREFIX
 from intertie.model.spec import FileRef
 from intertie.model.texts import with_parents
 from intertie.tree.paths import local_name, open_parent, portable_name
 from intertie.tree.writer import restore_order, write_sparse
+from serverlib.model.agent_session import StartRun
 
 _COPY_BYTES = 1 << 20
 _ELF_START = b"\x7fELF"

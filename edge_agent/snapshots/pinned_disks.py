@@ -11,10 +11,10 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from edge_agent.domain.events import RunKey
-from intertie.model.agent_session import StartRun
 from intertie.tree.packer import PackedTree
 from intertie.tree.reader import RefusedError
 from intertie.tree.sources import BlobContent, FileChunk
+from serverlib.model.agent_session import StartRun
 
 _POLL_S = 0.2
 

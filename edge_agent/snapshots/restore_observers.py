@@ -9,7 +9,7 @@ from edge_agent.snapshots.disk_rules import started_ns
 from edge_agent.snapshots.restore_use import RestoreObserver
 from edge_agent.snapshots.snapshot_restore import Restored
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
-from intertie.model.agent_session import StartRun
+from serverlib.model.agent_session import StartRun
 
 
 class RestoreObservers:

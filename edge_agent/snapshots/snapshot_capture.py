@@ -20,12 +20,12 @@ from edge_agent.snapshots.pins import PinnedFiles
 from edge_agent.snapshots.writers import FileWriters
 from edge_agent.supervisor.machine.freezes import MAX_FREEZE_NS
 from intertie.base.interfaces import NS_PER_MS, Clock
-from intertie.model.agent_session import StartRun
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.spec import FileRef
 from intertie.tree.packer import PackMemo, plan_tree
 from intertie.tree.paths import ParentCache
 from intertie.tree.reader import RefusedError
+from serverlib.model.agent_session import StartRun
 
 _IDLE_MS = 2_000
 """A program that has written nothing for this long is first tried without a pause."""

@@ -19,7 +19,6 @@ from edge_agent.snapshots.restore_use import files_to_watch, newest_files
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error
 from intertie.model import inputs
-from intertie.model.agent_session import StartRun
 from intertie.model.manifest import (
     OUTPUTS_PREFIX,
     WORK_PREFIX,
@@ -31,6 +30,7 @@ from intertie.model.sharing import OUTPUT_DIRECTORY, UNEVEN_SAVES
 from intertie.model.spec import FileRef
 from intertie.model.task import Snapshot
 from intertie.model.texts import with_parents
+from serverlib.model.agent_session import StartRun
 
 
 class Restored(Value, frozen=True, kw_only=True):

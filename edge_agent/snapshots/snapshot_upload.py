@@ -20,7 +20,6 @@ from edge_agent.snapshots.bucket import prune_job, snapshot_location, upload_sna
 from edge_agent.snapshots.disk_scan import DiskScan
 from intertie.base.background import cancel_and_wait, in_order
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
 from intertie.model.checkpoint_rates import measured_rate
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.manifest import MAX_BYTES
@@ -28,6 +27,7 @@ from intertie.model.task import KeepSnapshots
 from intertie.tree.packer import PackedTree, Packer, PackMemo, TreePlan, plan_tree
 from intertie.tree.reader import RefusedError
 from intertie.tree.sources import BlobContent, Bytes
+from serverlib.model.agent_session import StartRun
 
 _ATTEMPTS_PER_LEASE = 3
 _MIN_ANNOUNCED_BYTES = 64 << 20

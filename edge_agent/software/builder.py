@@ -46,12 +46,12 @@ from intertie.base.programs import SYSTEM_PATH, program
 from intertie.base.system_trust import system_ca_file
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.agent_session import StartRun
-from intertie.model.egress import EgressRule
 from intertie.model.names import project_of
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.site_network import PACKAGES
 from intertie.model.spec import Resources
+from serverlib.model.agent_session import StartRun
+from serverlib.model.egress import EgressRule
 
 ROOT = "/intertie/python"
 VENV = f"{ROOT}/venv"

@@ -16,7 +16,7 @@ from intertie.model.pool import NodeCapability
 from intertie.model.runtimes import CUDA
 from intertie.model.site_network import CONDA, MIRROR_KINDS
 from intertie.model.validate.run import RESERVED_ENV
-from intertie.rules.capability.runtimes import runtime_tags
+from serverlib.rules.capability.runtimes import runtime_tags
 
 ACTIVATE = r"""
 env -0; printf '\0'

@@ -16,7 +16,7 @@ from edge_agent.software.builder import TOOLS
 from intertie.base.values import changed
 from intertie.model.pool import Device, NodeCapability
 from intertie.model.runtimes import CUDA
-from intertie.rules.capability.runtimes import runtime_tags
+from serverlib.rules.capability.runtimes import runtime_tags
 
 SETUP_CHECK_SCRIPT = f"{TOOLS}/check_setup.py"
 SETUP_CHECK_VARIABLE = "INTERTIE_SETUP_CHECK"

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 
 from edge_agent.sandbox.site import server_of
-from intertie.model.egress import EgressRule
+from serverlib.model.egress import EgressRule
 
 PYPI_SERVERS = ("https://pypi.org", "https://files.pythonhosted.org")
 _DEFAULT_INDEX = re.compile(r"(PIP|UV)_INDEX_URL|UV_DEFAULT_INDEX|PIP_NO_INDEX")

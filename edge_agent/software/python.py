@@ -39,12 +39,12 @@ from edge_agent.software.package_pins import check_pin, format_pin, with_pin_rem
 from edge_agent.software.planner import PlanRequest
 from intertie.base.values import changed
 from intertie.errors import CallerError, invalid
-from intertie.model.agent_session import StartRun
 from intertie.model.inputs import VARIABLE
 from intertie.model.pins import MAX_PIN_CHARS, PYTHON_FIELD, is_locked
 from intertie.model.spec import PythonSpec
 from intertie.model.units import format_millis
 from intertie.model.variables import expand_variables
+from serverlib.model.agent_session import StartRun
 
 SETUP_SCRIPT = f"{TOOLS}/setup_venv.py"
 SETUP_VENV = "/intertie/scratch/.venv"

@@ -45,15 +45,15 @@ from edge_agent.supervisor.logs import LogReader
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.run_record import InstalledSoftware
 from intertie.model.task_logs import STREAMS
 from intertie.model.texts import abbreviated
-from intertie.rules.failure.signature import TAIL_BYTES, digest_of_tail
 from intertie.tree.reader import RefusedError
+from serverlib.model.agent_session import StartRun
+from serverlib.model.evidence import Evidence
+from serverlib.rules.failure.signature import TAIL_BYTES, digest_of_tail
 
 _log = logger(__name__)
 

@@ -17,8 +17,8 @@ from edge_agent.software.builder import LAYER, LOCAL, ROOT, VENV
 from edge_agent.software.python import LAYER_VENV, setup_venv_of
 from edge_agent.supervisor.container.layers import Layers
 from edge_agent.supervisor.container.spec import WRITABLE_LAYER
-from intertie.model.agent_session import StartRun
 from intertie.model.run_record import InstalledPackage, InstalledSoftware, PackageOrigin
+from serverlib.model.agent_session import StartRun
 
 
 def installed_software(

@@ -24,9 +24,9 @@ from intertie.base.backoff import Backoff
 from intertie.base.interfaces import NS_PER_S, Clock
 from intertie.base.timeouts import scaled
 from intertie.errors import InfrastructureError, IntertieError, Reason, error
-from intertie.model.agent_session import StartRun
 from intertie.model.task_logs import MAX_BLOCK_BYTES, MAX_STORED_BYTES, LogPosition
 from intertie.transport.rpc_errors import error_from_rpc
+from serverlib.model.agent_session import StartRun
 
 INTERVAL_S = 20
 """The time between two small blocks of a run. A lost node takes about this much output with it."""

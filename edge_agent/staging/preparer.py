@@ -29,7 +29,7 @@ from intertie.base.background import cancel_and_wait, wait_first
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error
-from intertie.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun, StartRun
+from serverlib.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun, StartRun
 
 MAX_ACTIVE = 4
 MIN_FREE_MEMORY_BYTES = 512 << 20

@@ -20,10 +20,10 @@ from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.secrets import RunSecrets
 from edge_agent.staging.written_files import ResultScope, list_written, withhold_secrets
 from intertie.errors import IntertieError, Reason
-from intertie.model.agent_session import StartRun
 from intertie.model.secrets import secret_names
 from intertie.tree.packer import SMALL_BYTES, Listed, plan_tree
 from intertie.tree.reader import RefusedError, TreeReader
+from serverlib.model.agent_session import StartRun
 
 _ERRORS = (IntertieError, RefusedError, OSError)
 

@@ -66,9 +66,7 @@ from edge_agent.supervisor.masking import mask_text
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error
-from intertie.model.agent_session import StartRun
 from intertie.model.checkpoint_rates import measured_rate
-from intertie.model.evidence import Evidence
 from intertie.model.manifest import (
     MAX_SNAPSHOT_FILES,
     Manifest,
@@ -80,8 +78,10 @@ from intertie.model.sharing import merged_gang_error
 from intertie.model.spec import FileRef
 from intertie.model.task import CheckpointRef, Snapshot
 from intertie.model.units import format_size
-from intertie.rules.failure.remedies import more_disk_remedy
 from intertie.tree.reader import RefusedError
+from serverlib.model.agent_session import StartRun
+from serverlib.model.evidence import Evidence
+from serverlib.rules.failure.remedies import more_disk_remedy
 
 _DAMAGED = frozenset({Reason.NOT_FOUND, Reason.DIGEST_MISMATCH, Reason.INVALID_FIELD})
 _BAD_FILES = frozenset({Reason.INVALID_FIELD, Reason.SPEC_CONTRADICTION, Reason.TOO_LARGE})

@@ -25,12 +25,12 @@ from edge_agent.run_files.results import WorkDirectory
 from edge_agent.run_files.snapshot_tree import SnapshotReader
 from edge_agent.snapshots.disk_rules import exceptions
 from edge_agent.supervisor.masking import Masker
-from intertie.model.agent_session import StartRun
 from intertie.model.manifest import UPLOAD_PREFIX, WORK_PREFIX
 from intertie.model.spec import FileRef
 from intertie.model.texts import abbreviated
 from intertie.tree.paths import local_name
 from intertie.tree.reader import Listing, Select, TreeReader
+from serverlib.model.agent_session import StartRun
 
 _OUTPUT_PLACE = ("out/", "")
 _GENERATED = frozenset({"__pycache__", ".git", ".ipynb_checkpoints", "node_modules"})

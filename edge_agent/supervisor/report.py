@@ -1,7 +1,7 @@
 """The values that the supervisor reports about a run: its state, usage and outcome.
 
 They are sent to the agent and stored in the journal. They contain only observed facts. The region
-classifies failures (`intertie.rules.failure`).
+classifies failures (`serverlib.rules.failure`).
 """
 
 from typing import Final, NamedTuple

@@ -12,9 +12,9 @@ from federation.domain.effects import SendAssignment
 from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.grant import SignedGrant, sign_grants
-from intertie.model.federation_session import Assign
 from intertie.model.spec import Gang, GangDirectories, TaskSpec
 from intertie.wire.canonical import encode_spec
+from serverlib.model.federation_session import Assign
 
 MAX_CACHED_SPECS = 1_024
 _NO_GRANT = SignedGrant(b"", 0, (), b"")

@@ -10,7 +10,6 @@ from contextlib import aclosing
 from intertie.base.background import cancel_and_wait
 from intertie.base.logs import logger
 from intertie.errors import IntertieError
-from intertie.identity.bans import ETCD, Bans
 from serverlib.enrollment.bans import ID, PREFIX, SERIAL
 from serverlib.etcd.interface import (
     Absent,
@@ -21,6 +20,7 @@ from serverlib.etcd.interface import (
     WatchEvent,
     WriteKey,
 )
+from serverlib.identity.bans import ETCD, Bans
 
 _log = logger(__name__)
 

@@ -17,7 +17,7 @@ from federation.domain.effects import (
 from intertie.base.logs import logger
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.model.circuit_breaker import CircuitBreakerChanged
-from intertie.model.federation_session import FromFederation, HighWater
+from serverlib.model.federation_session import FromFederation, HighWater
 from serverlib.telemetry.alarms import contained, report_circuit_breaker
 from serverlib.telemetry.metrics import ALARMS
 from serverlib.telemetry.registry import Metrics

@@ -13,13 +13,13 @@ from intertie.base.interfaces import Delete, ShardCommit, Store
 from intertie.base.logs import logger
 from intertie.errors import Reason, error
 from intertie.identity.authority import Authority, root_pin
-from intertie.identity.bans import Bans
 from intertie.identity.ca_files import load_authority
 from intertie.identity.load import load
 from intertie.model.shards import FEDERATION_ENROLLMENT_SHARD
 from serverlib.enrollment.bans import BanStore
 from serverlib.enrollment.ledger import EnrollmentLedger, StoreLedger
 from serverlib.etcd.interface import Membership, WriteKey
+from serverlib.identity.bans import Bans
 from serverlib.store.ledger_rows import LEDGER_KIND, read_ledger
 
 _KEYS_PER_TXN = 32

@@ -13,12 +13,12 @@ from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.authority import is_address, is_issued_by
-from intertie.identity.bans import Bans
 from intertie.identity.load import load
 from serverlib.config import EtcdSection
 from serverlib.etcd.channels import Tls, read_tls
 from serverlib.etcd.client import EtcdClient
 from serverlib.etcd.interface import Membership
+from serverlib.identity.bans import Bans
 
 RELOAD_S = 10.0
 _REMEDY = (

@@ -19,13 +19,13 @@ from pathlib import Path
 from federation.domain.key_pair import KeyPair
 from intertie.base.interfaces import IdSource
 from intertie.billing.metering.dsse import StatementSigner
-from intertie.billing.metering.log.witness import WitnessKeys
 from intertie.identity.files import (
     FEDERATION_KEYS,
     load_or_create_secret,
     make_private_directory,
     write_private,
 )
+from serverlib.metering.witness import WitnessKeys
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ an error. Without a price file, usage is free.
 from collections.abc import Mapping
 from pathlib import Path
 
+from federation.domain.billing.ceiling import NO_CEILING, PriceCeiling
 from federation.domain.billing.price_changes import SIGNED_TARIFF
 from federation.domain.effects import GLOBAL_SHARD
 from federation.domain.routing.prices import NO_PRICES, Prices
@@ -15,7 +16,6 @@ from intertie.base.interfaces import Put, ShardCommit, Store
 from intertie.base.text_input import read_bytes
 from intertie.billing.metering import canonical
 from intertie.billing.metering.dsse import StatementSigner, open_envelope
-from intertie.billing.pricing.ceiling import NO_CEILING, PriceCeiling
 from intertie.billing.pricing.prices import PAYLOAD_TYPE, PriceList, SignedPrices, sign_prices
 from intertie.errors import IntertieError, Reason, error
 from intertie.formats.tariff_file import parse_tariff

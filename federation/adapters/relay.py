@@ -9,9 +9,9 @@ from federation.adapters.read_window import MAX_WINDOW_BYTES, MIN_CHUNK_BYTES, R
 from intertie.base.timeouts import scaled
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.federation_session import ByteChunk, FromFederation, ReadBytes
 from intertie.model.names import project_of
 from intertie.model.task_logs import MAX_CHUNK_SPANS, SPAN
+from serverlib.model.federation_session import ByteChunk, FromFederation, ReadBytes
 
 RESPONSE_TIMEOUT_S = scaled(10.0)
 """Time to wait for the next chunk, in addition to the request's own `wait_ms`."""

@@ -15,11 +15,11 @@ from federation.adapters.ban_watcher import BanWatcher
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError
-from intertie.identity.bans import Bans
 from intertie.identity.files import read_private, write_private
 from serverlib.etcd.claims import incarnation_of
 from serverlib.etcd.interface import Membership
 from serverlib.etcd.registration import Registration, RegistrationStatus
+from serverlib.identity.bans import Bans
 
 MAX_INCARNATIONS = 8
 """Number of earlier incarnations to remember. Leases of older ones have long expired."""

@@ -15,8 +15,8 @@ from federation.domain.tasks.purge import created_ms_of
 from intertie.base.codec import decoder
 from intertie.base.interfaces import Clock, Row
 from intertie.model.decision import Decision
-from intertie.model.federation_session import DeleteData
 from intertie.model.task import Task
+from serverlib.model.federation_session import DeleteData
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.request_ids import Retention
 from serverlib.store.sweeper import Sweeper

@@ -5,7 +5,7 @@ See `serverlib.runtime.bulkhead`.
 
 from federation.domain import events
 from intertie.base.values import changed
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import FailureClass, Outcome, Party, RunState
 from serverlib.runtime.bulkhead import Origin
 from serverlib.runtime.effects import Tick

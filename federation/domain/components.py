@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 from federation.domain.membership.registry import RegionRegistry, RegionWatcher
 from federation.domain.task_state.store import TaskStore, TaskWatcher
-from intertie.model.federation_session import RegionHello
+from serverlib.model.federation_session import RegionHello
 from serverlib.runtime.timers import earliest
 
 

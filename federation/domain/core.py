@@ -22,6 +22,7 @@ from typing import assert_never
 
 from federation.domain import events
 from federation.domain.billing.accounts import Accounts
+from federation.domain.billing.ceiling import NO_CEILING, PriceCeiling
 from federation.domain.billing.funds import Funds, Hold
 from federation.domain.billing.ledger import ReservationLedger, RunTimeReservation, Spent
 from federation.domain.billing.price_changes import AnnouncedPrices, PublishedTariff, Tariffs
@@ -104,23 +105,23 @@ from federation.domain.tasks.workspaces import WorkspaceTracker
 from federation.domain.timing import Timing
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
-from intertie.billing.pricing.ceiling import NO_CEILING, PriceCeiling
 from intertie.errors import IntertieError
-from intertie.model import federation_session as protocol
 from intertie.model.account import BillingAccount, Spending
-from intertie.model.copies import CopyStatus
 from intertie.model.inputs import FEDERATION
 from intertie.model.members import ProjectMember
 from intertie.model.names import order_of_id
 from intertie.model.pool import Summary
 from intertie.model.project import DEFAULT_QUOTAS, Project, Quotas
+from intertie.model.run_update import RunUpdate
 from intertie.model.secrets import StoredSecret
-from intertie.model.service_routes import ServiceLoadReport
 from intertie.model.services import Service
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.task import Task, Wait
 from intertie.rules.residency import EMPTY_POLICY, Policy
 from intertie.rules.scheduling.order import DEFAULT_ORDER, OrderPolicy
+from serverlib.model import federation_session as protocol
+from serverlib.model.copies import CopyStatus
+from serverlib.model.service_routes import ServiceLoadReport
 from serverlib.runtime.effects import Tick
 from serverlib.runtime.runtime import LoadedRow
 
@@ -962,7 +963,7 @@ class FederationCore:
             self._enqueuer.reclassify(task.id)
         self.wakeups.wake_all(project)
 
-    def _on_run_update(self, region: str, update: protocol.RunUpdate) -> None:
+    def _on_run_update(self, region: str, update: RunUpdate) -> None:
         is_current = self._runs.is_current(region, update)
         if is_current:
             self._updates.on_run_update(region, update)
@@ -977,7 +978,7 @@ class FederationCore:
             return
         region, message = event.region, event.message
         match message:
-            case protocol.RunUpdate():
+            case RunUpdate():
                 self._on_run_update(region, message)
             case protocol.AssignAck():
                 self._runs.on_assign_ack(region, message)

@@ -17,10 +17,10 @@ from federation.domain.task_state.index import update_index
 from federation.domain.task_state.store import TaskStore
 from intertie.base.values import Value
 from intertie.errors import Reason, error
-from intertie.model.federation_session import DataDeleted, DeleteData
 from intertie.model.secrets import StoredSecret
 from intertie.model.states import RegionState
 from intertie.model.task import Task
+from serverlib.model.federation_session import DataDeleted, DeleteData
 from serverlib.runtime.effects import Write
 
 SECRET = "secret"  # noqa: S105 - the name of a row kind

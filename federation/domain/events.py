@@ -12,7 +12,6 @@ from federation.domain.scaling_policy import ScalingPolicy
 from intertie.base.values import Value
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.model.account import AccountSettings, Package, Spending
-from intertie.model.federation_session import FederationHello, FromRegion, HighWater, RegionHello
 from intertie.model.members import ProjectMember
 from intertie.model.project import ProjectSettings, ProjectTrust
 from intertie.model.restore import RestorePause
@@ -28,6 +27,7 @@ from intertie.model.task_updates import UpdateSettings
 from intertie.model.token import Epoch
 from intertie.rules.residency import Policy
 from intertie.rules.scheduling.settings import RouterWeights
+from serverlib.model.federation_session import FederationHello, FromRegion, HighWater, RegionHello
 
 # --- tasks ---------------------------------------------------------------------------------------
 

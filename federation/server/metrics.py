@@ -17,7 +17,7 @@ from intertie.model.money import NANOS
 from intertie.model.states import TASK_FINAL, FailureClass, RegionState, TaskState
 from intertie.model.task import Task
 from intertie.model.units import HOUR_MS
-from intertie.rules.scheduling.order import PRIORITY_NUMBERS
+from serverlib.rules.queue_order import PRIORITY_NUMBERS
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.telemetry import metrics as m
 from serverlib.telemetry.registry import Metrics, Sample

@@ -8,12 +8,12 @@ from federation.server.task.reader import TaskReader
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
-from intertie.model.copies import COPY_CONSUMERS
 from intertie.model.links import link_references
 from intertie.model.members import MemberRole
 from intertie.model.names import TaskName
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
+from serverlib.model.copies import COPY_CONSUMERS
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.call import caller as current_caller
 from serverlib.rpc.layers.authorization import denied

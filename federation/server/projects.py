@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection
 
 from federation.domain.events import SetProject, SetProjectHome, SetProjectTrust
+from federation.domain.tasks.residency_checks import check_against
 from federation.server.ownership import require_manager
 from federation.server.spending import SpendingReader
 from federation.server.task.lists import page_size
@@ -24,7 +25,6 @@ from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import OnDisconnect, RegionState
 from intertie.model.tags import suggestion
 from intertie.model.validate import validate
-from intertie.rules.residency.spec_checks import check_against
 from intertie.wire.projects import ACTIVITY, PROJECT, PROJECT_SETTINGS, PROJECT_TRUST
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.layers.authorization import denied

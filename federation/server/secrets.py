@@ -7,6 +7,7 @@ from federation.domain.deletions import SECRET, TASK_SECRETS
 from federation.domain.effects import GLOBAL_SHARD
 from federation.domain.events import ChangeSecrets
 from federation.domain.tasks.provenance import consent_error
+from federation.domain.tasks.residency_checks import check_against
 from federation.server.ownership import (
     member_name,
     require_owner,
@@ -23,7 +24,6 @@ from intertie.identity.sealing import KEY_BYTES, seal, unseal
 from intertie.model import secrets as rules
 from intertie.model.jurisdiction import covering
 from intertie.model.names import TaskName
-from intertie.model.preparations import is_staging_secret
 from intertie.model.secrets import Secret, StoredSecret, secret_key, secret_names
 from intertie.model.spec import Placement, Residency, RunSpec, TaskSpec
 from intertie.model.states import RunState
@@ -31,9 +31,9 @@ from intertie.model.task import Task
 from intertie.model.validate import limits, validate
 from intertie.model.validate.run import secret_name_error
 from intertie.rules.residency import build_constraints, day_of, decide
-from intertie.rules.residency.spec_checks import check_against
 from intertie.rules.residency.trust import ANYWHERE, with_project_residency
 from intertie.wire.secrets import PLACEMENT, RESIDENCY, SECRET_INFO
+from serverlib.model.preparations import is_staging_secret
 from serverlib.rpc.call import Context, caller
 from serverlib.runtime.commit_loop import CommitLoop
 

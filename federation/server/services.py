@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from functools import partial
 
 from federation.config import Config, OidcSection
+from federation.domain.billing.ceiling import PriceCeiling
+from federation.domain.tasks.residency_checks import check_against
 from federation.server.accounts import AccountServicer
 from federation.server.billing.disputes import DisputeServicer
 from federation.server.billing.feed.service import FeedServicer
@@ -85,16 +87,11 @@ from intertie.api.metering.v1.metering_service_pb2_grpc import (
 from intertie.api.metering.v1.report_service_pb2_grpc import add_ReportServiceServicer_to_server
 from intertie.base.interfaces import Clock, IdSource
 from intertie.billing.metering.dsse import StatementSigner
-from intertie.billing.pricing.ceiling import PriceCeiling
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.errors import Reason
-from intertie.identity.bans import Bans
-from intertie.identity.check import PeerCheck
 from intertie.identity.identity import Identity
 from intertie.identity.load import IdentityDirectory
-from intertie.model.federation_session import ByteChunk
 from intertie.model.spec import Residency, RunSpec, TaskSpec
-from intertie.rules.residency.spec_checks import check_against
 from intertie.rules.residency.trust import with_project_residency
 from intertie.rules.scheduling.rehearsal import Change
 from serverlib.blobs.outputs import OutputFiles
@@ -103,6 +100,9 @@ from serverlib.enrollment.registry import Registry
 from serverlib.gate.gate import ChangeGate
 from serverlib.gate.service import ChangeServicer
 from serverlib.gate.settings import RuntimeSettings
+from serverlib.identity.bans import Bans
+from serverlib.identity.peer_check import PeerCheck
+from serverlib.model.federation_session import ByteChunk
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.call import caller
 from serverlib.rpc.layers.rate_limit import RateLimits

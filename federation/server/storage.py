@@ -10,11 +10,11 @@ from federation.server.services import ServiceDeps
 from intertie.api.federation.v1 import status_service_pb2 as pb
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.federation_session import ReadBytes
 from intertie.model.names import TaskName
 from intertie.model.storage import STORAGE_STREAM, StorageReport
 from intertie.wire.status import STORAGE
 from serverlib.blobs.usage import storage_report
+from serverlib.model.federation_session import ReadBytes
 from serverlib.rpc.call import caller
 
 _REQUEST = ReadBytes(

@@ -17,7 +17,6 @@ from intertie.billing.metering.grant import Grant, SignedGrant, verify_grant
 from intertie.billing.metering.record_ids import ID
 from intertie.billing.metering.schema import MAX_TEXT
 from intertie.errors import IntertieError, PeerError, Reason, error
-from intertie.model.federation_session import Assign, Assignment
 from intertie.model.names import TaskName
 from intertie.model.partners import OWN_FEDERATION, federation_of_task, unqualified_project
 from intertie.model.spec import PayloadRef, TaskSpec
@@ -28,6 +27,7 @@ from regional.adapters.edge.translator import Translator
 from regional.adapters.payloads import PayloadStore
 from regional.domain.events import Assigned, AssignRefused
 from regional.storage.peers import Peers
+from serverlib.model.federation_session import Assign, Assignment
 from serverlib.rpc.slices import Slices
 
 MAX_RETRIES = 1_000

@@ -12,7 +12,6 @@ import grpc.aio
 
 from intertie.api.federation.v1 import audit_service_pb2 as pb
 from intertie.base.interfaces import Clock
-from intertie.model.federation_session import BanList
 from intertie.model.shards import AUDIT_SHARD
 from intertie.rules.audit.entry import AuditEntry, AuditEntryKind
 from intertie.transport.rpc_errors import error_from_rpc
@@ -21,6 +20,7 @@ from regional.adapters.bans import FederationBans
 from regional.adapters.stubs import FederationStubs
 from serverlib.audit.heads import heads_of
 from serverlib.audit.service import peer_head_entry
+from serverlib.model.federation_session import BanList
 from serverlib.rpc.audit_trail import OK, AuditTrail
 from serverlib.rpc.log import AuditLog
 

@@ -7,9 +7,9 @@ unreachable.
 import json
 from pathlib import Path
 
-from intertie.identity.bans import SESSION, Bans
 from intertie.identity.files import read_private, write_private
-from intertie.model.federation_session import BanList
+from serverlib.identity.bans import SESSION, Bans
+from serverlib.model.federation_session import BanList
 
 
 class FederationBans:

@@ -7,7 +7,7 @@ STOPPING and ENDED are always sent.
 
 from collections.abc import Sequence
 
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import RunState
 from regional.domain.effects import ExternalEffect, ToFederation
 

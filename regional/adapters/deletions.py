@@ -8,9 +8,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 
 from intertie.base.codec import decoder
-from intertie.model.agent_session import PurgeCache
 from intertie.model.dependencies import input_tasks
-from intertie.model.federation_session import DeleteData
 from intertie.model.inputs import uploaded_digests
 from intertie.model.partners import federation_of, federation_of_task
 from regional.adapters.copies.receiver import CopyReceiver
@@ -28,6 +26,8 @@ from regional.storage.task_data import (
     stored_ranks,
 )
 from serverlib.blobs.references import BATCH
+from serverlib.model.agent_session import PurgeCache
+from serverlib.model.federation_session import DeleteData
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.erase import RowEraser
 

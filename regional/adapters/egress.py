@@ -9,7 +9,6 @@ from hashlib import sha256
 
 from intertie.base.interfaces import Clock
 from intertie.errors import Reason, error, invalid
-from intertie.model.federation_session import PolicyUpdate, ReadBytes
 from intertie.model.gateway import DIRECT
 from intertie.model.inputs import digest_of, items_of
 from intertie.model.partners import OWN_FEDERATION, federation_of_task
@@ -31,6 +30,7 @@ from regional.domain.events import PolicyReceived
 from regional.domain.lending.residency import KnownPolicy
 from regional.domain.rows import POLICY, federation_key
 from regional.domain.runs.run import RegionRank
+from serverlib.model.federation_session import PolicyUpdate, ReadBytes
 from serverlib.runtime.commit_loop import CommitLoop
 
 

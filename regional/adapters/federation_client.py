@@ -26,28 +26,9 @@ from intertie.base.interfaces import Clock, Store, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.debug import DialBack
-from intertie.model.federation_session import (
-    Assign,
-    BanList,
-    Beacons,
-    ByteChunk,
-    DataDeleted,
-    DeleteData,
-    FederationHello,
-    FromFederation,
-    FromRegion,
-    LeaseGrant,
-    LeaseRenew,
-    PolicyUpdate,
-    ReadBytes,
-    RegionHello,
-    ResyncRequest,
-)
 from intertie.model.partners import OWN_FEDERATION
 from intertie.model.pool import Summary
-from intertie.model.service_routes import ServiceRoutes
 from intertie.model.states import RegionState
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
@@ -68,6 +49,25 @@ from regional.domain.events import (
     FederationMessage,
     RenewalSent,
 )
+from serverlib.model.copies import CopyRequest, CopyStatus, ReleaseCopy
+from serverlib.model.federation_session import (
+    Assign,
+    BanList,
+    Beacons,
+    ByteChunk,
+    DataDeleted,
+    DeleteData,
+    FederationHello,
+    FromFederation,
+    FromRegion,
+    LeaseGrant,
+    LeaseRenew,
+    PolicyUpdate,
+    ReadBytes,
+    RegionHello,
+    ResyncRequest,
+)
+from serverlib.model.service_routes import ServiceRoutes
 from serverlib.rpc.outbox import Outbox
 from serverlib.rpc.session_stream import MAX_BACKLOG, EventSink
 from serverlib.wire.federation_session import (

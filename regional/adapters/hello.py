@@ -2,7 +2,6 @@
 
 from intertie.base.values import changed
 from intertie.model.features import declared_features
-from intertie.model.federation_session import RegionHello
 from intertie.model.gateway import Gateway
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
 from regional.adapters.keys import Keys
@@ -10,6 +9,7 @@ from regional.adapters.membership import FederationMembership
 from regional.adapters.rows import high_water
 from regional.config import Config
 from serverlib.blobs.space import PARTNERS_SHARE
+from serverlib.model.federation_session import RegionHello
 from serverlib.runtime.commit_loop import CommitLoop
 
 

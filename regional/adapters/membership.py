@@ -15,7 +15,6 @@ from intertie.billing.metering.log.note import NoteKey
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import federation_dns_name
-from intertie.model.federation_session import FromRegion
 from intertie.model.partners import OWN_FEDERATION, federation_of
 from regional.adapters.edge.channels import translated_channels
 from regional.adapters.edge.rules import NodeNames
@@ -29,6 +28,7 @@ from regional.metering.membership_log import LogDeps, MembershipLog
 from regional.metering.store import LogStore
 from regional.metering.witness import WitnessClient
 from regional.storage.peers import Peers
+from serverlib.model.federation_session import FromRegion
 from serverlib.rpc.tunnels import DialBacks
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.sweeper import Sweeper

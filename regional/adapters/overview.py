@@ -11,7 +11,6 @@ from intertie.base.interfaces import NS_PER_MS, Clock, Put, ShardCommit
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.days import day_of
-from intertie.model.federation_session import ReadBytes
 from intertie.model.names import project_of
 from intertie.model.partners import federation_of, unqualified_project
 from intertie.model.pool_overview import (
@@ -27,6 +26,7 @@ from regional.domain.core import RegionCore
 from regional.domain.overview.builder import OverviewBuilder, week_start_ms
 from regional.domain.overview.history import IdleTimes, sample_pool, sum_histories, sum_users
 from regional.metering.lent import read_lent
+from serverlib.model.federation_session import ReadBytes
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error
 from serverlib.store.sweeper import Sweeper

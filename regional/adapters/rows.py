@@ -3,10 +3,8 @@
 from collections.abc import Callable, Mapping
 
 from intertie.base.codec import decoder
-from intertie.model.federation_session import HighWater
 from intertie.model.lending import Lending, Quantity, Reclaim
 from intertie.model.partners import OWN_FEDERATION, Partner
-from intertie.model.pilots import PilotRecord
 from intertie.model.reservations import NodeReservation
 from intertie.model.restore import RestorePause
 from regional.domain.core import RegionCore
@@ -54,6 +52,8 @@ from regional.domain.runs.restore_status import AwaitedNode, RestoreMarker
 from regional.domain.runs.run import RegionRank
 from regional.domain.scheduler.tracker import ProjectUsage
 from regional.domain.session import Leader
+from serverlib.model.federation_session import HighWater
+from serverlib.model.pilots import PilotRecord
 from serverlib.runtime.commit_loop import CommitLoop
 
 UNCACHED_KINDS = frozenset({DONE, PREPARED, PENDING, GRANT})

@@ -19,7 +19,6 @@ from intertie.base.interfaces import Store, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
 from intertie.model.gateway import MAX_REPORT_BYTES, REPORT
 from intertie.model.names import project_of
 from intertie.model.partners import federation_of, unqualified_task
@@ -27,6 +26,7 @@ from intertie.model.pool_overview import (
     DEVICE_USE_STREAM,
     OVERVIEW_STREAM,
 )
+from intertie.model.run_update import RunUpdate
 from intertie.model.storage import STORAGE_STREAM
 from intertie.model.task import StoredFile
 from intertie.model.task_logs import COMBINED, STREAMS
@@ -53,6 +53,7 @@ from serverlib.blobs.references import Reference, StorageClass
 from serverlib.blobs.root import blob_not_found
 from serverlib.blobs.store import BlobStore
 from serverlib.blobs.usage import storage_report
+from serverlib.model.federation_session import ByteChunk, ReadBytes
 from serverlib.runtime.fair_limit import FairLimit
 
 MAX_CHUNK = 512 << 10

@@ -4,14 +4,6 @@ See `serverlib.runtime.bulkhead`.
 """
 
 from intertie.base.values import changed
-from intertie.model.agent_session import (
-    AgentRunUpdate,
-    CheckpointOffer,
-    Heartbeat,
-    UsageSample,
-)
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import Assignment
 from intertie.model.partners import federation_of_task
 from intertie.model.states import RunState
 from regional.domain.events import (
@@ -24,6 +16,14 @@ from regional.domain.events import (
     RegionEvent,
     ReportFailed,
 )
+from serverlib.model.agent_session import (
+    AgentRunUpdate,
+    CheckpointOffer,
+    Heartbeat,
+    UsageSample,
+)
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import Assignment
 from serverlib.runtime.bulkhead import Origin
 
 REPORT_FAILED = "the region could not apply a report of its node because of an internal error"

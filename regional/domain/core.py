@@ -13,44 +13,7 @@ import msgspec
 
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
-from intertie.model.agent_session import (
-    AgentByteChunk,
-    AgentHello,
-    AgentRunUpdate,
-    CheckpointOffer,
-    Heartbeat,
-    HomeLeaseStatus,
-    PreparationUpdate,
-    TimeLimitSet,
-    UsageSample,
-)
-from intertie.model.copies import CopyRequest, ReleaseCopy
 from intertie.model.debug import DialBack
-from intertie.model.federation_session import (
-    Assign,
-    BanList,
-    Beacons,
-    CancelRun,
-    ChangeRun,
-    DeleteData,
-    FederationHello,
-    FromFederation,
-    GrantRenewal,
-    GrantRequest,
-    HighWater,
-    InventoryRequest,
-    LeaseGrant,
-    Offer,
-    OfferRelease,
-    OfferRequest,
-    PolicyUpdate,
-    ReadBytes,
-    ResyncDone,
-    ResyncRequest,
-    RunClosed,
-    StartMove,
-    StopPreparation,
-)
 from intertie.model.grid import GridData
 from intertie.model.health import DeviceReport
 from intertie.model.lending import Lending, Quantity, Reclaim
@@ -61,11 +24,9 @@ from intertie.model.partners import (
     federation_of_task,
     node_alias,
 )
-from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.reservations import NodeReservation
 from intertie.model.restore import RestorePause
-from intertie.model.service_routes import ServiceRoutes
 from intertie.model.states import RunState
 from intertie.model.task import KeepSnapshots
 from intertie.model.workspaces import SetIdleTimeout
@@ -192,6 +153,45 @@ from regional.domain.terms.partner_rules import (
     projects_of,
     terms_for,
 )
+from serverlib.model.agent_session import (
+    AgentByteChunk,
+    AgentHello,
+    AgentRunUpdate,
+    CheckpointOffer,
+    Heartbeat,
+    HomeLeaseStatus,
+    PreparationUpdate,
+    TimeLimitSet,
+    UsageSample,
+)
+from serverlib.model.copies import CopyRequest, ReleaseCopy
+from serverlib.model.federation_session import (
+    Assign,
+    BanList,
+    Beacons,
+    CancelRun,
+    ChangeRun,
+    DeleteData,
+    FederationHello,
+    FromFederation,
+    GrantRenewal,
+    GrantRequest,
+    HighWater,
+    InventoryRequest,
+    LeaseGrant,
+    Offer,
+    OfferRelease,
+    OfferRequest,
+    PolicyUpdate,
+    ReadBytes,
+    ResyncDone,
+    ResyncRequest,
+    RunClosed,
+    StartMove,
+    StopPreparation,
+)
+from serverlib.model.pilots import PilotRecord, PilotStatus
+from serverlib.model.service_routes import ServiceRoutes
 from serverlib.runtime.effects import Tick
 from serverlib.runtime.runtime import LoadedRow
 from serverlib.runtime.timers import earliest

@@ -7,18 +7,18 @@ from collections.abc import Sequence
 
 from intertie.base.interfaces import Now
 from intertie.base.values import Value
-from intertie.billing.metering import records
-from intertie.billing.metering.records import Body
 from intertie.errors import IntertieError
-from intertie.model.agent_session import FromRegionToAgent
 from intertie.model.circuit_breaker import CircuitBreakerChanged
-from intertie.model.federation_session import FromRegion
 from intertie.model.health import HealthState
 from intertie.model.partners import OWN_FEDERATION
+from regional.domain import metering_records
 from regional.domain.events import OperatorRequest
+from regional.domain.metering_records import Body
 from regional.domain.rows import PENDING, REQUESTS, SHARD, pending_key
 from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Site
+from serverlib.model.agent_session import FromRegionToAgent
+from serverlib.model.federation_session import FromRegion
 from serverlib.runtime.effects import CheckOwnership, Durable, Fail, Reply, Reserve, Write
 
 
@@ -149,7 +149,7 @@ class EffectBuffer:
             "a region meters only its own usage"
         )
         key = pending_key(body["rid"], federation)
-        self.emit(Write(SHARD, PENDING, key, records.pending_bytes(body)))
+        self.emit(Write(SHARD, PENDING, key, metering_records.pending_bytes(body)))
         self._usage_count += 1
 
     def reply(self, request: OperatorRequest, value: object, *, result: str) -> None:

@@ -8,14 +8,6 @@ from collections.abc import Mapping
 
 from intertie.base.values import Value, field
 from intertie.billing.metering.grant import SignedGrant
-from intertie.model.agent_session import (
-    AgentHello,
-    AgentRunUpdate,
-    CheckpointOffer,
-    FromAgent,
-    UsageSample,
-)
-from intertie.model.federation_session import Assignment, FromFederation
 from intertie.model.grid import GridData
 from intertie.model.lending import Lending, Quantity
 from intertie.model.partners import OWN_FEDERATION, Partner
@@ -28,6 +20,14 @@ from intertie.rules.scheduling.settings import SchedulerSettings
 from regional.domain.provider_observation import ProviderObservation
 from regional.domain.runs.replay import LoggedRun
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import (
+    AgentHello,
+    AgentRunUpdate,
+    CheckpointOffer,
+    FromAgent,
+    UsageSample,
+)
+from serverlib.model.federation_session import Assignment, FromFederation
 from serverlib.runtime.effects import Tick
 
 

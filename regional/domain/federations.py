@@ -7,12 +7,6 @@ federation's lease keeps it running. So a partner that is silent stops nothing b
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from intertie.model.federation_session import (
-    AssignAck,
-    GrantRequest,
-    PreparationEnded,
-    PreparationRequest,
-)
 from intertie.model.partners import OWN_FEDERATION, Partner, federation_of_task
 from intertie.model.pool import Summary
 from regional.domain.effects import CloseFederationSession, EffectBuffer
@@ -22,6 +16,12 @@ from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.runs.run import RegionRank
 from regional.domain.session import FederationSession
 from regional.domain.settings import Site, Timing
+from serverlib.model.federation_session import (
+    AssignAck,
+    GrantRequest,
+    PreparationEnded,
+    PreparationRequest,
+)
 from serverlib.runtime.timers import earliest
 
 

@@ -9,7 +9,7 @@ from intertie.model.states import Outcome, Party
 from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.variants import declared_speed
-from intertie.rules.capability.sizing import with_sizes
+from regional.domain import metering_records
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import AdjustUsage, CreateNative, EvictRun
 from regional.domain.pool.named import unknown_nodes_warning
@@ -25,6 +25,7 @@ from regional.domain.runs.run import (
     ranks_of,
 )
 from regional.domain.terms.partner_rules import reason_for
+from serverlib.rules.capability.sizing import with_sizes
 
 
 @dataclass(eq=False)
@@ -100,7 +101,7 @@ class RunRequests:
         if rejection is not None:
             self.effects.fail(request, rejection)
             return
-        body = records.adjustment(
+        body = metering_records.adjustment(
             request.original, n=request.n, quantity=request.quantity, reason=request.reason
         )
         after = apply_adjustment(run, body["meter"], request.quantity)

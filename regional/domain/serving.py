@@ -3,11 +3,11 @@
 from collections.abc import Iterable, Mapping
 
 from intertie.base.values import changed
-from intertie.model.service_routes import ServiceRoute, ServiceRoutes
 from intertie.model.states import Outcome, RunState
 from intertie.model.validate.defaults import MAX_DRAIN_MS
 from intertie.rules.residency import Hop, Policy, build_constraints, check_egress, decide
 from regional.domain.runs.run import RegionRank
+from serverlib.model.service_routes import ServiceRoute, ServiceRoutes
 
 MIN_DRAIN_MS = 30_000
 """The lowest limit on how long a cancelled replica may finish its requests."""

@@ -10,15 +10,9 @@ from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
-from intertie.model.federation_session import (
-    FromRegion,
-    HighWater,
-    LeaseGrant,
-    RunInventory,
-    RunUpdate,
-)
 from intertie.model.pool import Summary
 from intertie.model.report_limits import within_limits
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import Outcome
 from intertie.model.token import Epoch
 from regional.domain.effects import Alarm, CloseFederationSession, EffectBuffer, ToFederation
@@ -31,6 +25,7 @@ from regional.domain.runs.redaction import redacted_update
 from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Site, Timing
+from serverlib.model.federation_session import FromRegion, HighWater, LeaseGrant, RunInventory
 from serverlib.runtime.effects import Erase, Write
 
 _INVENTORY_PAGE_SIZE = 500

@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from intertie.base.values import Value, field
 from intertie.model.forecast import STEP_MS
 from intertie.model.lending import Lending
-from intertie.model.pilots import PILOT_PREFIX
 from intertie.model.pool import NodeCapability
 from intertie.model.unix_accounts import RegionVolume
 from intertie.rules.scheduling.settings import PlacementPolicy, QueuePolicy
+from serverlib.model.pilots import PILOT_PREFIX
 
 
 class HealthPolicy(Value, frozen=True, kw_only=True):

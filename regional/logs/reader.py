@@ -14,8 +14,6 @@ from typing import Generic, TypeVar
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.agent_session import AgentByteChunk, AgentRead
-from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.names import project_of
 from intertie.model.task import StoredFile
 from intertie.model.task_logs import (
@@ -28,6 +26,8 @@ from regional.domain.runs.run import RegionRank
 from regional.logs.segments import LogSegment, LogSlice, StreamView, find_segment, listed_segments
 from regional.logs.store import RunLogs
 from regional.logs.untimed import read_untimed, untimed_segments
+from serverlib.model.agent_session import AgentByteChunk, AgentRead
+from serverlib.model.federation_session import ByteChunk, ReadBytes
 
 _POLL_MS = 250
 """How long a follower waits if no node can notify it."""

@@ -5,11 +5,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from intertie.base.interfaces import Clock, IdSource
-from intertie.billing.metering.sequence import LogState
 from regional.config import Config, RetentionSection
 from regional.metering.key import LogKey
 from regional.metering.publisher import Publisher
 from regional.metering.replay import LogReplayer
+from regional.metering.sequence import LogState
 from regional.metering.sequencer import Sequencer
 from regional.metering.signing import DurableSigner
 from regional.metering.store import LogStore

@@ -17,13 +17,13 @@ from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log import parsing
 from intertie.billing.metering.log.checkpoint import LogCheckpoint, add_lines
 from intertie.billing.metering.log.note import Note
-from intertie.billing.metering.log.witness import SIZE_TYPE, build_request
-from intertie.billing.metering.sequence import LogState
 from intertie.errors import IntertieError, Reason, error
 from regional.metering.recovery import recover
+from regional.metering.sequence import LogState
 from regional.metering.signing import DurableSigner
 from regional.metering.store import LogStore
 from regional.metering.witness import CosignResponse, WitnessClient
+from serverlib.metering.witness import SIZE_TYPE, build_request
 
 MAX_PUSH_BYTES = 1 << 20
 OK, CONFLICT, BAD_PROOF = 200, 409, 422

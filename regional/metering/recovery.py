@@ -13,10 +13,11 @@ from intertie.base.logs import logger
 from intertie.billing.metering import records
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import leaf_hash
-from intertie.billing.metering.log.tiles import tiles_after_append
-from intertie.billing.metering.sequence import Leaf, LogState, SequencedBatch, run_key
 from intertie.errors import Reason, error
+from regional.domain import metering_records
+from regional.metering.sequence import Leaf, LogState, SequencedBatch, run_key
 from regional.metering.store import LogStore
+from serverlib.metering.tiles import tiles_after_append
 
 Pull = Callable[[int, int], AsyncIterator[list[bytes]]]
 
@@ -62,7 +63,9 @@ async def _append(
     for seq, data in enumerate(page, state.size):
         record = records.parse_record(data)
         kind, rid = str(record["kind"]), str(record["rid"])
-        leaves.append(Leaf(-1, seq, rid, records.body_digest(record), data, leaf_hash(data)))
+        leaves.append(
+            Leaf(-1, seq, rid, metering_records.body_digest(record), data, leaf_hash(data))
+        )
         if kind in counts:
             counts[kind] += 1
         if kind == "usage":

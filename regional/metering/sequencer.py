@@ -1,6 +1,6 @@
 """Append pending usage to the metering log.
 
-The sequencer batches records and orders them with `intertie.billing.metering.sequence`. One
+The sequencer batches records and orders them with `regional.metering.sequence`. One
 transaction writes the leaves, tiles, head and record IDs (rids), and deletes the pending rows.
 
 It starts after the first handshake with the witness, and then keeps working if the federation is
@@ -21,7 +21,7 @@ from intertie.base.interfaces import (
 )
 from intertie.base.logs import logger
 from intertie.billing.metering.log.note import NoteKey
-from intertie.billing.metering.sequence import (
+from regional.metering.sequence import (
     LogState,
     SequencedBatch,
     next_heartbeat,

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.log.note import Signer
-from intertie.billing.metering.sequence import LogState, sign_durable
+from regional.metering.sequence import LogState, sign_durable
 from regional.metering.store import LogStore
 
 

@@ -34,23 +34,14 @@ from intertie.base.interfaces import (
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import CompactRange, consistency_proof
 from intertie.billing.metering.log.note import Note
-from intertie.billing.metering.log.tiles import (
-    WIDTH,
-    Tile,
-    TileReader,
-    encode_bundle,
-    load_edge,
-    load_range,
-    parse_bundle,
-    stored_nodes,
-    with_tiles,
-)
+from intertie.billing.metering.log.tiles import WIDTH, Tile, encode_bundle, parse_bundle
 from intertie.billing.metering.record_ids import unique_key
-from intertie.billing.metering.sequence import LogState, SequencedBatch
 from intertie.model.partners import OWN_FEDERATION
 from intertie.model.shards import METERING_LOG_SHARD
 from regional.domain.rows import PENDING, SHARD, federation_of_pending, pending_key
 from regional.metering.lent import lent_updates
+from regional.metering.sequence import LogState, SequencedBatch
+from serverlib.metering.tiles import TileReader, load_edge, load_range, stored_nodes, with_tiles
 
 LEAVES, TILE, HEAD, SPAN, COSIGNED, REJECTED = (
     "leaves",

@@ -20,7 +20,6 @@ from intertie.api.regional.v1.enrollment_service_pb2_grpc import (
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.authority import Authority, region_trust_pem, root_pin
-from intertie.identity.issuance import Issuance
 from intertie.identity.issue import public_key_of_csr
 from intertie.identity.join_string import (
     JoinString,
@@ -29,14 +28,11 @@ from intertie.identity.join_string import (
     new_join_string,
     parse_join_string,
 )
-from intertie.identity.key_proof import credential_error, verify_request
 from intertie.identity.public_keys import key_digest
 from intertie.identity.requests import JoinRequest
 from intertie.identity.spiffe import Role, SpiffeId, parse
-from intertie.model.pilots import MAX_QUEUE_WAIT_MS, PILOT_PREFIX, is_pilot
 from intertie.model.units import HOUR_MS
 from intertie.transport.versions import negotiate
-from intertie.wire.join import credentials_to_pb
 from regional.config import Config
 from regional.server.agent.sessions import pilot_ended_error
 from regional.server.validation import check_reason, page_size
@@ -45,8 +41,12 @@ from serverlib.enrollment.listener import peer_address
 from serverlib.enrollment.messages import ban_to_pb, token_to_pb
 from serverlib.enrollment.registry import Bearer
 from serverlib.enrollment.tokens import StoredJoinToken, invalid_token_error
+from serverlib.identity.issuance import Issuance
+from serverlib.identity.key_proof import credential_error, verify_request
+from serverlib.model.pilots import MAX_QUEUE_WAIT_MS, PILOT_PREFIX, is_pilot
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.server import Server
+from serverlib.wire.join import credentials_to_pb
 from serverlib.wire.tokens import Tokens
 
 MAX_TEXT = 256

@@ -25,7 +25,6 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.identity.spiffe import Role
 from intertie.model.inputs import uploaded_digests
 from intertie.model.names import project_of
-from intertie.model.pilots import PilotRecord, is_pilot
 from intertie.model.states import Outcome
 from intertie.model.units import format_size
 from regional.domain.pool.run_store import staged_ranks
@@ -39,6 +38,7 @@ from serverlib.blobs.client_uploads import UPLOADS, ClientUploads, UploadingClie
 from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.references import Reference
 from serverlib.blobs.service import BlobCaller
+from serverlib.model.pilots import PilotRecord, is_pilot
 from serverlib.rpc.call import caller
 from serverlib.runtime.commit_loop import CommitLoop
 

@@ -22,10 +22,10 @@ from intertie.api.federation.v1.task_service_pb2 import (
 )
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri, without_consumer
-from intertie.model.federation_session import RunUpdate
 from intertie.model.listings import check_listing
 from intertie.model.manifest import MAX_FILES
 from intertie.model.outputs import TaskOutput, merge_outputs
+from intertie.model.run_update import RunUpdate
 from intertie.model.task import CheckpointOrigin
 from intertie.rules.residency import Constraints, constraints_of
 from intertie.tree.outputs import ListingBudget, list_tree

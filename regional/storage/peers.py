@@ -19,8 +19,8 @@ from intertie.api.regional.v1.payload_service_pb2 import GetPayloadRequest
 from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceStub
 from intertie.base.interfaces import Clock
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import Scope
+from intertie.model.run_update import RunUpdate
 from intertie.model.task import CheckpointOrigin
 from intertie.rules.residency import Constraints
 from intertie.transport.channels import Channels

@@ -10,11 +10,11 @@ from intertie.cli.printing import print_lines
 from intertie.identity.files import write_private
 from intertie.sdk.membership.addresses import AddressChange
 from intertie.sdk.membership.config_file import edit_config, read_config
-from intertie.sdk.membership.features import host_of
-from intertie.sdk.membership.federation_setup import REPLICA
+from intertie.sdk.membership.endpoints import host_of
 from servercli.lab.host import check_ports
 from servercli.lab.identities import issue_identity
 from servercli.lab.steps import SYSTEM_DIRECTORY, LabSettings
+from serverlib.setup.federation_setup import REPLICA
 
 _APPLIED_FILE = "applied-host"
 

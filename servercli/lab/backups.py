@@ -18,8 +18,8 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.files import file_error, make_private_directory
 from intertie.identity.sudo import ServerUser
 from intertie.model.units import HOUR_MS
-from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import edit_config, read_config, write_config
+from servercli import systemd
 from servercli.lab.steps import LabSettings, read_table
 from servercli.lab.stored_files import FileMirror
 from servercli.server_files import load_server

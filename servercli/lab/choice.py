@@ -14,8 +14,8 @@ from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.names import REGION
 from intertie.model.validate.iso3166 import code_error
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, load_contexts
-from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import write_config
+from servercli import systemd
 from servercli.lab import backups, restore, steps
 from servercli.lab.host import check_ports
 from servercli.lab.server_backups import lab_of_servers

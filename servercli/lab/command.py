@@ -14,16 +14,16 @@ from intertie.cli.printing import print_lines, print_notice, print_result, progr
 from intertie.errors import IntertieError
 from intertie.identity.join_string import parse_join_string
 from intertie.model.units import DAY_MS
-from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import read_config
 from intertie.sdk.membership.operator import OperatorClient
-from intertie.sdk.membership.ports import describe_accounts
+from servercli import systemd
 from servercli.lab import backups, home, installers, restore, sharing, steps, workers
 from servercli.lab.choice import check_given, find_lab
 from servercli.lab.invitations import invite_colleague
 from servercli.lab.reconcile import bypass_proxy, publish_installers, reconcile
 from servercli.lab.rollout import upgrade_pin
 from servercli.lab.steps import LabSettings
+from servercli.ports import describe_accounts
 from servercli.server_files import LabDirectory
 from serverlib.store.lock import StateDirLock
 

@@ -18,8 +18,8 @@ from intertie.base.programs import program
 from intertie.cli.printing import print_notice
 from intertie.errors import Reason, error
 from intertie.identity.files import PROVIDED_DIRECTORY, PROVIDED_FILE, make_private_directory
-from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import read_config
+from servercli import systemd
 from servercli.lab.steps import LabSettings
 from servercli.server_files import load_server
 from serverlib.store.backup.source import named_paths

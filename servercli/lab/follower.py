@@ -23,14 +23,6 @@ from intertie.base.clock import SystemClock
 from intertie.base.programs import running_build
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.files import write_private
-from intertie.model.upgrades import (
-    OUTCOME_FILE,
-    PIN_FILE,
-    RETRY_FILE,
-    SESSION_PROBE_FILE,
-    UpgradeOutcome,
-    UpgradePin,
-)
 from intertie.sdk.membership.config_file import read_config
 from servercli import installation
 from servercli.lab.release import (
@@ -39,6 +31,14 @@ from servercli.lab.release import (
     ReleasedArchive,
     UpgradeRetry,
     verify_release,
+)
+from serverlib.model.upgrades import (
+    OUTCOME_FILE,
+    PIN_FILE,
+    RETRY_FILE,
+    SESSION_PROBE_FILE,
+    UpgradeOutcome,
+    UpgradePin,
 )
 from serverlib.store.backup.workspace import workspace
 

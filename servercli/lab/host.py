@@ -15,8 +15,8 @@ from intertie.errors import Reason, error, invalid
 from intertie.identity.authority import is_address
 from intertie.identity.files import write_private
 from intertie.identity.pending_key import load_or_create_key
-from intertie.model.egress import GANG_PORTS
 from intertie.transport.renewal import hosts_of
+from serverlib.model.egress import GANG_PORTS
 
 _CONNECT_TIMEOUT_S = 5
 _MOVE_PORTS = "Stop the program that `ss -ltnp` names, or add --port-offset 100."

@@ -15,9 +15,9 @@ from intertie.identity.spiffe import parse
 from intertie.identity.sudo import call_as_owner
 from intertie.sdk.contexts import Context, RegionAccess, load_contexts
 from intertie.sdk.membership.config_file import read_config
-from intertie.sdk.membership.federation_setup import ADMIN
-from intertie.sdk.membership.region_setup import OPERATOR, operator_context
 from servercli.lab.steps import LabSettings
+from serverlib.setup.federation_setup import ADMIN
+from serverlib.setup.region_setup import OPERATOR, operator_context
 
 
 def ensure_administrator(lab: LabSettings) -> None:

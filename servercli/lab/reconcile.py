@@ -14,14 +14,14 @@ from intertie.base.removal import delete_tree
 from intertie.cli.printing import print_lines, print_notice
 from intertie.identity.files import make_private_directory
 from intertie.identity.sudo import call_as_owner
-from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import edit_config, read_config
-from intertie.sdk.membership.ports import describe_access
 from intertie.transport.proxy import bypassed_in_environment
+from servercli import systemd
 from servercli.lab import address, backups, identities, installers, steps
 from servercli.lab.confinement import confine, provide_installers
 from servercli.lab.host import ensure_certificate
 from servercli.lab.steps import LabSettings
+from servercli.ports import describe_access
 from serverlib.config import INSTALLERS_DIRECTORY
 
 

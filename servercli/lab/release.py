@@ -9,8 +9,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from intertie.base.values import Value
 from intertie.errors import Reason, error
 from intertie.model.units import HOUR_MS, MINUTE_MS
-from intertie.model.upgrades import UpgradeOutcome, UpgradePin
 from intertie.transport.versions import release_number
+from serverlib.model.upgrades import UpgradeOutcome, UpgradePin
 
 RELEASE_DIRECTORY = "upgrade"
 """Among the installers. It has `RELEASE_FILE`, and each archive under its digest."""

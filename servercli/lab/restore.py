@@ -17,7 +17,7 @@ from intertie.formats.restore_checklist import restore_notice
 from intertie.formats.text import format_time
 from intertie.identity.files import write_private
 from intertie.sdk.membership.config_file import edit_config, read_config
-from intertie.sdk.membership.features import host_of, port_of
+from intertie.sdk.membership.endpoints import host_of, port_of
 from intertie.transport.versions import release_number, software
 from servercli.lab.backups import FILE_INDEX
 from servercli.lab.steps import LabSettings, is_unused, load_lab

@@ -16,7 +16,6 @@ from intertie.cli.printing import print_lines, print_notice
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.files import load_or_create_secret, write_private
 from intertie.model.states import Reachability
-from intertie.model.upgrades import REPORT_DETAIL, UpgradePin, UpgradeReport
 from intertie.sdk.membership.config_file import read_config
 from intertie.sdk.pool import PoolClient
 from servercli.lab.release import (
@@ -27,6 +26,7 @@ from servercli.lab.release import (
     sign_release,
 )
 from servercli.lab.steps import LabSettings
+from serverlib.model.upgrades import REPORT_DETAIL, UpgradePin, UpgradeReport
 
 _BATCH_SIZE = 5
 _POLL_S = 2

@@ -6,7 +6,7 @@ from pathlib import Path
 from intertie.errors import invalid
 from intertie.model.site_network import DATA_PORT
 from intertie.sdk.membership.config_file import CONFIG_FILE, read_config
-from intertie.sdk.membership.features import host_of
+from intertie.sdk.membership.endpoints import host_of
 from servercli.lab.steps import LabSettings
 
 

@@ -16,7 +16,6 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 
 from intertie.base.values import changed
-from intertie.cli.joining.terms import NO_CURRENCY, free_tariff
 from intertie.cli.options import confirm
 from intertie.cli.pools.partners import describe_loss, wait_for_removal
 from intertie.cli.printing import print_lines, print_notice
@@ -33,6 +32,7 @@ from intertie.sdk.metering.grants import parse_keys
 from intertie.sdk.pool import PoolClient
 from intertie.sdk.projects import ProjectClient
 from intertie.sdk.resources import Region
+from servercli.join.terms import NO_CURRENCY, free_tariff
 from servercli.lab import policies
 from servercli.lab.steps import DEFAULT_NAME, LabSettings
 

@@ -16,8 +16,6 @@ import msgspec
 from babel.numbers import get_territory_currencies
 
 from intertie.cli.clients import call_api, run
-from intertie.cli.joining.features import optional_services
-from intertie.cli.joining.terms import LendingOptions, apply_terms
 from intertie.cli.joining.user import join_as_user
 from intertie.cli.printing import print_lines, print_notice
 from intertie.errors import Reason, error, invalid
@@ -25,24 +23,26 @@ from intertie.identity.files import file_error, write_private
 from intertie.identity.join_string import Purpose
 from intertie.model.site_network import DATA_PORT
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, load_contexts
-from intertie.sdk.membership import systemd
 from intertie.sdk.membership.admin import AdminClient
 from intertie.sdk.membership.config_file import CONFIG_FILE, edit_config, read_config
-from intertie.sdk.membership.federation_setup import REPLICA, FederationSettings, create_federation
 from intertie.sdk.membership.join_client import JoinClient
-from intertie.sdk.membership.node_setup import choose_node_id, join_node
-from intertie.sdk.membership.ports import InboundPort, federation_ports, region_ports
-from intertie.sdk.membership.region_setup import (
+from intertie.sdk.membership.values import Join
+from intertie.sdk.projects import ProjectClient
+from servercli import systemd
+from servercli.join.features import optional_services
+from servercli.join.terms import LendingOptions, apply_terms
+from servercli.lab.host import subnet_rules
+from servercli.lab.policies import initial_lending, initial_trust
+from servercli.ports import InboundPort, federation_ports, region_ports
+from serverlib.setup.federation_setup import REPLICA, FederationSettings, create_federation
+from serverlib.setup.node_setup import choose_node_id, join_node
+from serverlib.setup.region_setup import (
     LENDING_FILE,
     RegionSettings,
     join_region,
     operator_context,
 )
-from intertie.sdk.membership.site_network import network_settings
-from intertie.sdk.membership.values import Join
-from intertie.sdk.projects import ProjectClient
-from servercli.lab.host import subnet_rules
-from servercli.lab.policies import initial_lending, initial_trust
+from serverlib.setup.site_network import network_settings
 from serverlib.store.lock import LOCK_NAME
 
 SYSTEM_DIRECTORY = Path("/var/lib/intertie")

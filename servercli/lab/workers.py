@@ -1,20 +1,15 @@
 """Replace a lab's worker, and let its workers serve models."""
 
 from intertie.cli.clients import call_api
-from intertie.cli.joining.features import optional_services
 from intertie.cli.printing import print_lines
-from intertie.sdk.membership import systemd
 from intertie.sdk.membership.config_file import edit_config, read_config
-from intertie.sdk.membership.features import (
-    GATEWAY_PORT,
-    REPLICAS_PORT,
-    SERVICES_PORT,
-    MemberFeatures,
-    port_of,
-)
+from intertie.sdk.membership.endpoints import port_of
 from intertie.sdk.pool import PoolClient
+from servercli import systemd
+from servercli.join.features import optional_services
 from servercli.lab.host import check_ports
 from servercli.lab.steps import LabSettings
+from serverlib.setup.features import GATEWAY_PORT, REPLICAS_PORT, SERVICES_PORT, MemberFeatures
 
 
 def remove_worker(lab: LabSettings, node: str) -> None:

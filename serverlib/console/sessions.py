@@ -13,11 +13,11 @@ from intertie.api.federation.v1.console_service_pb2_grpc import (
 from intertie.base.codec import decoder, encode
 from intertie.base.interfaces import Clock, IdSource
 from intertie.errors import Reason, error, invalid
-from intertie.identity.check import PeerCheck
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import parse
 from intertie.model.units import HOUR_MS, MINUTE_MS
 from serverlib.enrollment.registry import Registry
+from serverlib.identity.peer_check import PeerCheck
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.server import Server
 

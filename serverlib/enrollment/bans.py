@@ -9,10 +9,10 @@ from dataclasses import dataclass
 
 from intertie.base.codec import decoder, encode
 from intertie.errors import IntertieError
-from intertie.identity.bans import Bans
 from intertie.identity.serials import is_banned
 from serverlib.enrollment.ledger import EnrollmentLedger
 from serverlib.etcd.interface import WriteKey
+from serverlib.identity.bans import Bans
 
 PREFIX = "bans/"
 ID, SERIAL = "bans/id/", "bans/serial/"

@@ -12,17 +12,17 @@ from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.authority import Authority
 from intertie.identity.identity import Identity
-from intertie.identity.issuance import Issuance, lost_access_remedy
 from intertie.identity.issue import issue, public_key_of_csr
-from intertie.identity.key_proof import KeyProof, credential_error
 from intertie.identity.public_keys import key_digest
 from intertie.identity.serials import credential_of
 from intertie.identity.spiffe import parse
-from intertie.wire.join import serial_of
 from intertie.wire.scalars import FieldError, ms_of_duration
 from serverlib.enrollment.bans import BanStore, StoredBan
 from serverlib.enrollment.registry import Registry
 from serverlib.enrollment.throttle import JoinThrottle
+from serverlib.identity.issuance import Issuance, lost_access_remedy
+from serverlib.identity.key_proof import KeyProof, credential_error
+from serverlib.wire.join import serial_of
 
 _log = logger(__name__)
 

@@ -14,9 +14,7 @@ from dataclasses import dataclass, replace
 from intertie.base.codec import decoder, encode
 from intertie.base.interfaces import Clock
 from intertie.errors import IntertieError, Reason, error
-from intertie.identity.bans import Bans
 from intertie.identity.identity import Identity
-from intertie.identity.issuance import Issuance, check_free, check_renewal, next_issuance
 from intertie.identity.join_string import JoinString, Purpose
 from intertie.identity.requests import JoinRequest, JoinState, apply_decision
 from intertie.identity.serials import credential_of, is_banned
@@ -26,6 +24,8 @@ from serverlib.enrollment.ledger import EnrollmentLedger
 from serverlib.enrollment.tokens import Redemption, StoredJoinToken, authenticate, check_new, redeem
 from serverlib.etcd.errors import OutcomeUnknownError
 from serverlib.etcd.interface import Absent, KeyEntry, Precondition, Remove, Unchanged, WriteKey
+from serverlib.identity.bans import Bans
+from serverlib.identity.issuance import Issuance, check_free, check_renewal, next_issuance
 
 TOKENS, JOINS = "enrollment/tokens/", "enrollment/joins/"
 IDENTITIES = "enrollment/identities/"

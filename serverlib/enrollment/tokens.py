@@ -10,8 +10,8 @@ from ipaddress import ip_address, ip_network
 
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.join_string import Purpose, secret_matches
-from intertie.model.pilots import MAX_QUEUE_WAIT_MS, is_pilot
 from intertie.model.units import DAY_MS, HOUR_MS, MINUTE_MS
+from serverlib.model.pilots import MAX_QUEUE_WAIT_MS, is_pilot
 
 REPLAY_MS = 10 * MINUTE_MS
 MAX_USES = 10_000

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from intertie.base.interfaces import NS_PER_S, Clock
 from intertie.errors import Reason, error
-from intertie.rules.latency import SIZE, echo
+from intertie.rules.latency.probe import SIZE, echo
 
 MAX_HOSTS = 1_024
 """Maximum hosts with their own rate limit. The least recently seen host is evicted first."""

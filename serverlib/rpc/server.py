@@ -18,13 +18,13 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2_grpc
 from intertie.base.interfaces import Clock, IdSource
 from intertie.base.timeouts import scaled
 from intertie.errors import IntertieError, Reason, error
-from intertie.identity.check import PeerCheck
-from intertie.identity.clock_trust import ClockTrust
 from intertie.identity.identity import Identity
-from intertie.identity.issuers import TrustAnchors
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import Role
 from intertie.transport.channel import MAX_RESPONSE_BYTES, PERSISTENT_MS
+from serverlib.identity.clock_trust import ClockTrust
+from serverlib.identity.issuers import TrustAnchors
+from serverlib.identity.peer_check import PeerCheck
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.credentials import server_credentials
 from serverlib.rpc.layers import Layer

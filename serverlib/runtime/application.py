@@ -4,7 +4,7 @@ from abc import ABC, abstractmethod
 
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.interfaces import Clock, IdSource
-from intertie.identity.bans import Bans
+from serverlib.identity.bans import Bans
 from serverlib.telemetry.metrics import ALARMS, RESCHEDULING_PAUSED
 from serverlib.telemetry.registry import Metrics
 

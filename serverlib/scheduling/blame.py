@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from intertie.model.failure import EvidenceSource, Failure
 from intertie.model.states import FailureClass
-from intertie.rules.failure.recovery import is_hardware_fault
+from serverlib.rules.failure.recovery import is_hardware_fault
 
 NODES_FOR_BLAME = 2
 """Number of distinct nodes with the same signature needed to blame the task."""

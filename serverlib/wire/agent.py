@@ -1,7 +1,11 @@
 """Converters for the messages of an agent session (agent.v1)."""
 
 from intertie.api.agent.v1 import session_pb2
-from intertie.model.agent_session import (
+from intertie.model.debug import DialBack
+from intertie.model.health import CheckDevices, DeviceReport
+from intertie.model.task import KeepSnapshots
+from intertie.model.workspaces import SetIdleTimeout
+from serverlib.model.agent_session import (
     AckRun,
     AckUsage,
     AgentByteChunk,
@@ -29,11 +33,7 @@ from intertie.model.agent_session import (
     TimeLimitSet,
     UsageSample,
 )
-from intertie.model.debug import DialBack
-from intertie.model.health import CheckDevices, DeviceReport
-from intertie.model.pilots import PilotStatus
-from intertie.model.task import KeepSnapshots
-from intertie.model.workspaces import SetIdleTimeout
+from serverlib.model.pilots import PilotStatus
 from serverlib.wire.oneof import OneOf
 
 FROM_AGENT: OneOf[FromAgent, session_pb2.AgentMessage] = OneOf(

@@ -1,9 +1,13 @@
 """Converters for the messages of a federation session (federation.v1)."""
 
 from intertie.api.federation.v1 import session_pb2
-from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.debug import DialBack
-from intertie.model.federation_session import (
+from intertie.model.pool import Summary
+from intertie.model.run_update import RunUpdate
+from intertie.model.task import KeepSnapshots
+from intertie.model.workspaces import SetIdleTimeout
+from serverlib.model.copies import CopyRequest, CopyStatus, ReleaseCopy
+from serverlib.model.federation_session import (
     Assign,
     AssignAck,
     BandwidthReport,
@@ -36,14 +40,10 @@ from intertie.model.federation_session import (
     RttReport,
     RunClosed,
     RunInventory,
-    RunUpdate,
     StartMove,
     StopPreparation,
 )
-from intertie.model.pool import Summary
-from intertie.model.service_routes import ServiceLoadReport, ServiceRoutes
-from intertie.model.task import KeepSnapshots
-from intertie.model.workspaces import SetIdleTimeout
+from serverlib.model.service_routes import ServiceLoadReport, ServiceRoutes
 from serverlib.wire.oneof import OneOf
 
 FROM_REGION: OneOf[FromRegion, session_pb2.RegionMessage] = OneOf(

@@ -25,9 +25,7 @@ from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.identity.authority import new_key
-from intertie.model.agent_session import FromAgent
 from intertie.model.chunks import CHUNK_BYTES
-from intertie.model.pilots import PILOT_ARGUMENTS, TOKEN_VARIABLE, PilotLaunch, PilotStatus
 from intertie.model.spec import DataItem, Gang, PythonSpec
 from intertie.model.states import Outcome, TaskState
 from intertie.model.task import Task
@@ -35,6 +33,8 @@ from intertie.sdk.client import Client
 from intertie.sdk.membership.operator import OperatorClient
 from intertie.sdk.pool import PoolClient
 from intertie.transport.client import clock_metadata
+from serverlib.model.agent_session import FromAgent
+from serverlib.model.pilots import PILOT_ARGUMENTS, TOKEN_VARIABLE, PilotLaunch, PilotStatus
 from serverlib.rpc.channels import monitored_channels
 from serverlib.telemetry.registry import Metrics
 from serverlib.wire.agent import agent_message_to_pb

@@ -17,9 +17,9 @@ from intertie.identity.files import write_private
 from intertie.model.spec import PythonSpec
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task
-from intertie.rules.capability.simulated import FAULTS_DIRECTORY, FAULTS_FILE
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
+from serverlib.rules.capability.simulated import FAULTS_DIRECTORY, FAULTS_FILE
 from tests.support.canaries import files_with
 from tests.support.cluster import User, last_run
 from tests.support.conda import local_channel, needs_micromamba

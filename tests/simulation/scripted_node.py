@@ -2,12 +2,12 @@
 
 from dataclasses import dataclass, field
 
-from intertie.model.agent_session import AgentHello, AgentRun, StartRun
 from intertie.model.features import declared_features
 from intertie.model.pool import NodeCapability
 from intertie.model.states import RunState
 from intertie.model.token import Token
 from intertie.transport.versions import PROTOCOL_MAX
+from serverlib.model.agent_session import AgentHello, AgentRun, StartRun
 
 SMALL = NodeCapability(
     cpu=2000, memory=4 << 30, disk=10 << 30, architecture="x86_64", features=declared_features()

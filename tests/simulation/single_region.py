@@ -16,27 +16,7 @@ from federation.domain.timing import Timing as FederationTiming
 from intertie.base.interfaces import Delete, Now, Put, ShardHead
 from intertie.billing.metering.grant import parse_grant
 from intertie.billing.pricing.prices import PriceList
-from intertie.model.agent_session import (
-    AckRun,
-    AgentRunUpdate,
-    CheckpointOffer,
-    FromAgent,
-    Heartbeat,
-    StartRun,
-    StopRun,
-    UsageSample,
-)
-from intertie.model.evidence import Evidence
 from intertie.model.features import declared_features
-from intertie.model.federation_session import (
-    Assignment,
-    FederationHello,
-    LeaseGrant,
-    LeaseRenew,
-    RegionHello,
-    ResyncPage,
-    ResyncRequest,
-)
 from intertie.model.states import RunState
 from intertie.model.task import Run, Task, Wait
 from intertie.wire.canonical import spec_sha256
@@ -54,6 +34,26 @@ from regional.domain.events import (
 )
 from regional.domain.settings import Site
 from regional.domain.settings import Timing as RegionTiming
+from serverlib.model.agent_session import (
+    AckRun,
+    AgentRunUpdate,
+    CheckpointOffer,
+    FromAgent,
+    Heartbeat,
+    StartRun,
+    StopRun,
+    UsageSample,
+)
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import (
+    Assignment,
+    FederationHello,
+    LeaseGrant,
+    LeaseRenew,
+    RegionHello,
+    ResyncPage,
+    ResyncRequest,
+)
 from serverlib.runtime.effects import Fail, Reply, Request, Tick
 from serverlib.runtime.runtime import LoadedRow, Runtime
 from tests.simulation.scripted_node import ScriptedNode

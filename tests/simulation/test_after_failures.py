@@ -4,13 +4,13 @@ from collections.abc import Callable
 
 from federation.domain.events import CreateTask, RetryTask
 from intertie.base.values import changed
-from intertie.model.evidence import Evidence
 from intertie.model.names import TaskName, task_id
 from intertie.model.spec import TaskSpec, Tolerance
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task
 from regional.domain.events import FenceRun, ReleaseNode
 from regional.domain.rows import QUARANTINED
+from serverlib.model.evidence import Evidence
 from tests.simulation.single_region import SingleRegion
 
 Submit = Callable[[TaskSpec], Task]

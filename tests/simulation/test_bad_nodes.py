@@ -2,12 +2,12 @@
 
 from collections.abc import Callable
 
-from intertie.model.evidence import Evidence
 from intertie.model.names import TaskName
 from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, Outcome, TaskState
 from intertie.model.task import Task
 from regional.domain.events import EvictRun, RemoveNode
+from serverlib.model.evidence import Evidence
 from tests.simulation.single_region import SingleRegion
 
 Submit = Callable[[TaskSpec], Task]

@@ -13,12 +13,12 @@ from intertie.billing.metering.grant import parse_grant
 from intertie.billing.pricing import rating, skus
 from intertie.billing.pricing.prices import PriceList
 from intertie.formats.specfile import spec_from_dict
-from intertie.model.agent_session import StartRun
 from intertie.model.money import Money
 from intertie.model.pool import WHOLE
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
 from intertie.rules.capability.devices import data_sheet
+from serverlib.model.agent_session import StartRun
 from tests.simulation.single_region import SingleRegion
 from tests.support.captures import ReplayedMachine, gpu_xml
 from tests.support.datasets import data_file

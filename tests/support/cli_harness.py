@@ -25,16 +25,14 @@ from federation.config import Config
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.base.clock import SystemClock
-from intertie.billing.metering import canonical, records
+from intertie.billing.metering import canonical
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.log.checkpoint import LogCheckpoint, sign
 from intertie.billing.metering.log.merkle import CompactRange, consistency_proof, leaf_hash
 from intertie.billing.metering.log.note import Signer
-from intertie.billing.metering.log.witness import build_request
 from intertie.cli.app import app
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import federation_dns_name
-from intertie.model.federation_session import LeaseRenew
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome, RunState
 from intertie.model.units import HOUR_MS
@@ -43,7 +41,10 @@ from intertie.sdk.connection import Timeouts
 from intertie.sdk.contexts import Context, Contexts
 from intertie.transport.channel import open_channel
 from intertie.transport.credentials import channel_credentials
+from regional.domain import metering_records
 from serverlib.config import load
+from serverlib.metering.witness import build_request
+from serverlib.model.federation_session import LeaseRenew
 from tests.support.fakes.region_client import FakeRegion, FakeRun
 from tests.support.metering import nodes_of
 from tests.support.pki import FederationPki
@@ -108,7 +109,7 @@ class MeteringLog:
     def signer(self) -> Signer:
         return Signer.from_seed(self.origin, b"\x07" * 32)
 
-    def append(self, body: records.Body, **changes: Any) -> int:
+    def append(self, body: metering_records.Body, **changes: Any) -> int:
         seq = len(self.leaves)
         now_ms = SystemClock().now().utc_ms
         salt = hashlib.sha256(b"%d" % seq).hexdigest()[:32]
@@ -125,7 +126,7 @@ class MeteringLog:
             "payer": name.project,
             "grant_sha256": run.grant_sha256,
         }
-        key = records.MeteredRunKey(
+        key = metering_records.MeteredRunKey(
             region="eu",
             principal="p-1",
             task=name.id,
@@ -134,8 +135,8 @@ class MeteringLog:
             node="n1",
             **(ownership | changes),
         )
-        span = records.Span(start_ms, start_ms + 60_000, 60_000)
-        body = records.usage(
+        span = metering_records.Span(start_ms, start_ms + 60_000, 60_000)
+        body = metering_records.usage(
             key, span, meter="cpu.held_core_ms", interval=interval, quantity=quantity
         )
         return self.append(body)

@@ -23,14 +23,15 @@ from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.values import changed
 from intertie.identity.authority import region_trust_pem
 from intertie.model.failure import Attestation, Diagnosis, EvidenceSource, Failure
-from intertie.model.federation_session import ByteChunk, ReadBytes, RunUpdate
 from intertie.model.gateway import REPORT, Gateway
 from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.run_conditions import ConditionKind, ProgressStep, RunCondition, StagingProgress
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import FileRef
 from intertie.model.states import FailureClass, Outcome, RunState, WaitReason
 from intertie.model.task import CheckpointRef, OutputTree, StoredFile, Wait
 from intertie.model.task_logs import SPAN
+from serverlib.model.federation_session import ByteChunk, ReadBytes
 from serverlib.rpc.call import Context
 from serverlib.rpc.server import Server
 from serverlib.telemetry.registry import Metrics

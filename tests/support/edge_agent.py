@@ -19,7 +19,8 @@ from edge_agent.domain.events import (
     ToRegion,
 )
 from edge_agent.domain.lease import LeaseMargin
-from intertie.model.agent_session import (
+from intertie.model.states import Outcome, RunState
+from serverlib.model.agent_session import (
     AckRun,
     AckUsage,
     AgentLease,
@@ -30,7 +31,6 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
-from intertie.model.states import Outcome, RunState
 from serverlib.runtime.effects import Erase, Tick, Write
 from serverlib.runtime.runtime import LoadedRow
 from tests.support.clock import FakeClock

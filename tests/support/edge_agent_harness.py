@@ -24,13 +24,13 @@ from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.supervisor import launch
 from intertie.base.clock import SystemIds
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
 from intertie.model.names import task_id
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import FileRef
 from intertie.model.states import RunState
 from serverlib.blobs.store import BlobStat, BlobStore
 from serverlib.config import load
+from serverlib.model.agent_session import StartRun
 from tests.support.fakes.region_server import ScriptedRegion, start_command
 from tests.support.pki import FederationPki
 from tests.support.processes import alive

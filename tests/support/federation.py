@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
+from federation.domain.billing.ceiling import NO_CEILING, PriceCeiling
 from federation.domain.core import FederationCore
 from federation.domain.effects import (
     ReadCatalog,
@@ -29,12 +30,23 @@ from federation.domain.rows import CATALOG, DONE, GRANT, INDEX, LIVE, SPEC
 from federation.domain.tasks.blobs import blobs_of
 from federation.domain.timing import Timing
 from intertie.base.values import changed
-from intertie.billing.pricing.ceiling import NO_CEILING, PriceCeiling
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.arrays import array_id_of, uncreated_member
 from intertie.model.dependencies import upstreams_of
 from intertie.model.features import declared_features
-from intertie.model.federation_session import (
+from intertie.model.gateway import Gateway
+from intertie.model.members import MemberRole, ProjectMember
+from intertie.model.names import task_id
+from intertie.model.pool import NodeClass, Summary
+from intertie.model.project import DEFAULT_QUOTAS
+from intertie.model.run_update import RunUpdate
+from intertie.model.spec import RunSpec, TaskSpec, Tolerance
+from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
+from intertie.model.task import Task, TaskEvent, Wait
+from intertie.model.token import Token
+from intertie.transport.versions import PROTOCOL_MAX
+from intertie.wire.canonical import spec_sha256
+from serverlib.model.federation_session import (
     AssignAck,
     FederationHello,
     FromRegion,
@@ -45,19 +57,7 @@ from intertie.model.federation_session import (
     OfferRequest,
     RegionHello,
     RunInventory,
-    RunUpdate,
 )
-from intertie.model.gateway import Gateway
-from intertie.model.members import MemberRole, ProjectMember
-from intertie.model.names import task_id
-from intertie.model.pool import NodeClass, Summary
-from intertie.model.project import DEFAULT_QUOTAS
-from intertie.model.spec import RunSpec, TaskSpec, Tolerance
-from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, TaskState
-from intertie.model.task import Task, TaskEvent, Wait
-from intertie.model.token import Token
-from intertie.transport.versions import PROTOCOL_MAX
-from intertie.wire.canonical import spec_sha256
 from serverlib.runtime.effects import Erase, Record, Reply, Tick, Write
 from serverlib.runtime.runtime import LoadedRow
 from tests.support.catalog import final_task, read_catalog

@@ -5,11 +5,11 @@ from collections import defaultdict
 from collections.abc import Iterable
 from decimal import Decimal
 
+from federation.server.billing.closing import Issuer
 from federation.server.billing.feed.publisher import FeedPublisher
 from federation.server.billing.feed.reader import FeedReader
 from federation.server.billing.feed.tables import FEDERATION_FEED
 from intertie.base.clock import SystemClock
-from intertie.billing.charges.closing import Issuer
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.pricing import rating

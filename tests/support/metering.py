@@ -7,18 +7,21 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from intertie.billing.metering import canonical, records, sequence
+from intertie.billing.metering import canonical, records
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.errors import ErrorCode, MeteringError
 from intertie.billing.metering.grant import Grant
 from intertie.billing.metering.log import checkpoint, parsing
 from intertie.billing.metering.log.merkle import CompactRange, NodeReader, node_hash
 from intertie.billing.metering.log.note import ED25519_COSIGNATURE, Signer
-from intertie.billing.metering.log.tiles import LEVELS, WIDTH, Tile, TreeEdge
+from intertie.billing.metering.log.tiles import LEVELS, WIDTH, Tile
 from intertie.billing.metering.log.trust import Trust
 from intertie.billing.metering.observation import RunObservation
 from intertie.billing.metering.record_ids import unique_key
-from intertie.billing.metering.sequence import LogState
+from regional.domain import metering_records
+from regional.metering import sequence
+from regional.metering.sequence import LogState
+from serverlib.metering.tiles import TreeEdge
 
 DATA = Path(__file__).parents[1] / "data" / "metering"
 HOUR = 3_600_000
@@ -28,18 +31,18 @@ _TILE_NUMBER = re.compile(r"(?:x[0-9]{3}/)*[0-9]{3}")
 ORIGIN = "fed.example/region/r1/metering"
 
 
-def void_record(original: bytes, *, n: int, reason: str) -> records.Body:
+def void_record(original: bytes, *, n: int, reason: str) -> metering_records.Body:
     """Cancel a whole usage leaf. Verifiers accept this kind, although no region writes it."""
-    target: records.Body = records.parse_record(original)
-    body = records.adjustment(original, n=n, quantity=-target["quantity"], reason=reason)
+    target: metering_records.Body = records.parse_record(original)
+    body = metering_records.adjustment(original, n=n, quantity=-target["quantity"], reason=reason)
     return body | {"kind": "void", "rid": f"{target['rid']}/void/{n}"}
 
 
 def period_close_record(
     region: str, *, payer: str, month: str, sums: dict[str, int], record_count: int
-) -> records.Body:
+) -> metering_records.Body:
     """Close a payer's month. Verifiers accept this kind, although no region writes it."""
-    body = records.heartbeat(region, 1) | {
+    body = metering_records.heartbeat(region, 1) | {
         "kind": "period_close",
         "rid": f"{payer}/{month}",
         "payer": payer,
@@ -48,7 +51,7 @@ def period_close_record(
         "sums": [str(sums[meter]) for meter in sorted(sums)],
         "record_count": record_count,
     }
-    records.check_pending(body)
+    metering_records.check_pending(body)
     return body
 
 
@@ -93,7 +96,7 @@ class LogBuilder:
         """One billable second, so that the limits equal the grant's resources."""
         return RunObservation(grant=grant, until_ms=until_ms, ended=True, billable_ms=1_000)
 
-    def key(self, **changes: Any) -> records.MeteredRunKey:
+    def key(self, **changes: Any) -> metering_records.MeteredRunKey:
         fields: dict[str, Any] = {
             "region": "r1",
             "project": "proj-42",
@@ -105,36 +108,40 @@ class LogBuilder:
             "node": "n7",
             "grant_sha256": self.grant.sha256,
         }
-        return records.MeteredRunKey(**(fields | changes))
+        return metering_records.MeteredRunKey(**(fields | changes))
 
-    def usage(self, interval: int = 1, quantity: int = 240_000, **changes: Any) -> records.Body:
+    def usage(
+        self, interval: int = 1, quantity: int = 240_000, **changes: Any
+    ) -> metering_records.Body:
         start = changes.pop("start", NOON + (interval - 1) * 60_000)
         end = changes.pop("end", start + 60_000)
         boot = changes.pop("boot", end - start)
         meter = changes.pop("meter", "cpu.held_core_ms")
-        return records.usage(
+        return metering_records.usage(
             self.key(**changes),
-            records.Span(start, end, boot),
+            metering_records.Span(start, end, boot),
             meter=meter,
             interval=interval,
             quantity=quantity,
         )
 
     def batch(
-        self, bodies: Sequence[records.Body], at: int = NOON + HOUR
+        self, bodies: Sequence[metering_records.Body], at: int = NOON + HOUR
     ) -> sequence.SequencedBatch:
         """Sequence without committing."""
         first = len(self.leaves)
         return sequence.sequence(
             self.state,
-            [records.pending_bytes(body) for body in bodies],
+            [metering_records.pending_bytes(body) for body in bodies],
             recorded_ms=at,
             salts=[self.salt(first + n) for n in range(len(bodies))],
             known=self.known,
             spans=self.spans,
         )
 
-    def append(self, *bodies: records.Body, at: int = NOON + HOUR) -> sequence.SequencedBatch:
+    def append(
+        self, *bodies: metering_records.Body, at: int = NOON + HOUR
+    ) -> sequence.SequencedBatch:
         """Sequence and commit."""
         batch = self.batch(bodies, at)
         self.state = batch.state
@@ -149,7 +156,7 @@ class LogBuilder:
         edge = TreeEdge(CompactRange().absorb(self.leaves))
         self.state = LogState(origin=ORIGIN, region="r1", edge=edge)
 
-    def forge(self, body: records.Body, at: int = NOON + HOUR, **changes: Any) -> None:
+    def forge(self, body: metering_records.Body, at: int = NOON + HOUR, **changes: Any) -> None:
         """Append a record with overridden fields, bypassing validation."""
         seq = len(self.leaves)
         fields = {"seq": seq, "recorded_ms": at, "salt": self.salt(seq)} | changes

@@ -11,15 +11,15 @@ from pathlib import Path
 from federation.adapters.prices import PRICES
 from federation.domain.billing.ledger import SETTLEMENT, RunTimeReservation
 from federation.domain.rows import GRANT
+from federation.server.billing.closing import Issuer
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.base.clock import SystemClock
 from intertie.base.codec import encode
 from intertie.base.interfaces import Change, Put, ShardCommit, Store
-from intertie.billing.charges.closing import Issuer
 from intertie.billing.charges.rater import Rater
 from intertie.billing.charges.store import ChargeStore
-from intertie.billing.metering import canonical, records
+from intertie.billing.metering import canonical
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.grant import Grant, sign_grants
@@ -29,7 +29,6 @@ from intertie.billing.metering.log import checkpoint
 from intertie.billing.metering.log.merkle import CompactRange, consistency_proof, leaf_hash
 from intertie.billing.metering.log.note import ED25519_COSIGNATURE, Signer
 from intertie.billing.metering.log.trust import Trust, format_trust
-from intertie.billing.metering.log.witness import build_request
 from intertie.billing.metering.observation import RunObservation, with_tolerance
 from intertie.billing.pricing.prices import PAYLOAD_TYPE, PriceList
 from intertie.model.money import Money
@@ -39,12 +38,14 @@ from intertie.model.states import Outcome, Party
 from intertie.model.token import Epoch
 from intertie.sdk.metering import grants as pulled
 from intertie.sdk.metering.directory import GRANTS, TRUST, LogDirectory
+from regional.domain import metering_records
+from serverlib.metering.witness import build_request
 from tests.support.metering import nodes_of
 
 DOMAIN = "intertie.example"
 MINUTE_MS, DAY_MS = 60_000, 86_400_000
 CPU, MEMORY = "cpu.held_core_ms", "mem.held_mib_ms"
-Tamper = Callable[[str, Iterator[records.Body]], Iterable[records.Body]]
+Tamper = Callable[[str, Iterator[metering_records.Body]], Iterable[metering_records.Body]]
 
 
 @dataclass
@@ -126,10 +127,10 @@ class Month:
             labels={"team": f"{self.team}-{n % 5}"} if n % 5 else {},
         )
 
-    def bodies(self, n: int) -> Iterator[records.Body]:
+    def bodies(self, n: int) -> Iterator[metering_records.Body]:
         """Yield the honest records of task n."""
         grant, ran_ms = self.observation(n).grant, self.minutes * MINUTE_MS
-        key = records.MeteredRunKey(
+        key = metering_records.MeteredRunKey(
             region=grant.region,
             project=grant.project,
             payer=grant.payer,
@@ -142,13 +143,15 @@ class Month:
         )
         for minute in range(self.minutes):
             start_ms = grant.assigned_ms + minute * MINUTE_MS
-            span = records.Span(start_ms, start_ms + MINUTE_MS, MINUTE_MS)
+            span = metering_records.Span(start_ms, start_ms + MINUTE_MS, MINUTE_MS)
             for meter, rate in grant.resources.items():
-                yield records.usage(key, span, meter=meter, interval=minute + 1, quantity=rate * 60)
+                yield metering_records.usage(
+                    key, span, meter=meter, interval=minute + 1, quantity=rate * 60
+                )
         lost_ms = 0 if n % 7 < 6 else MINUTE_MS
-        yield records.run_end(
+        yield metering_records.run_end(
             key,
-            records.Span(grant.assigned_ms, grant.assigned_ms + ran_ms, ran_ms),
+            metering_records.Span(grant.assigned_ms, grant.assigned_ms + ran_ms, ran_ms),
             outcome=Outcome.RECLAIMED if lost_ms else Outcome.SUCCEEDED,
             time=RunTime(ran_ms - lost_ms, lost_ms, lost_ms),
             cause=Party.OWNER if lost_ms else Party.TASK,
@@ -160,7 +163,9 @@ class Month:
         numbers = range(self.regions.index(region), self.tasks, len(self.regions))
         honest = (body for n in numbers for body in self.bodies(n))
         for seq, body in enumerate(self.tamper(region, honest)):
-            yield records.seal(body, seq=seq, recorded_ms=body["end_ms"], salt=f"{seq:032x}")
+            yield metering_records.seal(
+                body, seq=seq, recorded_ms=body["end_ms"], salt=f"{seq:032x}"
+            )
 
     @staticmethod
     def log_signer(region: str) -> Signer:

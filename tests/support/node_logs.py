@@ -11,8 +11,8 @@ from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.log_shipper import LogShipper
 from edge_agent.supervisor.logs import LogIndexWriter, LogWriter
 from intertie.api.agent.v1.log_service_pb2_grpc import LogServiceStub
-from intertie.model.agent_session import StartRun
 from intertie.model.task_logs import STREAMS
+from serverlib.model.agent_session import StartRun
 from serverlib.telemetry.registry import Metrics
 from tests.support.regional_harness import RegionHarness
 

@@ -24,13 +24,13 @@ from intertie.identity.authority import (
     region_trust_pem,
     utc,
 )
-from intertie.identity.bans import Bans
-from intertie.identity.check import PeerCheck
 from intertie.identity.issue import Issued, issue
 from intertie.identity.load import IdentityDirectory, write_identity
 from intertie.identity.profile import BACKDATE_MS
 from intertie.identity.spiffe import SERVING_ROLES, SpiffeId, parse
 from intertie.model.units import HOUR_MS
+from serverlib.identity.bans import Bans
+from serverlib.identity.peer_check import PeerCheck
 
 TRUST_DOMAIN = "intertie.example"
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1")

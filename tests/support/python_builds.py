@@ -31,7 +31,7 @@ from intertie.model.pins import PYTHON_FIELD
 from intertie.model.site_network import SiteNetwork
 from intertie.model.spec import PythonSpec, RunSpec
 from intertie.model.token import Epoch, Token
-from intertie.sdk.membership.selftest import host_problems
+from serverlib.setup.selftest import host_problems
 from tests.support.edge_agent import TASK, CoreHarness
 
 _BACKEND = """

@@ -7,19 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from intertie.base.interfaces import NS_PER_MS, Now
-from intertie.model.agent_session import (
-    AgentHello,
-    AgentRun,
-    AgentRunUpdate,
-    CheckpointOffer,
-    FromAgent,
-    Heartbeat,
-    StartRun,
-    UsageSample,
-)
 from intertie.model.features import declared_features
-from intertie.model.federation_session import Assignment, FromFederation, LeaseGrant, ResyncDone
-from intertie.model.pilots import PilotStatus
 from intertie.model.pool import Device, NodeCapability, Summary
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, RunState
@@ -44,6 +32,18 @@ from regional.domain.runs.replay import LogReplay
 from regional.domain.runs.restore_status import RestoreMarker
 from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Site, Timing
+from serverlib.model.agent_session import (
+    AgentHello,
+    AgentRun,
+    AgentRunUpdate,
+    CheckpointOffer,
+    FromAgent,
+    Heartbeat,
+    StartRun,
+    UsageSample,
+)
+from serverlib.model.federation_session import Assignment, FromFederation, LeaseGrant, ResyncDone
+from serverlib.model.pilots import PilotStatus
 from serverlib.runtime.effects import Erase, Record, Reserve, Tick, Write
 from serverlib.runtime.runtime import LoadedRow
 

@@ -19,13 +19,13 @@ from intertie.base.clock import SystemClock, SystemIds
 from intertie.billing.metering.log.note import NoteKey
 from intertie.identity.authority import region_trust_pem
 from intertie.identity.load import IdentityDirectory
-from intertie.model.federation_session import AssignAck
 from intertie.transport.channels import Channels
 from regional.app import Application
 from regional.config import Config
 from regional.metering.publisher import Publisher
 from serverlib.blobs.store import BlobStore
 from serverlib.config import load
+from serverlib.model.federation_session import AssignAck
 from serverlib.rpc.channels import monitored_channels
 from serverlib.rpc.server import Server
 from serverlib.runtime.commit_loop import CommitLoop

@@ -18,7 +18,6 @@ import edge_agent.adapters.serving
 from intertie.base.values import changed
 from intertie.identity.authority import region_trust_pem
 from intertie.model.gateway import Gateway
-from intertie.model.service_routes import REPLICA_PREFIX, ServicePeer, ServiceRoute
 from intertie.model.spec import ServiceProtocol, ServiceSpec
 from regional.adapters.serving.files import (
     REPLICAS_MAP,
@@ -30,6 +29,7 @@ from regional.adapters.serving.files import (
 from regional.adapters.serving.workers import GatewayWorkers
 from serverlib.haproxy import config
 from serverlib.haproxy.process import CONFIG, HAProxy, Stat
+from serverlib.model.service_routes import REPLICA_PREFIX, ServicePeer, ServiceRoute
 from tests.support.pki import TRUST_DOMAIN, FederationPki, federation_pki
 from tests.support.tcp import tcp_server
 from tests.support.waiting import eventually

@@ -25,7 +25,7 @@ from intertie.base.values import changed
 from intertie.model.site_network import SiteNetwork
 from intertie.model.spec import RunSpec
 from intertie.model.token import Epoch, Token
-from intertie.sdk.membership.selftest import host_problems
+from serverlib.setup.selftest import host_problems
 from tests.support.edge_agent import TASK, CoreHarness
 from tests.support.python_builds import write_files
 from tests.support.registry import (

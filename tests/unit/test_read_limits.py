@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from edge_agent.adapters.region import logs
-from intertie.model.agent_session import AgentByteChunk, AgentRead
-from intertie.model.federation_session import ReadBytes
 from regional.adapters import run_reader
+from serverlib.model.agent_session import AgentByteChunk, AgentRead
+from serverlib.model.federation_session import ReadBytes
 from tests.support.edge_agent import TASK
 from tests.support.waiting import eventually
 

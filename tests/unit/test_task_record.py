@@ -14,7 +14,6 @@ from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.cli.tasks.sweep_view import print_csv
 from intertie.formats.sweep import MAX_METRICS, SweepMember, SweepTable, parse_metrics
-from intertie.model.agent_session import StartRun, UsageSample
 from intertie.model.devices import DeviceSample
 from intertie.model.run_record import MAX_POINTS, UsagePoint, combined, git_commit, usage_series
 from intertie.model.spec import RunSpec, TaskSpec
@@ -22,6 +21,7 @@ from intertie.model.task import Task
 from intertie.model.token import Epoch, Token
 from intertie.rules.residency.payload import without_payload
 from intertie.sdk.calls.packing import pack
+from serverlib.model.agent_session import StartRun, UsageSample
 from tests.support.sweeps import commit_all
 
 COMMAND = StartRun(

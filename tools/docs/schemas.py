@@ -21,8 +21,8 @@ from intertie.billing.metering import schema as record
 from intertie.billing.pricing import prices
 from intertie.billing.pricing.invoice import Invoice, Line
 from intertie.formats.policy_file import policy_schema
-from intertie.model.federation_session import RunUpdate
 from intertie.model.money import Money
+from intertie.model.run_update import RunUpdate
 from intertie.rules.scheduling.rehearsal import RehearsalReport
 from intertie.rules.scheduling.snapshot import TwinSnapshot
 

@@ -1,7 +1,7 @@
 """Generate docs/reference/capability-tags.md from the capability tags in `intertie.model.tags`."""
 
 from intertie.model.tags import TAGS, Choice, Flag, Level, Number, Tag, Word
-from intertie.rules.capability.derive import RULES_VERSION
+from regional.domain.derived_tags import RULES_VERSION
 
 _INTRODUCTION = f"""# Capability tags
 
@@ -17,7 +17,7 @@ requires: [long_run, interconnect>=nvlink, "deployment in (bare_metal, vm)"]
 A requirement is the name of a flag, a comparison (`>=`, `<=`, `>`, `<`, `==`, `!=`), or `in` with a
 list. If a node's value for a tag is unknown, the node fails every requirement on that tag.
 
-Rules (version {RULES_VERSION}, `client/intertie/rules/capability/derive.py`) derive a node's tags
+Rules (version {RULES_VERSION}, `regional/domain/derived_tags.py`) derive a node's tags
 from its hardware probes and its reliability history. The operator declares the tags that cannot be
 measured (`declared_tags` in the [configuration](configuration.md)), and these stay marked as
 declared. Each region advertises the tags of its node classes. The federation routes by them, and

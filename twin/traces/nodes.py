@@ -11,8 +11,8 @@ from intertie.base.values import Value
 from intertie.errors import invalid
 from intertie.model.features import declared_features
 from intertie.model.pool import Device, NodeCapability
-from intertie.rules.capability.simulated import nominal_devices
 from intertie.rules.scheduling.snapshot import NodeGroup
+from serverlib.rules.capability.simulated import nominal_devices
 from twin.traces import gres
 from twin.traces.rows import TraceJob, TraceRow, read_trace
 from twin.traces.table import TraceTable

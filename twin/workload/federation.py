@@ -22,11 +22,11 @@ from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import invalid
-from intertie.model import federation_session as protocol
 from intertie.model.codes import EventReason
 from intertie.model.features import declared_features
 from intertie.model.partners import OWN_FEDERATION
 from intertie.model.queueing import QueueInfo
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import Outcome, RegionState, TaskState
 from intertie.model.task import Task
@@ -35,6 +35,7 @@ from intertie.model.validate import resource_requests
 from intertie.rules.residency.parser import decode_policy
 from intertie.rules.scheduling.rehearsal import Change
 from intertie.rules.scheduling.snapshot import Arrival, TwinSnapshot
+from serverlib.model import federation_session as protocol
 from serverlib.runtime.effects import Fail, Tick
 from twin.workload.cluster import Timeline
 from twin.workload.conditions import AS_DECLARED, TrueConditions
@@ -332,11 +333,7 @@ class FederationSimulation:
         while self._inbox:
             event = self._inbox.popleft()
             message = event.message if isinstance(event, events.MessageReceived) else None
-            if (
-                isinstance(message, protocol.RunUpdate)
-                and message.checkpoint
-                and not message.outcome
-            ):
+            if isinstance(message, RunUpdate) and message.checkpoint and not message.outcome:
                 self._send_summaries()  # A snapshot makes the federation compare the regions.
             self._handle(event)
 

@@ -7,9 +7,9 @@ from functools import reduce
 
 from intertie.model.lending import Lending, Quantity
 from intertie.model.pool import NodeClass, ResourceRequest
-from intertie.rules.capability.derive import LONG_RUN_HOURS, NodeHistory, derive_tags
 from intertie.rules.scheduling.settings import SchedulerSettings
 from intertie.rules.scheduling.snapshot import NodeGroup
+from regional.domain.derived_tags import LONG_RUN_HOURS, NodeHistory, derive_tags
 from regional.domain.jobs.job import Job
 from regional.domain.placement.placer import Placer
 from regional.domain.placement.resources import Hardware, NodeResources

@@ -16,20 +16,12 @@ from federation.domain.routing.scheduling_class import may_move
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
-from intertie.model.federation_session import (
-    AssignAck,
-    CancelRun,
-    FromRegion,
-    Offer,
-    OfferRequest,
-    RunUpdate,
-)
 from intertie.model.grid import GridData, GridPoint
 from intertie.model.lending import Lending
 from intertie.model.partners import OWN_FEDERATION
 from intertie.model.pool import WHOLE, NodeClass, ResourceRequest, Summary
-from intertie.model.preparations import MAX_PREPARATION_MS
 from intertie.model.queueing import QueueInfo
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import Outcome, Party, RunState, WaitReason
 from intertie.model.task import CheckpointRef, Run, Wait
 from intertie.model.token import Token
@@ -37,7 +29,6 @@ from intertie.model.units import GIB, HOUR_MS, MINUTE_MS
 from intertie.model.validate import resource_requests
 from intertie.model.variants import declared_speed, with_variant
 from intertie.rules.residency import OnDeny, Policy
-from intertie.rules.scheduling.order import OWNER, priority_number, with_spec
 from intertie.rules.scheduling.settings import SchedulerSettings
 from intertie.rules.scheduling.snapshot import RegionSnapshot
 from regional.domain.effects import EffectBuffer
@@ -49,6 +40,9 @@ from regional.domain.scheduler.offers import Offers
 from regional.domain.scheduler.start_estimates import StartEstimator
 from regional.domain.settings import Site
 from regional.domain.terms import lending_rules as rules
+from serverlib.model.federation_session import AssignAck, CancelRun, FromRegion, Offer, OfferRequest
+from serverlib.model.preparations import MAX_PREPARATION_MS
+from serverlib.rules.queue_order import OWNER, priority_number, with_spec
 from twin.workload.cluster import Timeline
 from twin.workload.conditions import TrueConditions
 from twin.workload.pool import SimulatedPool

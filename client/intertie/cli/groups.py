@@ -73,7 +73,7 @@ _SERVER: Mapping[str, CommandEntry] = {
         "servercli.uninstall", "uninstall", "Remove a service from this machine."
     ),
     "rejoin": CommandEntry(
-        f"{_JOINING}.rejoin", "rejoin", "Replace a region's lost or expired certificates."
+        "servercli.rejoin", "rejoin", "Replace a region's lost or expired certificates."
     ),
 }
 

@@ -1,4 +1,4 @@
-"""Status of the circuit breaker that pauses rescheduling (see `intertie.rules.failure`)."""
+"""Status of the circuit breaker that pauses rescheduling (see `serverlib.rules.failure`)."""
 
 from intertie.base.values import Value
 

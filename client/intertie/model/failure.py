@@ -1,6 +1,6 @@
 """Failure details that regions, the federation and clients exchange.
 
-The rules that interpret them are in `intertie.rules.failure`.
+The rules that interpret them are in `serverlib.rules.failure`.
 """
 
 from enum import StrEnum
@@ -60,7 +60,7 @@ class Diagnosis(Value, frozen=True, kw_only=True):
 class Failure(Value, frozen=True, kw_only=True):
     """A placement that failed or was lost.
 
-    `signature` is equal for failures with the same cause (`intertie.rules.failure.signature`), and
+    `signature` is equal for failures with the same cause (`serverlib.rules.failure.signature`), and
     empty if there was no evidence. The federation sets `region` and `run`. `is_retried` means that
     the region placed the run again. `is_only_node` means that the retry should use other nodes, and
     the region has none. `is_node_fault` means that the node or its region caused the failure.

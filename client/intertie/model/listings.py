@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import msgspec
 
 from intertie.errors import Reason, error
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.task import OutputTree
 from intertie.model.validate.limits import MAX_BYTES
 

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 
 from intertie.base.values import changed
 from intertie.model.failure import Failure
-from intertie.model.federation_session import RunUpdate
 from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import FailureClass, Outcome
 from intertie.model.task import OutputTree, StoredFile
 from intertie.model.texts import shortened

@@ -141,7 +141,7 @@ class Resources(Value, frozen=True, kw_only=True):
 
     @property
     def can_grow(self) -> bool:
-        """Whether a size is left to `intertie.rules.capability.sizing`."""
+        """Whether a size is left to `serverlib.rules.capability.sizing`."""
         has_devices = self.accelerators.count or self.accelerators.is_share
         return bool(has_devices) and not (self.cpu and self.memory and self.disk)
 

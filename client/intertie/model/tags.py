@@ -2,7 +2,7 @@
 
 A tag describes a capability of a node independently of its vendor. Values are transmitted as
 strings, and the tag's type defines how they compare. Versioned rules derive the values
-(`intertie.rules.capability.derive`), except for `declared` tags, which an operator sets.
+(`regional.domain.derived_tags`), except for `declared` tags, which an operator sets.
 """
 
 import difflib

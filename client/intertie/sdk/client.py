@@ -67,7 +67,7 @@ from intertie.model.storage import StorageReport
 from intertie.model.task import Plan, Run, Task, TaskEvent
 from intertie.model.task_logs import COMBINED, STREAMS
 from intertie.model.validate import with_defaults
-from intertie.rules.latency import Stats
+from intertie.rules.latency.stats import Stats
 from intertie.rules.residency import Policy
 from intertie.rules.residency.cache_keys import source_digests
 from intertie.rules.residency.payload import payload_features, with_payload, without_payload

@@ -31,7 +31,7 @@ from intertie.model.storage import StorageReport
 from intertie.model.task import Plan, Run, Task, TaskEvent, WorkspaceChanges
 from intertie.model.task_logs import STREAMS
 from intertie.model.workspaces import Workspace
-from intertie.rules.latency import Stats
+from intertie.rules.latency.stats import Stats
 from intertie.sdk.calls.checkpoints import Checkpoint
 from intertie.sdk.calls.debug import (
     ExecOutput,

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable
 from functools import partial
 
-from intertie.rules.latency import is_echo, probe
+from intertie.rules.latency.probe import is_echo, probe
 
 NS_PER_US = 1_000
 

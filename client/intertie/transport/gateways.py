@@ -20,9 +20,9 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.spiffe import region_trust_domain
-from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import MAX_REPORT_BYTES, REPORT, Scope
 from intertie.model.report_limits import listing_error
+from intertie.model.run_update import RunUpdate
 from intertie.transport.channels import Channels
 from intertie.transport.client import clock_metadata
 from intertie.transport.connection_errors import FailureKind

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect
 
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.wire.strictness import DESCRIPTIVE_ENUMS
 
 

@@ -23,9 +23,9 @@ from edge_agent.staging.bulkhead import Bulkhead
 from intertie.api.federation.v1.debug_service_pb2 import DebugResponse, DebugStart
 from intertie.base.background import cancel_and_wait
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.agent_session import StartRun
 from intertie.model.debug import MAX_CONNECTIONS_PER_RUN, SessionKind, UseKind, not_running_error
 from intertie.wire.secrets import RANK_STATS
+from serverlib.model.agent_session import StartRun
 from serverlib.rpc.tunnels import Requests, Responses, kind_of
 
 MAX_SESSIONS_PER_RUN = 16

@@ -12,10 +12,10 @@ from intertie.api.agent.v1.input_service_pb2 import ListInputFilesRequest
 from intertie.base.values import changed
 from intertie.errors import CallerError, Reason, error
 from intertie.model.chunks import Extent
-from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import FileRef
 from intertie.wire.tasks import EXTENT, FILE_REF
+from serverlib.model.evidence import Evidence
 
 RETRY_S = 2.0
 MAX_RETRIES = 300

@@ -24,11 +24,11 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.agent_session import StartRun
 from intertie.model.debug import TUNNEL_CHUNK_BYTES
 from intertie.model.links import MAX_LINKS
 from intertie.model.names import TaskName, project_of
 from intertie.model.spec import Link
+from serverlib.model.agent_session import StartRun
 from serverlib.rpc.links import FINAL_REASONS, forward_link
 from serverlib.rpc.tunnels import Requests
 

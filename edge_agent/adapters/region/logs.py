@@ -10,9 +10,9 @@ from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.staging.log_shipper import LogShipper
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
-from intertie.model.agent_session import AgentByteChunk, AgentRead, StartRun
 from intertie.model.names import project_of
 from intertie.model.task_logs import COMBINED
+from serverlib.model.agent_session import AgentByteChunk, AgentRead, StartRun
 from serverlib.runtime.fair_limit import FairLimit
 
 MAX_WAIT_MS = 30_000

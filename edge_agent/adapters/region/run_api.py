@@ -28,10 +28,10 @@ from intertie.api.federation.v1.debug_service_pb2 import (
 from intertie.base.background import cancel_and_wait
 from intertie.base.logs import logger
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
 from intertie.model.names import project_of
 from intertie.transport.metadata import GATEWAY_KEY
 from intertie.transport.status import DETAILS_KEY, status_of
+from serverlib.model.agent_session import StartRun
 from serverlib.rpc.call import Context
 from serverlib.rpc.call_budget import CallBudget
 from serverlib.rpc.links import forward_link

@@ -14,8 +14,8 @@ from edge_agent.domain.snapshot import SnapshotStep
 from intertie.api.agent.v1.session_service_pb2 import AwaitRanksRequest
 from intertie.api.federation.v1.debug_service_pb2 import DebugResponse, SaveStatus
 from intertie.base.interfaces import NS_PER_MS, Clock
-from intertie.model.agent_session import OUT_OF_STEP, UNCHANGED
 from intertie.model.debug import not_running_error
+from serverlib.model.agent_session import OUT_OF_STEP, UNCHANGED
 from serverlib.rpc.tunnels import Responses
 
 _POLL_S = 0.2

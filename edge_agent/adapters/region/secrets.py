@@ -7,8 +7,8 @@ from edge_agent.run_files.progress import ProgressSink
 from intertie.api.federation.v1.secret_service_pb2 import GetRunSecretsRequest
 from intertie.base.backoff import Backoff
 from intertie.errors import Reason
-from intertie.model.agent_session import StartRun
 from intertie.model.run_conditions import ProgressStep, StagingProgress
+from serverlib.model.agent_session import StartRun
 
 TIMEOUT_S = 60.0
 

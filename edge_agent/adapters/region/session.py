@@ -34,7 +34,16 @@ from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, PeerError, Reason, error
-from intertie.model.agent_session import (
+from intertie.model.debug import DialBack
+from intertie.model.health import CheckDevices
+from intertie.model.site_network import SiteNetwork
+from intertie.model.task import KeepSnapshots
+from intertie.model.telemetry import NodeTelemetry
+from intertie.model.unix_accounts import RegionVolume
+from intertie.transport.client import clock_metadata
+from intertie.transport.rpc_errors import error_of_call, preserve_status
+from intertie.transport.versions import negotiate
+from serverlib.model.agent_session import (
     AgentHello,
     AgentRead,
     AgentWelcome,
@@ -48,15 +57,6 @@ from intertie.model.agent_session import (
     StartRun,
     StopRun,
 )
-from intertie.model.debug import DialBack
-from intertie.model.health import CheckDevices
-from intertie.model.site_network import SiteNetwork
-from intertie.model.task import KeepSnapshots
-from intertie.model.telemetry import NodeTelemetry
-from intertie.model.unix_accounts import RegionVolume
-from intertie.transport.client import clock_metadata
-from intertie.transport.rpc_errors import error_of_call, preserve_status
-from intertie.transport.versions import negotiate
 from serverlib.rpc.outbox import Outbox
 from serverlib.rpc.tunnels import DialBacks
 from serverlib.wire.agent import FROM_SCHEDULER, agent_message_to_pb, scheduler_message_from_pb

@@ -21,13 +21,13 @@ from intertie.base.programs import program
 from intertie.base.removal import delete_tree
 from intertie.base.values import changed
 from intertie.identity.load import IdentityDirectory, TlsCredentials
-from intertie.model.agent_session import StartRun
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import SERVICES
-from intertie.model.service_routes import REPLICA_PREFIX, host_port, replica_id
 from intertie.model.spec import ServiceProtocol, ServiceSpec
 from serverlib.haproxy import config
 from serverlib.haproxy.process import CONFIG, HAProxy
+from serverlib.model.agent_session import StartRun
+from serverlib.model.service_routes import REPLICA_PREFIX, host_port, replica_id
 
 CHECK_S = 1.0
 """Interval at which killed proxies and renewed certificates are detected."""

@@ -6,17 +6,12 @@ from federation.adapters.mirror.reader import MirrorReader
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log.merkle import leaf_hash
-from intertie.billing.metering.log.tiles import (
-    WIDTH,
-    Tile,
-    edge_tiles,
-    encode_bundle,
-    tiles_after_append,
-)
+from intertie.billing.metering.log.tiles import WIDTH, Tile, encode_bundle
 from intertie.billing.metering.log.trust import Trust, VerifiedCheckpoint, open_checkpoint
 from intertie.billing.metering.verify import check_root
 from intertie.errors import Reason, error
 from serverlib.blobs.archive import Archive
+from serverlib.metering.tiles import edge_tiles, tiles_after_append
 
 BATCH = 8 * WIDTH
 

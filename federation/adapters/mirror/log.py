@@ -41,17 +41,18 @@ from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log.merkle import CompactRange, leaf_hash, verify_consistency
 from intertie.billing.metering.log.note import NoteKey
 from intertie.billing.metering.log.receipt import Receipt, check_receipt
-from intertie.billing.metering.log.tiles import WIDTH, Tile, TreeEdge, tiles_after_append
+from intertie.billing.metering.log.tiles import WIDTH, Tile
 from intertie.billing.metering.log.trust import Trust, open_checkpoint
-from intertie.billing.metering.log.witness import (
+from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.shards import MIRROR_SHARD
+from serverlib.blobs.archive import Archive
+from serverlib.metering.tiles import TreeEdge, tiles_after_append
+from serverlib.metering.witness import (
     WitnessDecision,
     WitnessKeys,
     decide,
     request_origin,
 )
-from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.shards import MIRROR_SHARD
-from serverlib.blobs.archive import Archive
 
 PAGE = 500
 MAX_UNCOSIGNED = 100_000

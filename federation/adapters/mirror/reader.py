@@ -9,19 +9,17 @@ from intertie.base.codec import decoder
 from intertie.base.interfaces import Store
 from intertie.billing.metering.errors import ErrorCode, MeteringError
 from intertie.billing.metering.log.merkle import CompactRange, consistency_proof, inclusion_proof
-from intertie.billing.metering.log.tiles import (
-    WIDTH,
-    Tile,
+from intertie.billing.metering.log.tiles import WIDTH, Tile, parse_bundle
+from intertie.model.shards import MIRROR_SHARD
+from serverlib.blobs.archive import Archive
+from serverlib.metering.tiles import (
     TileReader,
     TreeEdge,
     load_edge,
     load_range,
-    parse_bundle,
     stored_nodes,
     with_tiles,
 )
-from intertie.model.shards import MIRROR_SHARD
-from serverlib.blobs.archive import Archive
 
 T = TypeVar("T")
 

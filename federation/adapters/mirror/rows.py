@@ -4,8 +4,9 @@ from dataclasses import dataclass
 
 from intertie.base.interfaces import Change, Delete, Put
 from intertie.billing.metering.log.merkle import EMPTY_ROOT
-from intertie.billing.metering.log.tiles import Tile, TileWrite
-from intertie.billing.metering.log.witness import WitnessState
+from intertie.billing.metering.log.tiles import Tile
+from serverlib.metering.tiles import TileWrite
+from serverlib.metering.witness import WitnessState
 
 HEAD, ENTRY, TILE = "log", "entry", "tile"
 

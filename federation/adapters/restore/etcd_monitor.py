@@ -15,11 +15,11 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.codec import decoder, encode
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError
-from intertie.model.federation_session import HighWater
 from serverlib.enrollment.ledger import EnrollmentLedger
 from serverlib.etcd.claims import swap
 from serverlib.etcd.client import EtcdClient
 from serverlib.etcd.interface import KeyEntry, Membership
+from serverlib.model.federation_session import HighWater
 
 KEY = "federation/high_water"
 POLL_INTERVAL_S = 2.0

@@ -27,10 +27,10 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.identity.requests import JoinRequest, JoinState
-from intertie.model.federation_session import HighWater
 from intertie.model.states import RegionState
 from intertie.rules.audit.entry import AuditEntry, AuditEntryKind
 from serverlib.enrollment.registry import Registry
+from serverlib.model.federation_session import HighWater
 from serverlib.rpc.log import AuditLog
 from serverlib.store.backup.archive import RESTORED
 from serverlib.store.durable import sync_directory

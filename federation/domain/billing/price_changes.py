@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
+from federation.domain.billing.ceiling import PriceCeiling
 from federation.domain.effects import EffectBuffer
 from federation.domain.events import PublishTariff
 from federation.domain.membership.registry import RegionRecord
@@ -17,7 +18,6 @@ from federation.domain.task_state.lifecycle import spec_of
 from federation.domain.task_state.store import TaskStore
 from intertie.base.values import Value, changed, field
 from intertie.billing.metering.grant import RateTerms, resources_of
-from intertie.billing.pricing.ceiling import PriceCeiling
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.codes import EventReason

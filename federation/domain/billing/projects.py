@@ -20,16 +20,13 @@ from intertie.model.spec import Priority, TaskSpec
 from intertie.model.states import OnDisconnect, RunState
 from intertie.model.tags import suggestion
 from intertie.model.task import Task
-from intertie.rules.scheduling.order import (
+from intertie.rules.scheduling.order import OrderPolicy, attained_ms, run_rate, served_time_ms
+from serverlib.rules.queue_order import (
     PRIORITY_NUMBERS,
     FairShare,
     OrderKey,
-    OrderPolicy,
     UserShares,
-    attained_ms,
     count_preemptions,
-    run_rate,
-    served_time_ms,
     with_spec,
 )
 

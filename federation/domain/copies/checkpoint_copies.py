@@ -31,10 +31,10 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.codes import EventReason
-from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.states import TaskState
 from intertie.model.stored_items import ItemKind, LocationState, StoredItem
 from intertie.model.task import CheckpointCopy, Task
+from serverlib.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
 
 
 @dataclass(frozen=True, slots=True)

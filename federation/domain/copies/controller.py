@@ -38,12 +38,12 @@ from federation.domain.task_state.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
 from intertie.base.values import changed
-from intertie.model.copies import CopyRequest, CopyStatus
-from intertie.model.federation_session import RunUpdate
 from intertie.model.names import SHARDS, TaskName
 from intertie.model.pool import Summary
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import FailureClass, RunState
 from intertie.model.task import Task
+from serverlib.model.copies import CopyRequest, CopyStatus
 from serverlib.runtime.timers import earliest
 
 

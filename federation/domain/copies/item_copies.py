@@ -25,7 +25,6 @@ from federation.domain.task_state.lifecycle import spec_of
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.codes import EventReason
-from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.result_runs import result_runs, superseded_runs
 from intertie.model.stored_items import (
     COPY_STATES,
@@ -36,6 +35,7 @@ from intertie.model.stored_items import (
     StoredItem,
 )
 from intertie.model.task import CheckpointOrigin, Task
+from serverlib.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
 
 
 @dataclass(frozen=True, slots=True)

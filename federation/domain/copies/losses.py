@@ -12,8 +12,8 @@ from federation.domain.events import DataLost, DataOffered
 from federation.domain.task_state.lifecycle import accept_late_checkpoint, with_possible_durations
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
-from intertie.model.federation_session import RunUpdate
 from intertie.model.report_limits import within_limits
+from intertie.model.run_update import RunUpdate
 from intertie.model.snapshot_choice import written_by
 from intertie.model.stored_items import PRIMARY_STATES, ItemKind, LocationState, StoredItem
 from intertie.model.task import CheckpointCopy, CheckpointRef, Run, Task

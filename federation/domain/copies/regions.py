@@ -11,7 +11,6 @@ from federation.domain.routing.router import Router
 from federation.domain.task_state.lifecycle import spec_of
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.copies import CopyRequest
 from intertie.model.spec import CheckpointSpec, Placement, TaskSpec
 from intertie.model.states import RegionState
 from intertie.model.stored_items import (
@@ -24,6 +23,7 @@ from intertie.model.task import CheckpointOrigin, Plan, Task
 from intertie.model.units import format_millis, format_size
 from intertie.model.validate.defaults import CHECKPOINT_INTERVAL_MS
 from intertie.rules.residency import Hop, check_egress, constraints_of, day_of
+from serverlib.model.copies import CopyRequest
 
 GRACE_NS = 60_000 * NS_PER_MS
 """A copy that a live task needs is replaced when its region is unreachable for this long."""

@@ -8,10 +8,10 @@ from federation.domain.deletions import write_secret
 from federation.domain.effects import EffectBuffer
 from intertie.base.values import changed
 from intertie.errors import Reason
-from intertie.model.copies import CopyStatus
 from intertie.model.secrets import StoredSecret
 from intertie.model.spec import PayloadRef, RunSpec, TaskSpec
 from intertie.model.task import CheckpointOrigin
+from serverlib.model.copies import CopyStatus
 
 _MAX_PER_POLL = 64
 

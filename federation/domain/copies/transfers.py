@@ -16,10 +16,10 @@ from federation.domain.membership.fleet import Fleet
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import Reason
-from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.names import project_of
 from intertie.model.stored_items import ItemKind, StoredItem
 from intertie.model.units import format_millis
+from serverlib.model.copies import CopyRequest, CopyStatus, ReleaseCopy
 
 MAX_PER_DESTINATION = 16
 """How many copies a destination makes at once. One project can have half of them."""

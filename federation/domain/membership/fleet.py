@@ -9,13 +9,13 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import Value, changed
 from intertie.model.checkpoint_rates import CheckpointRates
-from intertie.model.federation_session import RegionHello
 from intertie.model.forecast import Pressure
 from intertie.model.grid import GridData
 from intertie.model.pool import LendingTerms, NodeClass, Summary
 from intertie.model.states import Reachability, RegionState
-from intertie.rules.capability.performance import capped
 from intertie.rules.residency.cache_keys import CacheDirectory
+from serverlib.model.federation_session import RegionHello
+from serverlib.rules.capability.performance import capped
 
 _IGNORED_BY_ROUTING = frozenset(
     {"last_seen_ns", "inventory_id", "inventory_requested_ns", "unreachable_since_ns", "is_unknown"}

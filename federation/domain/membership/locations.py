@@ -9,9 +9,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from federation.domain.membership.distance import KM_PER_MS, distance_km
+from federation.domain.membership.rtt_matrix import Matrix
 from intertie.model.position import Position
-from intertie.rules.latency import Matrix
-from intertie.rules.latency.distance import KM_PER_MS, distance_km
 
 TOLERANCE_KM = 200.0
 """Coordinates may name a city, or be rounded to whole degrees, which moves each by up to 79 km."""

@@ -11,10 +11,10 @@ from federation.domain.rows import REGION
 from intertie.base.values import Value, changed
 from intertie.billing.metering.log.rotation import follow_rotations, rotations_of
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.federation_session import RegionHello
 from intertie.model.gateway import Gateway
 from intertie.model.states import RegionState
 from intertie.model.tags import suggestion
+from serverlib.model.federation_session import RegionHello
 
 
 class RegionRecord(Value, frozen=True, kw_only=True):

@@ -30,11 +30,11 @@ from federation.domain.task_state.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.decision import OfferPart
-from intertie.model.federation_session import CancelRun
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import Run, Task
 from intertie.model.units import format_estimate
+from serverlib.model.federation_session import CancelRun
 
 MOVE_PAUSE_MS = 1_000
 """How long resources are left free for runs that were withdrawn from another region."""

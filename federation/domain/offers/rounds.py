@@ -43,7 +43,6 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.decision import Decision, OfferPart
-from intertie.model.federation_session import Offer, OfferRelease, OfferRequest
 from intertie.model.names import order_of_id
 from intertie.model.queueing import UNKNOWN_WAIT_MS, QueueInfo
 from intertie.model.report_limits import MAX_DETAIL_BYTES
@@ -53,6 +52,7 @@ from intertie.model.task import Task, Wait
 from intertie.model.texts import shortened
 from intertie.model.units import format_millis
 from intertie.rules.scheduling.order import service_rate
+from serverlib.model.federation_session import Offer, OfferRelease, OfferRequest
 from serverlib.runtime.timers import earliest
 
 MAX_UNITS = 256

@@ -27,10 +27,10 @@ from federation.domain.task_state.store import TaskStore
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.federation_session import CancelRun
-from intertie.model.preparations import MAX_PREPARATION_MS
 from intertie.model.states import OnDisconnect, RegionState, TaskState
 from intertie.model.task import Task
+from serverlib.model.federation_session import CancelRun
+from serverlib.model.preparations import MAX_PREPARATION_MS
 
 DRAIN = "drain"
 """Row kind of drains, in the global shard. The key is `region/id`."""

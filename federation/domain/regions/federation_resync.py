@@ -18,12 +18,12 @@ from federation.domain.task_state.store import TaskStore
 from federation.domain.tasks.assignment import store_grant
 from intertie.billing.metering.grant import grant_sha256, parse_grant
 from intertie.model.codes import EventReason
-from intertie.model.federation_session import ResyncPage, ResyncRun
 from intertie.model.names import TaskName
 from intertie.model.states import Outcome
 from intertie.model.task import Run, Task
 from intertie.model.token import Token
 from intertie.model.validate import resource_requests
+from serverlib.model.federation_session import ResyncPage, ResyncRun
 
 
 class FederationResync:

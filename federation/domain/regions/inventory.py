@@ -23,14 +23,14 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.errors import Reason, error
 from intertie.model.codes import EventReason
-from intertie.model.federation_session import (
+from intertie.model.states import RunState, TaskState
+from intertie.model.task import Run, Task
+from serverlib.model.federation_session import (
     CancelRun,
     InventoryEntry,
     InventoryRequest,
     RunInventory,
 )
-from intertie.model.states import RunState, TaskState
-from intertie.model.task import Run, Task
 
 MAX_STALE_RUNS = 20_000
 """Twice the queue of a region. A new session reports each run, which closes the stale ones."""

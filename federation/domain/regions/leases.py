@@ -18,7 +18,7 @@ from federation.domain.restore.resync_tracker import ResyncTracker
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.federation_session import LeaseGrant
+from serverlib.model.federation_session import LeaseGrant
 
 
 class Leases:

@@ -23,21 +23,21 @@ from federation.domain.tasks.recovery import (
 )
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
-from intertie.model.federation_session import (
+from intertie.model.names import TaskName
+from intertie.model.report_limits import MAX_MESSAGE_BYTES, MAX_NAME_BYTES, within_limits
+from intertie.model.run_update import RunUpdate
+from intertie.model.states import FailureClass, Outcome, Party, RunState, TaskState
+from intertie.model.task import KeepSnapshots, Run, Task, manifests_of
+from intertie.model.texts import shortened
+from intertie.model.token import Epoch, Token
+from serverlib.model.federation_session import (
     AssignAck,
     CancelRun,
     GrantRenewal,
     GrantRequest,
     InventoryEntry,
     RunClosed,
-    RunUpdate,
 )
-from intertie.model.names import TaskName
-from intertie.model.report_limits import MAX_MESSAGE_BYTES, MAX_NAME_BYTES, within_limits
-from intertie.model.states import FailureClass, Outcome, Party, RunState, TaskState
-from intertie.model.task import KeepSnapshots, Run, Task, manifests_of
-from intertie.model.texts import shortened
-from intertie.model.token import Epoch, Token
 
 _PERMANENT_REJECTIONS = frozenset({"RESIDENCY_VIOLATION"})
 """Rejections that exclude the region. Lending rules can change, so a filter handles those."""

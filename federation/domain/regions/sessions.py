@@ -14,7 +14,7 @@ from federation.domain.membership.registry import (
 )
 from federation.domain.restore.generation import Generations
 from intertie.base.values import changed
-from intertie.model.federation_session import RegionHello
+from serverlib.model.federation_session import RegionHello
 
 
 class Sessions:

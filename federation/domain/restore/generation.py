@@ -21,10 +21,10 @@ from federation.domain.events import ConfirmFederationRestore, Event, SessionClo
 from federation.domain.membership.fleet import Fleet
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.federation_session import HighWater, RegionHello
 from intertie.model.restore import RestorePause
 from intertie.model.task import FIRST_EPOCH
 from intertie.model.token import Epoch
+from serverlib.model.federation_session import HighWater, RegionHello
 from serverlib.runtime.effects import Tick
 
 GENERATION = "generation"

@@ -11,9 +11,9 @@ from federation.domain.membership.registry import RegionRegistry
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.federation_session import LastSeenRun, ResyncDone, RunInventory
 from intertie.model.states import RunState
 from intertie.model.task import Run
+from serverlib.model.federation_session import LastSeenRun, ResyncDone, RunInventory
 
 INVENTORY_INTERVAL_MS = 1_000
 """How often a region is asked for its inventory during a resync."""

@@ -24,12 +24,13 @@ from federation.domain.task_state.store import TaskStore
 from federation.domain.timing import Timing
 from intertie.base.values import changed
 from intertie.model.disconnect import is_autonomous
-from intertie.model.federation_session import RegionHello, ResyncRequest, RunUpdate
 from intertie.model.names import TaskName, order_of_id
 from intertie.model.restore import CONFIRM_COMMAND
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import Outcome, Party, RegionState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
 from intertie.model.token import Epoch
+from serverlib.model.federation_session import RegionHello, ResyncRequest
 
 _MAX_LISTED_REGIONS = 5
 

@@ -9,7 +9,6 @@ from collections.abc import Iterator, Mapping
 
 from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.move_time import UNMEASURED_NODE_BYTES_PER_S, upload_time
-from intertie.model.federation_session import Offer
 from intertie.model.sharing import uploading_nodes
 from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.texts import abbreviated
@@ -17,6 +16,7 @@ from intertie.model.units import format_millis, format_size
 from intertie.model.validate.defaults import MAX_NOTICE_MS
 from intertie.model.validate.requests import max_written_bytes
 from intertie.model.variants import max_nodes, variant_specs, with_variant
+from serverlib.model.federation_session import Offer
 
 _LARGE_DISK_BYTES = 512 << 30
 

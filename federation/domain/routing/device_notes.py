@@ -12,7 +12,7 @@ from intertie.model.texts import abbreviated
 from intertie.model.units import format_bytes, format_milli
 from intertie.model.validate.requests import resource_requests
 from intertie.model.variants import variant_name, with_variant
-from intertie.rules.capability.sizing import max_threads
+from serverlib.rules.capability.sizing import max_threads
 
 
 def describe_sizes(spec: TaskSpec) -> tuple[str, ...]:

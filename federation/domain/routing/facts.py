@@ -10,8 +10,8 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import Now
 from intertie.base.values import Value, field
 from intertie.model.validate.limits import MAX_VARIANTS
-from intertie.rules.capability.performance import DeviceModel
 from intertie.rules.residency import EMPTY_POLICY, Policy
+from serverlib.rules.capability.performance import DeviceModel
 
 DeviceQuota = Callable[[str, str], tuple[int | None, int]]
 """Takes a project and a user. Returns the limit, if any, and its use, in thousandths."""

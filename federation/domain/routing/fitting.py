@@ -12,16 +12,16 @@ from intertie.model.features import missing_features
 from intertie.model.pool import WHOLE, Location, NodeClass, ResourceRequest
 from intertie.model.requires import accepts_guests, satisfies_requirements
 from intertie.model.units import format_bytes
-from intertie.rules.capability import software
-from intertie.rules.capability.matching import (
+from intertie.rules.capability.matching import model_matches
+from serverlib.rules.capability import software
+from serverlib.rules.capability.matching import (
     allows_sharing,
     device_share,
     extra_host_memory,
-    model_matches,
     needs_link,
     vendor_matches,
 )
-from intertie.rules.capability.topology import Domain, domain_of, format_domain, required_level
+from serverlib.rules.capability.topology import Domain, domain_of, format_domain, required_level
 
 
 def is_compatible(request: ResourceRequest, c: NodeClass) -> bool:

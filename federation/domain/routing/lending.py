@@ -19,7 +19,7 @@ from intertie.model.spec import Kind
 from intertie.model.task import Verdict
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_millis, format_size
-from intertie.rules.capability.matching import common_models
+from serverlib.rules.capability.matching import common_models
 
 
 def is_home(scheduling_class: SchedulingClass, region: str, terms: LendingTerms | None) -> bool:

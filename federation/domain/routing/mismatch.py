@@ -37,17 +37,17 @@ from intertie.model.units import (
     format_milli,
     format_size,
 )
-from intertie.rules.capability import software
-from intertie.rules.capability.matching import (
+from intertie.rules.capability.matching import model_matches
+from serverlib.rules.capability import software
+from serverlib.rules.capability.matching import (
     allows_sharing,
     device_share,
     extra_host_memory,
-    model_matches,
     needs_link,
     nominal_memory,
     vendor_matches,
 )
-from intertie.rules.capability.topology import required_level
+from serverlib.rules.capability.topology import required_level
 
 _MAX_COMPARISONS = 5_000
 """Bounds the work for one remedy. A long request is compared with only the largest node classes."""

@@ -11,12 +11,12 @@ from federation.domain.membership.fleet import Fleet
 from federation.domain.membership.registry import RegionRecord
 from federation.domain.routing.fitting import first_fit
 from federation.domain.routing.history import CACHE_MS
+from federation.domain.routing.price_comparison import typical_hourly_nanos
 from federation.domain.routing.prices import Prices
 from federation.domain.routing.quote import granted
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.base.interfaces import Now
 from intertie.billing.metering.grant import resources_of
-from intertie.billing.pricing.comparison import typical_hourly_nanos
 from intertie.billing.pricing.prices import MAX_QUOTE_NANOS, PriceList
 from intertie.model.meters import CPU_METER, CU_METER, DEVICE_METER, EGRESS_METER
 from intertie.model.money import NANOS, Money, minor_digits

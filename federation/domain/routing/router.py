@@ -55,11 +55,11 @@ from intertie.model.pool import NodeClass
 from intertie.model.spec import Objective, Placement, TaskSpec
 from intertie.model.states import Outcome, RegionState, WaitReason
 from intertie.model.task import CheckpointRef, Task, Verdict
-from intertie.rules.capability.sizing import deciding_classes, has_unstated_sizes, with_sizes
-from intertie.rules.capability.software import installed_version
 from intertie.rules.residency import Hop, Policy, check_egress, constraints_of, day_of
 from intertie.rules.residency.trust import ANYWHERE, destination_refusal
 from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS
+from serverlib.rules.capability.sizing import deciding_classes, has_unstated_sizes, with_sizes
+from serverlib.rules.capability.software import installed_version
 
 _MAX_EXPLAINED_REGIONS = 8
 _MAX_COMPARISONS, _MIN_COMPARED_VARIANTS = 600, 3

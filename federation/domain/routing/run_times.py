@@ -12,7 +12,7 @@ from statistics import median
 from typing import NamedTuple
 
 from intertie.base.values import Value
-from intertie.rules.capability.performance import DeviceModel
+from serverlib.rules.capability.performance import DeviceModel
 
 MAX_RUNS = 32
 """A name keeps this many runs. A model that is no longer used thus returns to its data sheet."""

@@ -43,10 +43,10 @@ from intertie.model.task import Run, Task
 from intertie.model.validate import resource_requests
 from intertie.model.validate.requests import node_ids, requirements
 from intertie.model.variants import declared_speed, required_variant, variant_name
-from intertie.rules.capability.performance import DeviceModel
 from intertie.rules.residency import Constraints, constraints_of
 from intertie.rules.residency.cache_keys import CacheDirectory, cache_keys
 from intertie.rules.scheduling.order import attained_ms
+from serverlib.rules.capability.performance import DeviceModel
 
 ASSUMED_WORK_MS = 600_000
 """The duration that is assumed for work without an estimate or history."""

@@ -22,11 +22,11 @@ from federation.domain.routing.variants import estimate_variant
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import MAX_QUOTE_NANOS
 from intertie.model.decision import OfferPart, Score
-from intertie.model.federation_session import Offer
 from intertie.model.spec import Objective
 from intertie.model.task import Run
 from intertie.model.units import HOUR_MS, MINUTE_MS
 from intertie.rules.scheduling.settings import RouterWeights
+from serverlib.model.federation_session import Offer
 
 HOME_BONUS_MS = 10 * MINUTE_MS
 RESUBMIT_MS = 2 * HOUR_MS

@@ -4,7 +4,8 @@ from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.fitting import fits, free_units
 from intertie.base.values import changed
 from intertie.model.pool import WHOLE, LendingTerms, NodeClass, ResourceRequest
-from intertie.rules.capability.matching import device_share, model_matches, with_max_share
+from intertie.rules.capability.matching import model_matches
+from serverlib.rules.capability.matching import device_share, with_max_share
 
 _MIN_USABLE_MEMORY = 0.9
 """A pilot that has not started has nominal memory. Its driver will report up to a tenth less."""

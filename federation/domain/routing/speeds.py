@@ -20,7 +20,7 @@ from intertie.model.units import HOUR_MS
 from intertie.model.validate import resource_requests
 from intertie.model.variants import declared_speed
 from intertie.rules.capability.matching import model_matches
-from intertie.rules.capability.performance import (
+from serverlib.rules.capability.performance import (
     DeviceModel,
     model_of,
     named_model,

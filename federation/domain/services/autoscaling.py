@@ -12,9 +12,9 @@ from math import ceil
 
 from federation.domain.scaling_policy import ScalingGoal
 from intertie.base.values import Value, changed
-from intertie.model.service_routes import ServiceLoad
 from intertie.model.spec import ServiceSpec
 from intertie.model.validate.services import MAX_REPLICAS
+from serverlib.model.service_routes import ServiceLoad
 
 WINDOW_MS = 3_000
 """Demand is averaged over this time, so that a short spike starts no replicas."""

@@ -32,8 +32,6 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
-from intertie.model.federation_session import StartMove
-from intertie.model.service_routes import ServiceLoad, ServiceLoadReport
 from intertie.model.services import (
     Replica,
     ReplicaState,
@@ -47,6 +45,8 @@ from intertie.model.states import FailureClass, Outcome, RegionState, TaskState,
 from intertie.model.task import Task, Wait
 from intertie.model.units import format_millis
 from intertie.model.validate.limits import MAX_SERVICE_REGIONS
+from serverlib.model.federation_session import StartMove
+from serverlib.model.service_routes import ServiceLoad, ServiceLoadReport
 
 MAX_FAILURES = 3
 """A revision that has never been ready fails after this many failed replicas."""

@@ -13,12 +13,12 @@ from federation.domain.task_state.lifecycle import spec_of
 from federation.domain.task_state.store import TaskStore
 from intertie.base.values import changed
 from intertie.model.queueing import UNKNOWN_WAIT_MS
-from intertie.model.service_routes import ServicePeer, ServiceRoute, ServiceRoutes
 from intertie.model.services import Service, ServiceRegion
 from intertie.model.spec import Replicas, ServiceSpec, TaskSpec
 from intertie.model.task import Task
 from intertie.rules.residency import constraints_of, day_of, decide
 from intertie.rules.residency.egress import Hop, check_egress
+from serverlib.model.service_routes import ServicePeer, ServiceRoute, ServiceRoutes
 
 
 def settings_of(revision: Task) -> ServiceSpec:

@@ -2,7 +2,7 @@
 
 A task is held if infrastructure failures have used up its attempts, or if the same failure repeats
 on different nodes. A manual retry or change may fix both. Errors in the program itself make the
-task FAILED at once (see `intertie.rules.failure.recovery`).
+task FAILED at once (see `serverlib.rules.failure.recovery`).
 """
 
 from intertie.model.codes import HoldCode
@@ -12,7 +12,7 @@ from intertie.model.sharing import CHECKPOINT_DIRECTORY, OUTPUT_DIRECTORY, UNEVE
 from intertie.model.snapshot_choice import is_torn
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Task
-from intertie.rules.failure.remedies import NODE_FAULT, remedy
+from serverlib.rules.failure.remedies import NODE_FAULT, remedy
 from serverlib.scheduling.blame import repeated_signature
 
 MAX_LISTED_FAILURES = 8

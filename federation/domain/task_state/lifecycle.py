@@ -9,9 +9,9 @@ from federation.domain.task_state.move_costs import with_move_cost
 from intertie.base.values import changed
 from intertie.model.disconnect import disconnect_policy, is_autonomous
 from intertie.model.failure import Attestation, Failure, Held
-from intertie.model.federation_session import RunUpdate
 from intertie.model.report_limits import MAX_EXCLUDED
 from intertie.model.run_conditions import ConditionKind, find_condition
+from intertie.model.run_update import RunUpdate
 from intertie.model.snapshot_choice import has_failed_trial, has_unused_restore
 from intertie.model.spec import TaskSpec
 from intertie.model.states import (
@@ -29,8 +29,8 @@ from intertie.model.stored_items import ItemKind
 from intertie.model.task import CheckpointRef, Run, Task
 from intertie.model.token import Epoch, Token
 from intertie.model.validate.limits import MAX_ATTEMPTS
-from intertie.rules.failure.recovery import Action, Recovery, costs_no_attempt, max_free_attempts
-from intertie.rules.failure.remedies import remedy
+from serverlib.rules.failure.recovery import Action, Recovery, costs_no_attempt, max_free_attempts
+from serverlib.rules.failure.remedies import remedy
 
 _CLOCK_ERROR_MS = 600_000
 """How much longer than the federation has observed a run may claim to have lasted."""

@@ -17,11 +17,11 @@ from federation.domain.routing.router import RegionSample
 from federation.domain.routing.scheduling_class import SchedulingClass
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed
-from intertie.model.federation_session import Offer
 from intertie.model.queueing import QueueInfo
 from intertie.model.states import WaitReason
 from intertie.model.task import Wait
-from intertie.rules.scheduling.order import OrderKey
+from serverlib.model.federation_session import Offer
+from serverlib.rules.queue_order import OrderKey
 
 NEVER = 2**62
 """The `due_ns` of a task that stays delayed until it is requeued."""

@@ -38,7 +38,6 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.billing.metering.grant import Grant, grant_sha256, parse_grant
 from intertie.model.codes import EventReason
-from intertie.model.federation_session import CancelRun, LastSeenRun, Offer
 from intertie.model.inputs import volume_requirements
 from intertie.model.names import shard_of_id
 from intertie.model.run_record import image_origins
@@ -49,6 +48,7 @@ from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.variants import required_variant, variant_name
 from intertie.model.workspaces import SetIdleTimeout
+from serverlib.model.federation_session import CancelRun, LastSeenRun, Offer
 
 LOCAL_RETRIES = 2
 """How many times a region may retry a run on another of its nodes."""

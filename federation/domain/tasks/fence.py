@@ -28,9 +28,9 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.codes import EventReason
 from intertie.model.failure import Attestation
-from intertie.model.federation_session import CancelRun
 from intertie.model.states import RunState, TaskState, WaitReason
 from intertie.model.task import Task
+from serverlib.model.federation_session import CancelRun
 
 
 @dataclass(eq=False)

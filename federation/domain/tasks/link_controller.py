@@ -15,12 +15,12 @@ from federation.domain.tasks.links import TaskLinks, has_run, is_up
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
-from intertie.model.federation_session import CancelRun
 from intertie.model.links import targets_of
 from intertie.model.spec import Link
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import CheckReason, Task
 from intertie.rules.residency import constraints_of
+from serverlib.model.federation_session import CancelRun
 
 REVIEW_S = 5
 """Interval of the reviews, which also repeat the evictions that a region has missed."""

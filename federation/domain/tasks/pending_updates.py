@@ -22,16 +22,17 @@ from intertie.base.interfaces import NS_PER_S
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.codes import EventReason
-from intertie.model.federation_session import CancelRun, ChangeRun, RunUpdate
 from intertie.model.names import TaskName
 from intertie.model.report_limits import MAX_DETAIL_BYTES
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState
 from intertie.model.task import Task
 from intertie.model.task_updates import TaskUpdate, UpdateSettings
 from intertie.model.texts import shortened
 from intertie.model.validate import resource_requests
-from intertie.rules.scheduling.order import PRIORITY_NUMBERS
+from serverlib.model.federation_session import CancelRun, ChangeRun
+from serverlib.rules.queue_order import PRIORITY_NUMBERS
 
 _RESEND_NS = 5 * NS_PER_S
 

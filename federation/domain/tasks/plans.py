@@ -34,7 +34,6 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.dependencies import with_input_locations
-from intertie.model.federation_session import Offer
 from intertie.model.queueing import UNKNOWN_WAIT_MS
 from intertie.model.report_limits import MAX_DETAIL_BYTES
 from intertie.model.spec import Replicas, TaskSpec
@@ -42,6 +41,7 @@ from intertie.model.states import WaitReason
 from intertie.model.task import Check, Plan, Verdict
 from intertie.model.texts import shortened
 from intertie.model.units import format_millis
+from serverlib.model.federation_session import Offer
 
 
 @dataclass(slots=True)

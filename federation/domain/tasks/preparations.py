@@ -19,17 +19,17 @@ from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
 from intertie.model.decision import OfferPart
-from intertie.model.federation_session import (
+from intertie.model.names import TaskName
+from intertie.model.states import RunState, TaskState
+from intertie.model.task import CheckpointRef, Task
+from intertie.model.token import Epoch
+from serverlib.model.federation_session import (
     PreparationEnded,
     PreparationRequest,
     StartMove,
     StopPreparation,
 )
-from intertie.model.names import TaskName
-from intertie.model.preparations import MAX_PREPARATION_MS, MAX_PREPARATIONS
-from intertie.model.states import RunState, TaskState
-from intertie.model.task import CheckpointRef, Task
-from intertie.model.token import Epoch
+from serverlib.model.preparations import MAX_PREPARATION_MS, MAX_PREPARATIONS
 
 _REVIEW_NS = 1_000 * NS_PER_MS
 _LIFETIME_NS = MAX_PREPARATION_MS * NS_PER_MS

@@ -8,14 +8,14 @@ from intertie.base.interfaces import Now
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.model.failure import EvidenceSource, Failure
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.runtimes import is_within
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Run, Task
 from intertie.model.validate import validate
 from intertie.model.variants import required_variant, with_variant
-from intertie.rules.failure.recovery import (
+from serverlib.rules.failure.recovery import (
     Action,
     Recovery,
     action_for,
@@ -24,7 +24,7 @@ from intertie.rules.failure.recovery import (
     plan_recovery,
     with_runtime,
 )
-from intertie.rules.failure.remedies import remedy
+from serverlib.rules.failure.remedies import remedy
 
 _SOURCES: Mapping[EvidenceSource, str] = {
     EvidenceSource.KERNEL: "the kernel",

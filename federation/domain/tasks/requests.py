@@ -48,7 +48,6 @@ from intertie.model.arrays import new_array_id
 from intertie.model.code import CODE_FIELDS, is_same_code
 from intertie.model.codes import EventReason
 from intertie.model.dependencies import upstreams_of
-from intertie.model.federation_session import CancelRun
 from intertie.model.names import shard_of_id
 from intertie.model.run_record import git_commit
 from intertie.model.snapshot_choice import resume_notice
@@ -56,6 +55,7 @@ from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import ArrayStatus, Task, WorkspaceChanges
 from intertie.model.workspaces import Workspace
+from serverlib.model.federation_session import CancelRun
 from serverlib.runtime.effects import Reserve
 
 _STATES_WITH_RUN = frozenset({TaskState.ASSIGNED, TaskState.RUNNING, TaskState.UNKNOWN})

@@ -32,14 +32,14 @@ from federation.domain.tasks.preparations import TaskPreparations
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
-from intertie.model.federation_session import CancelRun, Offer
 from intertie.model.pool import ResourceRequest
-from intertie.model.preparations import has_slow_staging
 from intertie.model.spec import Objective
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Task
 from intertie.model.units import HOUR_MS, format_millis
 from intertie.model.variants import with_variant
+from serverlib.model.federation_session import CancelRun, Offer
+from serverlib.model.preparations import has_slow_staging
 
 _OFFER_PREFIX = "m"
 _STAY_DELAYS = 6

@@ -18,11 +18,11 @@ from intertie.base.interfaces import NS_PER_S
 from intertie.errors import Reason, error
 from intertie.model.codes import EventReason, HoldCode
 from intertie.model.failure import Held
-from intertie.model.federation_session import CancelRun
 from intertie.model.project import TRUST_ALL, ProjectTrust
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task
 from intertie.rules.residency.trust import destination_refusal
+from serverlib.model.federation_session import CancelRun
 
 _RESEND_NS = 10 * NS_PER_S
 """An eviction is repeated at this interval, because the message may have been lost."""

@@ -5,6 +5,12 @@ from functools import partial
 
 from federation.domain.billing.accounts import Accounts
 from federation.domain.events import NotifyProject
+from federation.server.billing.credits import (
+    cost_of,
+    goodwill_charge,
+    issue_credit_note,
+    reverse_charges,
+)
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.statements import (
     ChargeSelection,
@@ -15,12 +21,6 @@ from federation.server.billing.reports.service import parse_amount
 from intertie.api.metering.v1 import dispute_service_pb2 as pb
 from intertie.api.metering.v1 import dispute_service_pb2_grpc as pb_grpc
 from intertie.base.values import changed
-from intertie.billing.charges.credits import (
-    cost_of,
-    goodwill_charge,
-    issue_credit_note,
-    reverse_charges,
-)
 from intertie.billing.pricing.charges import BILLED, Charge
 from intertie.billing.pricing.invoice import CreditBearer, CreditOrder, Invoice
 from intertie.errors import Reason, error, invalid

@@ -17,11 +17,11 @@ from intertie.base.values import Value
 from intertie.billing.metering.dsse import StatementKey, StatementSigner
 from intertie.billing.metering.log.note import NoteKey
 from intertie.billing.metering.log.rotation import MAX_ROTATIONS, sign_rotation
-from intertie.billing.metering.log.witness import WitnessKeys
 from intertie.billing.metering.succession import Successions
 from intertie.errors import Reason, error, invalid
 from intertie.identity.sealing import seal, unseal
 from intertie.model.shards import SIGNING_KEYS_SHARD
+from serverlib.metering.witness import WitnessKeys
 
 SIGNING_KEYS = "signing_keys"
 MAX_STATEMENTS = 2 * MAX_ROTATIONS

@@ -9,11 +9,11 @@ from federation.server.enrollment.issuer import CertificateIssuer
 from intertie.api.federation.v1 import join_pb2 as pb
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import Reason, error
-from intertie.identity.issuance import Issuance
 from intertie.model.states import RegionState
 from intertie.rules.audit.entry import AuditEntry
-from intertie.wire.join import credentials_to_pb
 from serverlib.enrollment.issuing import BaseEnrollment
+from serverlib.identity.issuance import Issuance
+from serverlib.wire.join import credentials_to_pb
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

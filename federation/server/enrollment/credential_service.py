@@ -19,10 +19,8 @@ from federation.server.task.lists import page_size
 from intertie.api.federation.v1 import credential_service_pb2 as pb
 from intertie.api.federation.v1 import credential_service_pb2_grpc as pb_grpc
 from intertie.errors import Reason, error, invalid
-from intertie.identity.issuance import Issuance
 from intertie.identity.issue import public_key_of_csr, public_key_of_pem
 from intertie.identity.join_string import Purpose, hash_secret, new_join_string, parse_join_string
-from intertie.identity.key_proof import credential_error, verify_request
 from intertie.identity.location import check_location
 from intertie.identity.profile import CA_TTL_MS
 from intertie.identity.public_keys import key_digest
@@ -33,6 +31,8 @@ from intertie.model.units import DAY_MS
 from intertie.wire.scalars import fill_timestamp
 from serverlib.enrollment.issuing import token_ttl_ms
 from serverlib.enrollment.listener import peer_address
+from serverlib.identity.issuance import Issuance
+from serverlib.identity.key_proof import credential_error, verify_request
 from serverlib.rpc.call import Context, caller
 from serverlib.wire.tokens import Tokens
 

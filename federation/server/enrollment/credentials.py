@@ -15,9 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from federation.server.enrollment.context import EnrollmentContext
 from intertie.base.codec import decoder, encode
 from intertie.errors import IntertieError, Reason, error
-from intertie.identity.issuance import Issuance, lost_access_remedy
 from intertie.identity.join_string import JoinString, Purpose, secret_matches
-from intertie.identity.key_proof import KeyProof, credential_error
 from intertie.identity.profile import LEAF_TTL_MS
 from intertie.identity.serials import credential_of, serial_prefix
 from intertie.identity.spiffe import Role
@@ -26,6 +24,8 @@ from intertie.rules.audit.entry import AuditEntry, AuditEntryKind
 from serverlib.enrollment.bans import StoredBan
 from serverlib.enrollment.issuing import issue_leaf
 from serverlib.enrollment.tokens import StoredJoinToken
+from serverlib.identity.issuance import Issuance, lost_access_remedy
+from serverlib.identity.key_proof import KeyProof, credential_error
 
 PREFIX = "enrollment/credentials/"
 RETENTION_MS = 30 * DAY_MS

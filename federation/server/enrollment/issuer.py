@@ -7,11 +7,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from intertie.base.interfaces import Clock
 from intertie.errors import invalid
 from intertie.identity.authority import Authority, region_issuer, root_pin, sign_regional, to_pem
-from intertie.identity.issuance import Issuance
 from intertie.identity.public_keys import key_from_text
 from intertie.identity.requests import JoinRequest
 from intertie.identity.spiffe import parse
 from serverlib.enrollment.issuing import issue_leaf
+from serverlib.identity.issuance import Issuance
 
 
 class CertificateIssuer:

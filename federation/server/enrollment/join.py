@@ -20,7 +20,6 @@ from intertie.api.federation.v1 import join_pb2
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, invalid
 from intertie.identity.hosts import check_hosts
-from intertie.identity.issuance import Issuance
 from intertie.identity.issue import public_key_of_csr
 from intertie.identity.join_string import JoinString, Purpose, hash_secret, parse_join_string
 from intertie.identity.public_keys import key_digest, key_to_text
@@ -31,9 +30,11 @@ from intertie.model.jurisdiction import Jurisdiction
 from intertie.model.members import MemberRole
 from intertie.model.validate.iso3166 import code_error
 from intertie.transport.versions import negotiate
-from intertie.wire.join import credentials_to_pb, purpose_to_pb, request_to_pb
+from intertie.wire.join import purpose_to_pb
 from serverlib.enrollment.registry import Bearer, Redeemed
 from serverlib.enrollment.tokens import StoredJoinToken, invalid_token_error
+from serverlib.identity.issuance import Issuance
+from serverlib.wire.join import credentials_to_pb, request_to_pb
 
 MAX_TEXT = 256
 

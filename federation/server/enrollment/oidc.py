@@ -11,8 +11,8 @@ import jwt
 from federation.config import OidcSection
 from intertie.base.system_trust import system_tls_context
 from intertie.errors import IntertieError, Reason, error
-from intertie.identity.key_proof import credential_error
 from intertie.identity.location import check_location
+from serverlib.identity.key_proof import credential_error
 
 MAX_AGE_S, LEEWAY_S, KEYS_TTL_S = 600, 60, 300
 MIN_KEYS_TTL_S = 5

@@ -16,13 +16,13 @@ from intertie.billing.metering.log.note import NoteKey
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.hosts import check_hosts
 from intertie.identity.issue import public_key_of_csr
-from intertie.identity.proof import check_proof
 from intertie.identity.public_keys import key_digest, key_to_text
 from intertie.identity.requests import JoinRequest, JoinState
 from intertie.identity.spiffe import region_trust_domain
 from intertie.model import names
 from intertie.transport.versions import negotiate
-from intertie.wire.join import credentials_to_pb, request_to_pb
+from serverlib.identity.proof import check_proof
+from serverlib.wire.join import credentials_to_pb, request_to_pb
 
 _log = logger(__name__)
 

@@ -17,23 +17,23 @@ from intertie.api.federation.v1 import enrollment_service_pb2_grpc as pb_grpc
 from intertie.api.federation.v1 import join_pb2
 from intertie.base.logs import logger
 from intertie.errors import invalid
-from intertie.identity.issuance import Issuance
 from intertie.identity.join_string import Purpose, hash_secret, new_join_string
-from intertie.identity.key_proof import credential_error
 from intertie.identity.location import check_location
 from intertie.identity.serials import credential_of
 from intertie.identity.spiffe import NAME, Role, parse, region_trust_domain
 from intertie.model.members import MemberRole
 from intertie.model.names import PROJECT, REGION
 from intertie.model.units import HOUR_MS
-from intertie.wire.join import purpose_from_pb
 from intertie.wire.projects import MEMBER, MEMBER_REMOVAL
 from intertie.wire.scalars import fill_timestamp
 from serverlib.enrollment.issuing import token_ttl_ms
 from serverlib.enrollment.listener import peer_address
 from serverlib.enrollment.messages import ban_to_pb, token_to_pb
 from serverlib.enrollment.tokens import MAX_TTL_MS, StoredJoinToken
+from serverlib.identity.issuance import Issuance
+from serverlib.identity.key_proof import credential_error
 from serverlib.rpc.call import Context, caller
+from serverlib.wire.join import purpose_from_pb
 from serverlib.wire.tokens import Tokens
 
 MAX_REASON = 500

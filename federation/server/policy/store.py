@@ -24,7 +24,6 @@ from intertie.base.interfaces import (
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.federation_session import PolicyUpdate
 from intertie.model.shards import POLICY_SHARD
 from intertie.rules.residency import EMPTY_POLICY, Policy
 from intertie.rules.residency.parser import decode_policy
@@ -39,6 +38,7 @@ from serverlib.etcd.interface import (
     WatchEvent,
     WriteKey,
 )
+from serverlib.model.federation_session import PolicyUpdate
 
 BODY, VERSION = "policy_body", "policy_version"
 PREFIX = "policy/"

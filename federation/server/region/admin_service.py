@@ -28,11 +28,11 @@ from intertie.model.names import parse_region
 from intertie.model.states import RegionState
 from intertie.model.validate.limits import MAX_DURATION_MS
 from intertie.rules.scheduling.rehearsal import Change, RehearsalReport, StrandedTasks
-from intertie.wire.join import request_to_pb
 from intertie.wire.scalars import FieldError, fill_timestamp, ms_of_duration
 from serverlib.gate.gate import ChangeGate, Rules
 from serverlib.rpc.call import Context, caller
 from serverlib.runtime.commit_loop import CommitLoop
+from serverlib.wire.join import request_to_pb
 from serverlib.wire.tokens import Tokens
 
 MAX_DRAIN_ID = 64

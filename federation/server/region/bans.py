@@ -8,9 +8,9 @@ message replaces the region's list, so nothing is sent until the complete list i
 from collections.abc import Callable
 
 from federation.server.region.sessions import RegionSession, RegionSessions
-from intertie.identity.bans import Bans
 from intertie.identity.spiffe import region_trust_domain
-from intertie.model.federation_session import BanList, RegionHello
+from serverlib.identity.bans import Bans
+from serverlib.model.federation_session import BanList, RegionHello
 
 
 class BanPublisher:

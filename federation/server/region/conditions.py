@@ -15,8 +15,8 @@ from federation.server.region.validation import origin_of
 from federation.server.task.reader import TaskReader
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.model.condition import Condition
-from intertie.model.federation_session import RegionHello
 from intertie.model.states import Reachability, RegionState
+from serverlib.model.federation_session import RegionHello
 from serverlib.rpc.call import caller
 from serverlib.rpc.conditions.sources import format_age, grid_conditions, version
 from serverlib.runtime.commit_loop import CommitLoop

@@ -16,13 +16,15 @@ import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from federation.domain.membership.distance import estimated_ms
 from federation.domain.membership.locations import LocationConflict, find_conflicts
+from federation.domain.membership.rtt_matrix import Matrix, RttMeasurement
 from federation.domain.routing.coordinates import MIN_NEIGHBOURS, NO_COORDINATES, fit
 from federation.domain.routing.latency import Estimated, Latencies, Measured
 from intertie.base.interfaces import NS_PER_MS, Clock
-from intertie.model.federation_session import BandwidthReport, RttReport
 from intertie.model.position import Position, parse_position
-from intertie.rules.latency import Matrix, RttMeasurement, Stats, estimated_ms
+from intertie.rules.latency.stats import Stats
+from serverlib.model.federation_session import BandwidthReport, RttReport
 
 SWEEP_INTERVAL_NS = 1_000_000_000
 """Minimum interval between scans for expired measurements."""

@@ -11,7 +11,6 @@ from intertie.api.federation.v1 import pool_overview_pb2 as pb
 from intertie.base.timeouts import scaled
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.federation_session import ReadBytes
 from intertie.model.home_agreement import HomeState
 from intertie.model.pool_overview import (
     DEVICE_USE_STREAM,
@@ -20,6 +19,7 @@ from intertie.model.pool_overview import (
     PoolOverview,
 )
 from intertie.wire.status import DEVICE_HISTORY, POOL_OVERVIEW
+from serverlib.model.federation_session import ReadBytes
 from serverlib.rpc.call import caller
 from serverlib.wire.counts import check_list_sizes
 

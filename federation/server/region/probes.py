@@ -9,6 +9,7 @@ cannot use the causes to scan the federation's own network.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 
+from federation.server.region.gateway_probe import probe
 from federation.server.region.sessions import RegionSessions
 from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock, SystemIds
@@ -20,7 +21,6 @@ from intertie.model.condition import Condition
 from intertie.transport.beacon_probe import measure_rtt_us
 from intertie.transport.connection_errors import CLOSED_IN_HANDSHAKE, ConnectionCause
 from intertie.transport.credentials import channel_credentials
-from intertie.transport.probe import probe
 
 GATEWAY, SERVICE_PORT = "gateway", "service port"
 BEACON = "beacon"

@@ -3,6 +3,7 @@
 from federation.domain.core import FederationCore
 from federation.domain.events import AcknowledgeCircuitBreaker, ConfirmFederationRestore
 from federation.domain.membership.registry import RegionRecord, region_not_found
+from federation.domain.membership.rtt_matrix import RttMeasurement
 from federation.domain.rows import REGION
 from federation.server.region.homes import home_agreements
 from federation.server.region.latency import LatencyTracker
@@ -18,7 +19,6 @@ from intertie.errors import Reason, error, invalid
 from intertie.model.circuit_breaker import CircuitBreakerStatus
 from intertie.model.names import parse_region
 from intertie.model.states import Reachability, RegionState
-from intertie.rules.latency import RttMeasurement
 from intertie.wire.canonical import check_request_id
 from intertie.wire.failures import circuit_breaker_to_pb
 from intertie.wire.pool import summary_to_pb

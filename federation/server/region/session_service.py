@@ -25,7 +25,10 @@ from intertie.base.timeouts import scaled
 from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementKey
 from intertie.errors import invalid
-from intertie.model.federation_session import (
+from intertie.model.report_limits import MAX_DETAIL_BYTES
+from intertie.model.texts import shortened
+from intertie.transport.versions import software
+from serverlib.model.federation_session import (
     BandwidthReport,
     ByteChunk,
     FederationHello,
@@ -36,9 +39,6 @@ from intertie.model.federation_session import (
     ResyncRun,
     RttReport,
 )
-from intertie.model.report_limits import MAX_DETAIL_BYTES
-from intertie.model.texts import shortened
-from intertie.transport.versions import software
 from serverlib.rpc.call import Context, caller, clock_ahead_ms, forwarder_jurisdiction
 from serverlib.rpc.conditions.sources import expiry
 from serverlib.rpc.session_stream import read_first_batch, receiving

@@ -11,7 +11,7 @@ from intertie.api.federation.v1 import session_pb2
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.condition import Condition
-from intertie.model.federation_session import (
+from serverlib.model.federation_session import (
     Beacon,
     Beacons,
     FederationHello,

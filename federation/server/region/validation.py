@@ -16,9 +16,28 @@ from intertie.billing.metering.log.rotation import MAX_ROTATIONS
 from intertie.errors import IntertieError, PeerError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.model.checkpoint_rates import MAX_RATE_SOURCES
-from intertie.model.copies import CopyStatus
 from intertie.model.features import are_features_valid
-from intertie.model.federation_session import (
+from intertie.model.gateway import Gateway
+from intertie.model.images import DIGEST
+from intertie.model.jurisdiction import Jurisdiction
+from intertie.model.move_cost import RunInterruption
+from intertie.model.names import REGION, TaskName
+from intertie.model.pins import MAX_ENCODED_PINS_CHARS
+from intertie.model.pool import WHOLE, NodeClass, Summary
+from intertie.model.position import parse_position
+from intertie.model.run_update import RunUpdate
+from intertie.model.runtimes import runtime_requirement
+from intertie.model.service_routes import ServiceTraffic
+from intertie.model.states import RunState
+from intertie.model.task import CheckpointRef
+from intertie.model.token import Token
+from intertie.model.validate.limits import MAX_GANG
+from intertie.rules.latency.stats import MAX_RTT_US
+from intertie.rules.residency.cache_keys import is_valid_summary
+from intertie.transport.versions import negotiate
+from serverlib.blobs.root import is_digest
+from serverlib.model.copies import CopyStatus
+from serverlib.model.federation_session import (
     AssignAck,
     BandwidthReport,
     DataDeleted,
@@ -32,26 +51,8 @@ from intertie.model.federation_session import (
     ResyncRun,
     RttReport,
     RunInventory,
-    RunUpdate,
 )
-from intertie.model.gateway import Gateway
-from intertie.model.images import DIGEST
-from intertie.model.jurisdiction import Jurisdiction
-from intertie.model.move_cost import RunInterruption
-from intertie.model.names import REGION, TaskName
-from intertie.model.pins import MAX_ENCODED_PINS_CHARS
-from intertie.model.pool import WHOLE, NodeClass, Summary
-from intertie.model.position import parse_position
-from intertie.model.runtimes import runtime_requirement
-from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceTraffic
-from intertie.model.states import RunState
-from intertie.model.task import CheckpointRef
-from intertie.model.token import Token
-from intertie.model.validate.limits import MAX_GANG
-from intertie.rules.latency import MAX_RTT_US
-from intertie.rules.residency.cache_keys import is_valid_summary
-from intertie.transport.versions import negotiate
-from serverlib.blobs.root import is_digest
+from serverlib.model.service_routes import ServiceLoad, ServiceLoadReport
 
 MAX_INCARNATION = 64
 MAX_SOFTWARE = 200

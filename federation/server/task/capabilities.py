@@ -15,11 +15,11 @@ from intertie.billing.metering.dsse import StatementSigner
 from intertie.errors import Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
-from intertie.model.copies import PAYLOAD_COPY
 from intertie.model.gateway import CAPABILITY_TTL_MS, Capability, Scope
 from intertie.model.names import TaskName
 from intertie.model.restore import CONFIRM_COMMAND
 from intertie.model.states import RegionState
+from serverlib.model.copies import PAYLOAD_COPY
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.layers.authorization import denied, denied_to_run
 from serverlib.rpc.layers.capability import sign_capability

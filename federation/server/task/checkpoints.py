@@ -16,7 +16,6 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.spiffe import Role
-from intertie.model.federation_session import ReadBytes
 from intertie.model.names import TaskName
 from intertie.model.result_runs import superseded_runs
 from intertie.model.snapshot_choice import check_resume_source, older_copy_notice, with_selected
@@ -25,6 +24,7 @@ from intertie.model.stored_items import RUN_SNAPSHOTS, ItemKind
 from intertie.model.task import Task
 from intertie.model.workspaces import older_home_remedy
 from serverlib.blobs.store import check_digests
+from serverlib.model.federation_session import ReadBytes
 from serverlib.rpc.call import caller
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error

@@ -19,8 +19,6 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.base.values import changed
 from intertie.errors import IntertieError, invalid
 from intertie.identity.spiffe import Role
-from intertie.model.copies import RESULTS_COPY
-from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.gateway import REPORT
 from intertie.model.listings import check_listing, listing_digest
 from intertie.model.lost_outputs import lost_outputs_error
@@ -32,6 +30,8 @@ from intertie.model.task import OutputTree, Run, Task
 from intertie.model.task_logs import COMBINED, STREAMS
 from intertie.transport.gateways import receive_report
 from serverlib.blobs.outputs import OutputFiles
+from serverlib.model.copies import RESULTS_COPY
+from serverlib.model.federation_session import ByteChunk, ReadBytes
 from serverlib.rpc.call import caller
 from serverlib.rpc.layers.authorization import denied
 

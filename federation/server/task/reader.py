@@ -22,7 +22,6 @@ from intertie.errors import FieldViolation, IntertieError, Reason, error, invali
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from intertie.model.arrays import array_id_of, uncreated_member
-from intertie.model.copies import COPY_CONSUMERS
 from intertie.model.decision import Decision
 from intertie.model.dependencies import split_task_uri
 from intertie.model.inputs import items_of
@@ -33,6 +32,7 @@ from intertie.model.tags import suggestion
 from intertie.model.task import Run, Task
 from intertie.rules.residency.trust import TRUST_REMEDY
 from intertie.wire.tasks import task_to_pb
+from serverlib.model.copies import COPY_CONSUMERS
 from serverlib.rpc.call import calling_run
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error

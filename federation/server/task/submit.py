@@ -19,6 +19,7 @@ from federation.domain.task_state.descendants import child_spec, is_visible, tas
 from federation.domain.task_state.lifecycle import spec_of
 from federation.domain.tasks.blobs import blobs_of
 from federation.domain.tasks.provenance import untrusted_writer_error
+from federation.domain.tasks.residency_checks import check_against
 from federation.server.ownership import (
     Ownership,
 )
@@ -47,7 +48,6 @@ from intertie.model.validate.defaults import with_defaults
 from intertie.model.validate.workspaces import check_new_inputs
 from intertie.model.workspaces import Workspace
 from intertie.rules.residency.inheritance import inherit_residency
-from intertie.rules.residency.spec_checks import check_against
 from intertie.rules.residency.trust import with_project_residency
 from intertie.transport.status import status_of
 from intertie.wire.canonical import (

@@ -4,11 +4,11 @@ import random
 from collections.abc import Callable, Sequence
 
 from intertie.base.interfaces import Clock, IdSource
-from intertie.model.federation_session import BandwidthReport, Beacon, Beacons, RttReport
-from intertie.rules.latency import TransferRates
 from regional.adapters.beacon.prober import Prober, ProbeSettings
 from regional.adapters.federation_client import FederationClient
 from regional.config import BeaconSection as Settings
+from regional.domain.transfer_rates import TransferRates
+from serverlib.model.federation_session import BandwidthReport, Beacon, Beacons, RttReport
 from serverlib.rpc.beacon_echo import BeaconServer
 
 MAX_ECHOES_PER_S = 400

@@ -11,9 +11,10 @@ from dataclasses import dataclass, field
 
 from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import Clock, IdSource
-from intertie.model.federation_session import Beacons, RoundTrip, RttReport
-from intertie.rules.latency import Window, probe
+from intertie.rules.latency.probe import probe
+from intertie.rules.latency.window import Window
 from intertie.transport.beacon_probe import measure_rtt_us
+from serverlib.model.federation_session import Beacons, RoundTrip, RttReport
 
 MAX_BEACONS = 256
 """Maximum number of beacons that one region probes. The rest stay unmeasured."""

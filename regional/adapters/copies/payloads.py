@@ -12,7 +12,6 @@ import grpc.aio
 
 from intertie.api.federation.v1.blob_service_pb2 import StatBlobsRequest
 from intertie.errors import Reason, error
-from intertie.model.copies import PAYLOAD_COPY, CopyRequest
 from intertie.model.inputs import uploaded_digests, uploaded_trees
 from intertie.model.names import project_of
 from intertie.model.spec import TaskSpec
@@ -26,6 +25,7 @@ from regional.storage.peers import PeersOf
 from regional.storage.pull import Puller, TransferProgress
 from serverlib.blobs.client_uploads import ClientUploads
 from serverlib.blobs.progress import progress_of
+from serverlib.model.copies import PAYLOAD_COPY, CopyRequest
 
 
 @dataclass(frozen=True)

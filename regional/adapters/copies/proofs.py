@@ -11,13 +11,13 @@ from contextlib import aclosing
 from hashlib import sha256
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.copies import CopyRequest
-from intertie.model.federation_session import RunUpdate
 from intertie.model.names import project_of
 from intertie.model.outputs import stored_roots
+from intertie.model.run_update import RunUpdate
 from regional.adapters.copies.rows import copied_files
 from regional.storage.pull import TransferProgress
 from serverlib.blobs.store import BlobStore
+from serverlib.model.copies import CopyRequest
 
 MAX_UNFINISHED = 256
 

@@ -18,12 +18,6 @@ from intertie.base.interfaces import FencedError, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.copies import (
-    COPY_MISSING,
-    CopyRequest,
-    CopyStatus,
-    ReleaseCopy,
-)
 from intertie.model.gateway import Scope
 from intertie.model.names import project_of
 from intertie.model.outputs import stored_roots
@@ -51,6 +45,12 @@ from regional.storage.task_data import (
 )
 from serverlib.blobs.references import Reference, StorageClass
 from serverlib.blobs.space import FindOlderSnapshot
+from serverlib.model.copies import (
+    COPY_MISSING,
+    CopyRequest,
+    CopyStatus,
+    ReleaseCopy,
+)
 
 REPORT_S = 2.0
 _STAT_BATCH = 200

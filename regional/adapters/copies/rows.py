@@ -2,14 +2,14 @@
 
 from intertie.base.codec import decoder
 from intertie.base.values import Value, changed
-from intertie.model.copies import CopyRequest
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Residency
 from intertie.model.task import OutputTree, StoredFile
 from intertie.rules.residency import Constraints, build_constraints
 from intertie.rules.residency.constraints import ClassifiedInput
 from regional.storage.task_data import RESULTS, SNAPSHOT
 from serverlib.blobs.references import Reference
+from serverlib.model.copies import CopyRequest
 
 
 class StoredCopy(Value, frozen=True, kw_only=True):

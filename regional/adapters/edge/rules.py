@@ -12,7 +12,6 @@ from enum import Enum, auto
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
 from intertie.errors import IntertieError, PeerError, Reason
-from intertie.model.copies import COPY_CONSUMERS
 from intertie.model.inputs import VOLUME
 from intertie.model.names import PROJECT, TASK_ID, project_of
 from intertie.model.partners import (
@@ -22,6 +21,7 @@ from intertie.model.partners import (
     qualified_project,
     unqualified_task,
 )
+from serverlib.model.copies import COPY_CONSUMERS
 
 WITHHELD_TASK = "(a task)"
 """Stands in a text for the name of a task that may belong to another federation."""

@@ -16,11 +16,11 @@ from intertie.identity.ca_files import load_authority
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import federation_dns_name
 from intertie.model.states import RegionState
-from intertie.sdk.membership.region_setup import issue_identities
 from intertie.sdk.membership.values import DRAIN, Drain, DrainState
 from intertie.sdk.resources import REGION
 from intertie.transport.channels import Channels
 from regional.adapters.partners.directory import PartnerDirectory
+from serverlib.setup.region_setup import issue_identities
 
 CALL_TIMEOUT_S = scaled(5.0)
 _REASON = "its operator has stopped lending to this federation"

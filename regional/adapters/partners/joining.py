@@ -17,7 +17,6 @@ from intertie.identity.ca_files import load_authority
 from intertie.identity.files import read_private
 from intertie.identity.issue import create_csr
 from intertie.identity.join_string import JoinString, Purpose, parse_join_string
-from intertie.identity.proof import prove
 from intertie.identity.public_keys import key_digest
 from intertie.identity.requests import JoinState
 from intertie.model.names import REGION
@@ -25,11 +24,12 @@ from intertie.model.partners import Partner
 from intertie.model.units import DAY_MS
 from intertie.sdk.membership.identity_files import load_or_create_ca_key, write_ca
 from intertie.sdk.membership.join_client import JoinClient
-from intertie.sdk.membership.region_setup import issue_identities
 from intertie.sdk.membership.values import Join, LogKeyProof
 from intertie.transport.renewal import self_renewal
 from regional.adapters.membership import FederationMembership
 from regional.adapters.partners.directory import PartnerDirectory, PartnerRecord
+from serverlib.identity.proof import prove
+from serverlib.setup.region_setup import issue_identities
 from serverlib.store.sweeper import Sweeper
 
 JOIN_TIMEOUT_S = 45.0

@@ -27,7 +27,7 @@ class PilotRequest:
         grace_ms: The time that the agent needs between SIGTERM and SIGKILL.
         command: The agent's command line. SIGTERM must reach this process.
         environment: Variables for the agent. None of them is secret.
-        token: The one-use join token, for the variable `intertie.model.pilots.TOKEN_VARIABLE`.
+        token: The one-use join token, for the variable `serverlib.model.pilots.TOKEN_VARIABLE`.
             It must not appear on any command line.
         excluded_hosts: The nodes to avoid, as in `PilotJob.host`.
     """

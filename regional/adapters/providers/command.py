@@ -6,11 +6,11 @@ See docs/operate/existing-clusters.md.
 import os
 from collections.abc import Sequence
 
-from intertie.model.pilots import is_pilot
 from regional.adapters.providers.base import PilotRequest, ProviderError
 from regional.adapters.providers.programs import run_program, start_script
 from regional.domain.provider_observation import JobState, PilotCapacity, PilotJob
 from regional.provider_config import CommandSection
+from serverlib.model.pilots import is_pilot
 
 SCOPE_VARIABLE = "INTERTIE_PROVIDER_SCOPE"
 

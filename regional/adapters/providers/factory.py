@@ -5,7 +5,6 @@ import sys
 from typing import assert_never
 
 from intertie.base.programs import bundle_directory, intertie_command
-from intertie.model.pilots import PILOT_ARGUMENTS, PilotLaunch
 from regional.adapters.providers.base import PilotRequest, Provider
 from regional.adapters.providers.command import CommandProvider
 from regional.adapters.providers.slurm import SlurmProvider
@@ -16,6 +15,7 @@ from regional.provider_config import (
     ProviderSection,
     SlurmSection,
 )
+from serverlib.model.pilots import PILOT_ARGUMENTS, PilotLaunch
 
 
 def open_provider(config: Config, name: str) -> Provider:

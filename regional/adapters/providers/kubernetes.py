@@ -23,10 +23,10 @@ from lightkube.resources.core_v1 import Node, Pod, Secret
 from lightkube.types import CascadeType
 from lightkube.utils.quantity import parse_quantity
 
-from intertie.model.pilots import MODEL_CACHE, TOKEN_VARIABLE
 from regional.adapters.providers.base import PilotRequest, ProviderError
 from regional.domain.provider_observation import JobState, PilotCapacity, PilotJob
 from regional.provider_config import KubernetesSection
+from serverlib.model.pilots import MODEL_CACHE, TOKEN_VARIABLE
 
 SCOPE_LABEL = "intertie.io/provider"
 PILOT_LABEL = "intertie.io/pilot"

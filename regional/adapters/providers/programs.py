@@ -9,8 +9,8 @@ import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
 
-from intertie.model.pilots import TOKEN_VARIABLE
 from regional.adapters.providers.base import PilotRequest, ProviderError
+from serverlib.model.pilots import TOKEN_VARIABLE
 from serverlib.runtime.subprocesses import communicate
 
 _ERROR_LINES = 3

@@ -12,13 +12,13 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import IdSource
 from intertie.base.logs import logger
 from intertie.errors import Exit, IntertieError
-from intertie.model.pilots import PILOT_PREFIX
 from regional.adapters.providers.base import PilotRequest, Provider, ProviderError
 from regional.adapters.providers.factory import open_provider, pilot_request
 from regional.config import Config
 from regional.domain.events import ProviderObserved
 from regional.domain.provider_observation import Actions, ProviderObservation
 from regional.provider_config import SlurmSection
+from serverlib.model.pilots import PILOT_PREFIX
 from serverlib.runtime.commit_loop import CommitLoop
 
 CALL_TIMEOUT_S = 60

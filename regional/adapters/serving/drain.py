@@ -5,10 +5,10 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StopRun
 from intertie.model.states import Outcome
 from regional.domain.effects import ToNode
 from regional.domain.serving import split_grace
+from serverlib.model.agent_session import StopRun
 
 
 class _Deferred(NamedTuple):

@@ -7,11 +7,11 @@ from typing import NamedTuple
 from intertie.identity.authority import region_ca_name, user_ca_names
 from intertie.identity.load import TlsCredentials
 from intertie.identity.serials import SERIAL_DIGITS, credential_of
-from intertie.model.service_routes import ServicePeer, ServiceRoute
 from intertie.model.spec import ServiceAffinity, ServiceProtocol, ServiceSpec
 from regional.adapters.serving.models.endpoints import endpoint_routes, model_lists
 from serverlib.haproxy.config import der_pattern, render
 from serverlib.haproxy.process import CONFIG
+from serverlib.model.service_routes import ServicePeer, ServiceRoute
 
 REPLAY_BYTES = 256 << 10
 """The largest request body that can be sent a second time."""

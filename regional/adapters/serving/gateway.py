@@ -15,19 +15,9 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import NS_PER_S, Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.identity.bans import Bans
 from intertie.identity.load import IdentityDirectory
-from intertie.model.agent_session import StopRun
 from intertie.model.condition import Condition
 from intertie.model.gateway import Gateway
-from intertie.model.service_routes import (
-    REPLICA_PREFIX,
-    ServiceLoadReport,
-    ServicePeer,
-    ServiceRoute,
-    ServiceRoutes,
-    replica_id,
-)
 from intertie.model.spec import ServiceProtocol
 from intertie.rules.residency import Policy, day_of
 from regional.adapters.serving.addresses import Addresses
@@ -56,6 +46,16 @@ from regional.domain.runs.run import RegionRank
 from regional.domain.serving import permitted_routes, takes_requests
 from serverlib.haproxy.config import bind, installation_problem
 from serverlib.haproxy.process import HAProxy, Stat
+from serverlib.identity.bans import Bans
+from serverlib.model.agent_session import StopRun
+from serverlib.model.service_routes import (
+    REPLICA_PREFIX,
+    ServiceLoadReport,
+    ServicePeer,
+    ServiceRoute,
+    ServiceRoutes,
+    replica_id,
+)
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.telemetry.registry import Metrics
 

@@ -3,10 +3,10 @@
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
-from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceRoute
 from regional.adapters.serving.files import service_id
 from regional.adapters.serving.requests import RequestLog
 from serverlib.haproxy.process import Stat
+from serverlib.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceRoute
 
 
 def load_report(

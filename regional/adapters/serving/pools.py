@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import NS_PER_S
 from intertie.base.logs import logger
-from intertie.model.service_routes import ServiceRoute
 from intertie.model.spec import ServiceProtocol
 from regional.adapters.serving.files import service_id
 from serverlib.haproxy.process import TIMEOUT_S, HAProxy, Stat
+from serverlib.model.service_routes import ServiceRoute
 
 POOL_SIZE = 64
 """Connections to one peer. A replica gets one for each of its slots, up to this number."""

@@ -6,8 +6,9 @@ from dataclasses import dataclass, field
 from itertools import accumulate
 
 from intertie.base.interfaces import NS_PER_S, Clock
-from intertie.model.service_routes import ServiceRoute, ServiceTraffic
+from intertie.model.service_routes import ServiceTraffic
 from regional.adapters.serving.models.usage import TokenUsage
+from serverlib.model.service_routes import ServiceRoute
 from serverlib.telemetry.metrics import SERVICE_REQUESTS, SERVICE_SECONDS, SERVICE_SPILLS
 from serverlib.telemetry.registry import Metrics
 

@@ -11,8 +11,8 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.identity.files import write_private
 from intertie.model.names import MODEL, PROJECT, REGION, SERVICE
-from intertie.model.service_routes import ServicePeer, ServiceRoute, ServiceRoutes
 from intertie.model.validate.services import CORS_ORIGIN
+from serverlib.model.service_routes import ServicePeer, ServiceRoute, ServiceRoutes
 
 _ADDRESS = re.compile(r"([A-Za-z0-9][A-Za-z0-9.-]{0,252}|\[[0-9A-Fa-f:.]{2,45}\]):([0-9]{1,5})")
 _SHA256 = re.compile(r"[0-9a-f]{64}")

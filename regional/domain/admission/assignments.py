@@ -8,15 +8,6 @@ from collections import defaultdict
 from dataclasses import dataclass
 
 from intertie.base.values import changed
-from intertie.model.federation_session import (
-    AssignAck,
-    Assignment,
-    CancelRun,
-    GrantRenewal,
-    PreparationEnded,
-    RunClosed,
-    StopPreparation,
-)
 from intertie.model.images import inherited_digest
 from intertie.model.names import TaskName
 from intertie.model.partners import federation_of, federation_of_task, tenant_of
@@ -26,7 +17,6 @@ from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Epoch, Token
 from intertie.model.validate import resource_requests
 from intertie.model.workspaces import SetIdleTimeout
-from intertie.rules.scheduling.order import FIRST_GUEST
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import Assigned, AssignRefused
 from regional.domain.execution.controller import RunController
@@ -63,6 +53,16 @@ from regional.domain.terms.partner_rules import (
     partner_refusal,
     partner_resources,
 )
+from serverlib.model.federation_session import (
+    AssignAck,
+    Assignment,
+    CancelRun,
+    GrantRenewal,
+    PreparationEnded,
+    RunClosed,
+    StopPreparation,
+)
+from serverlib.rules.queue_order import FIRST_GUEST
 
 MAX_TOMBSTONES = 10_000
 """How many closed or cancelled runs are remembered, so that a late assignment is rejected."""

@@ -9,8 +9,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from intertie.base.values import changed
-from intertie.model.agent_session import SetTimeLimit, TimeLimitSet
-from intertie.model.federation_session import ChangeRun
 from intertie.model.lending import Lending
 from intertie.model.states import Outcome, Party
 from intertie.model.task_updates import UpdateSettings
@@ -36,6 +34,8 @@ from regional.domain.terms.lending_rules import (
     run_time_refusal,
 )
 from regional.domain.terms.partner_rules import partner_queue_info
+from serverlib.model.agent_session import SetTimeLimit, TimeLimitSet
+from serverlib.model.federation_session import ChangeRun
 
 
 @dataclass(eq=False)

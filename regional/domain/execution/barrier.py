@@ -7,13 +7,13 @@ as they do to a download (`overhead`).
 
 from dataclasses import dataclass
 
-from intertie.model.agent_session import LaunchRun
 from intertie.model.states import RunState
 from regional.domain.federations import FederationSessions
 from regional.domain.pool.nodes import NodePool
 from regional.domain.pool.run_store import RunStore
 from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import LaunchRun
 
 
 @dataclass(eq=False)

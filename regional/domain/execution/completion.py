@@ -1,6 +1,6 @@
 """Handle the end of a placement: retry the run on another node, or end it.
 
-The region retries a guest only if other hardware may help (`intertie.rules.failure.recovery`); the
+The region retries a guest only if other hardware may help (`serverlib.rules.failure.recovery`); the
 federation decides on all other retries. A run that needs no lease must never execute twice at once.
 If its node cannot kill it, it therefore stays on that node until its death is confirmed.
 """
@@ -9,9 +9,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AckRun, AgentRunUpdate
 from intertie.model.disconnect import is_resumable
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Failure
 from intertie.model.pool import WHOLE
 from intertie.model.report_limits import MAX_DETAIL_BYTES
@@ -19,9 +17,6 @@ from intertie.model.run_conditions import ConditionKind
 from intertie.model.runtimes import runtime_requirement
 from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.texts import shortened
-from intertie.rules.capability.matching import nominal_memory
-from intertie.rules.failure.recovery import ELSEWHERE, Action, action_for
-from intertie.rules.failure.signature import signature
 from regional.domain.effects import EffectBuffer
 from regional.domain.execution.controller import RunController
 from regional.domain.federations import FederationSessions
@@ -52,6 +47,11 @@ from regional.domain.runs.restarts import WENT_BACK, should_go_back
 from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.settings import Timing
+from serverlib.model.agent_session import AckRun, AgentRunUpdate
+from serverlib.model.evidence import Evidence
+from serverlib.rules.capability.matching import nominal_memory
+from serverlib.rules.failure.recovery import ELSEWHERE, Action, action_for
+from serverlib.rules.failure.signature import signature
 from serverlib.scheduling.blame import repeated_signature
 
 MAX_FAILURES = 16

@@ -10,13 +10,9 @@ from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.agent_session import ScheduleStop
-from intertie.model.federation_session import PreparationRequest, StartMove
-from intertie.model.preparations import has_slow_staging
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.spec import CheckpointSpec
 from intertie.model.states import Outcome, RunState
-from intertie.rules.scheduling.order import FIRST_GUEST
 from regional.domain.effects import EffectBuffer
 from regional.domain.execution.controller import RunController
 from regional.domain.execution.rates import RateTracker
@@ -28,6 +24,10 @@ from regional.domain.runs.commands import grace_ms, save_grace_ms
 from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import DelayedStop, RegionRank, StopIntent, key_of
 from regional.domain.serving import split_grace, takes_requests
+from serverlib.model.agent_session import ScheduleStop
+from serverlib.model.federation_session import PreparationRequest, StartMove
+from serverlib.model.preparations import has_slow_staging
+from serverlib.rules.queue_order import FIRST_GUEST
 
 _REVIEW_MS = 1_000
 _NODE_LAG_MS = 500

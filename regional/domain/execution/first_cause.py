@@ -9,8 +9,6 @@ docs/tasks/failures.md, "The first cause in a gang".
 from dataclasses import dataclass, field
 
 from intertie.base.interfaces import NS_PER_MS
-from intertie.model.agent_session import AgentRunUpdate
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.states import Outcome, Party, RunState
@@ -19,6 +17,8 @@ from regional.domain.execution.controller import RunController
 from regional.domain.pool.nodes import NodePool
 from regional.domain.pool.run_store import RunStore
 from regional.domain.runs.run import RegionRank, StopIntent
+from serverlib.model.agent_session import AgentRunUpdate
+from serverlib.model.evidence import Evidence
 
 HOLD_MS = 15_000
 """How long a symptom waits for a cause. A launcher such as torchrun needs seconds to exit."""

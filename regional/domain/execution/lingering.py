@@ -16,10 +16,8 @@ from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.agent_session import AckRun
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import Outcome, Party
-from intertie.rules.scheduling.order import FIRST_GUEST
 from regional.domain.effects import EffectBuffer
 from regional.domain.execution.completion import RunCompletion
 from regional.domain.execution.controller import RunController
@@ -31,6 +29,8 @@ from regional.domain.pool.run_store import RunStore
 from regional.domain.runs.commands import stop_command
 from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.settings import Timing
+from serverlib.model.agent_session import AckRun
+from serverlib.rules.queue_order import FIRST_GUEST
 
 UPLOAD_GRACE_MS = 10_000
 """How long after its notice a run may upload in any case."""

@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import split_intervals
-from intertie.model.agent_session import UsageSample
 from intertie.model.run_conditions import CHECKPOINT_FIELD, ProgressStep
 from intertie.model.states import RunState
 from intertie.model.token import Token
@@ -31,6 +30,7 @@ from regional.domain.runs.credits import (
 from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Timing
+from serverlib.model.agent_session import UsageSample
 
 _START_MS = 1_000
 """Enough to start and end a run that has nothing to stage."""

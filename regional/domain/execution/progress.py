@@ -8,14 +8,6 @@ only after the commit.
 from dataclasses import dataclass
 
 from intertie.base.values import changed
-from intertie.model.agent_session import (
-    OUT_OF_STEP,
-    UNCHANGED,
-    AckUsage,
-    CheckpointOffer,
-    CheckpointVerdict,
-    UsageSample,
-)
 from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
 from intertie.model.grid import GridData
 from intertie.model.partners import federation_of_task
@@ -40,6 +32,14 @@ from regional.domain.runs.record import record_with_sample
 from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Timing
+from serverlib.model.agent_session import (
+    OUT_OF_STEP,
+    UNCHANGED,
+    AckUsage,
+    CheckpointOffer,
+    CheckpointVerdict,
+    UsageSample,
+)
 from serverlib.runtime.effects import Record, Reply
 
 

@@ -9,13 +9,13 @@ from statistics import median_high
 from typing import TypeVar
 
 from intertie.base.interfaces import NS_PER_MS
-from intertie.model.agent_session import AgentRunUpdate, CheckpointOffer
 from intertie.model.checkpoint_rates import MAX_RATE_SOURCES, CheckpointRates, bounded_rate
 from intertie.model.partners import OWN_FEDERATION, federation_of
 from intertie.model.units import HOUR_MS
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import ImportMeasured
 from regional.domain.pool.run_store import RunStore
+from serverlib.model.agent_session import AgentRunUpdate, CheckpointOffer
 
 _MAX_AGE_NS = 24 * HOUR_MS * NS_PER_MS
 _MAX_LINK_AGE_NS = 30 * _MAX_AGE_NS

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from intertie.model.failure import Failure
 from intertie.model.partners import tenant_of
 from intertie.model.units import HOUR_MS
-from intertie.rules.failure.recovery import is_hardware_fault
 from regional.domain.health.score import Incident
 from regional.domain.runs.run import RegionRank
+from serverlib.rules.failure.recovery import is_hardware_fault
 from serverlib.scheduling.blame import NODE_FAILURE_CLASSES
 
 TASKS_FOR_QUARANTINE, PROJECTS_FOR_QUARANTINE = 3, 2

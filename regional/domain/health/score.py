@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from intertie.base.values import Value, field
 from intertie.model.health import HealthState
 from intertie.model.units import HOUR_MS
-from intertie.rules.capability.derive import LONG_RUN_HOURS, NodeHistory
+from regional.domain.derived_tags import LONG_RUN_HOURS, NodeHistory
 
 HALF_LIFE_MS = 7 * 24 * HOUR_MS
 WATCH_WEIGHT, SUSPECT_WEIGHT = 0.25, 1.5

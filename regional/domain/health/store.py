@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from intertie.base.values import changed
 from intertie.model.health import Health, HealthReason, HealthState, Quarantine
 from intertie.model.units import HOUR_MS
-from intertie.rules.capability.derive import derive_tags
+from regional.domain.derived_tags import derive_tags
 from regional.domain.effects import EffectBuffer
 from regional.domain.health.score import (
     HealthRecord,

@@ -14,20 +14,19 @@ from intertie.model.pool import WHOLE, NodeCapability, ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Priority
 from intertie.model.units import HOUR_MS
-from intertie.rules.scheduling.order import (
-    CORES_PER_DEVICE,
-    FIRST_GUEST,
-    OWNER,
-    PRIORITY_NUMBERS,
-    priority_number,
-    service_rate,
-    with_spec,
-)
+from intertie.rules.scheduling.order import CORES_PER_DEVICE, service_rate
 from regional.domain.placement.resources import Claim
 from regional.domain.runs.commands import save_grace_ms
 from regional.domain.runs.gangs import excluded_nodes
 from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import RegionRank
+from serverlib.rules.queue_order import (
+    FIRST_GUEST,
+    OWNER,
+    PRIORITY_NUMBERS,
+    priority_number,
+    with_spec,
+)
 
 OPPORTUNISTIC = PRIORITY_NUMBERS[Priority.OPPORTUNISTIC]
 _LOWEST_CLASSES = (priority_number(Priority.OPPORTUNISTIC, at_home=True), OPPORTUNISTIC)

@@ -9,7 +9,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from intertie.base.values import changed
-from intertie.formats.reservations import format_reservation
 from intertie.model.partners import federation_of
 from intertie.model.pool import ResourceRequest
 from intertie.model.reservations import NodeReservation, is_holder
@@ -18,6 +17,7 @@ from intertie.model.units import DAY_MS
 from regional.domain.jobs.job import Job
 from regional.domain.jobs.pilots import pilot_time_ms
 from regional.domain.placement.placer import Placer
+from regional.domain.reservation_texts import format_reservation
 
 MARGIN_MS = 5_000
 """The time for a stop command to reach a node, and for the node to report the end."""

@@ -1,7 +1,7 @@
 """Which jobs a pilot may take: those that can make progress before it ends, and of its project."""
 
-from intertie.model.pilots import PilotRecord
 from regional.domain.jobs.job import Job
+from serverlib.model.pilots import PilotRecord
 
 
 def pilot_time_ms(job: Job) -> int:

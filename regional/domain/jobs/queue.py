@@ -13,9 +13,10 @@ from contextlib import contextmanager
 from intertie.base.values import Value
 from intertie.model.partners import tenant_of
 from intertie.model.pool import ResourceRequest
-from intertie.rules.scheduling.order import OWNER, OrderMode, OrderPolicy, service_rate
+from intertie.rules.scheduling.order import OrderMode, OrderPolicy, service_rate
 from regional.domain.jobs.job import Job, RunningJob
 from regional.domain.jobs.run_times import JobKind, MeanRunTime, RunTimes
+from serverlib.rules.queue_order import OWNER
 
 QueueEntry = tuple[int, str]
 """The due time of a job (`OrderPolicy.due_ms`) and its key."""

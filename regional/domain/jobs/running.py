@@ -8,9 +8,10 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 
 from intertie.model.units import HOUR_MS
-from intertie.rules.scheduling.order import FairShare, UserShares, service_rate
+from intertie.rules.scheduling.order import service_rate
 from intertie.rules.scheduling.settings import QueuePolicy
 from regional.domain.jobs.job import PREEMPTIONS_BEFORE_BACKOFF, RunningJob
+from serverlib.rules.queue_order import FairShare, UserShares
 
 Entries = Sequence[tuple[int, str]]
 """Sort values and job keys, in ascending order."""

@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from intertie.base.values import Value, changed
-from intertie.model.federation_session import OfferRequest
 from intertie.model.partners import OWN_FEDERATION
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import Outcome, Party, RunState
@@ -32,6 +31,7 @@ from regional.domain.pool.run_store import RunStore
 from regional.domain.rows import POLICY, SHARD, federation_key
 from regional.domain.runs.run import RegionRank, RunStopper, StopIntent
 from regional.domain.settings import Site
+from serverlib.model.federation_session import OfferRequest
 from serverlib.runtime.effects import Erase, Record, Write
 
 

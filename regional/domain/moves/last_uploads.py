@@ -10,8 +10,6 @@ from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.agent_session import CheckpointOffer
-from intertie.model.federation_session import PreparationRequest
 from intertie.model.states import Outcome, Party
 from intertie.model.task import CheckpointRef
 from regional.domain.effects import EffectBuffer
@@ -26,6 +24,8 @@ from regional.domain.runs.run import PinnedSnapshot, RegionRank, key_of
 from regional.domain.scheduler.interface import PlaceRun
 from regional.domain.scheduler.loop import SchedulingLoop
 from regional.domain.settings import Timing
+from serverlib.model.agent_session import CheckpointOffer
+from serverlib.model.federation_session import PreparationRequest
 
 _REVIEW_MS = 1_000
 _INTERRUPTIONS = frozenset({Outcome.EVICTED, Outcome.PREEMPTED, Outcome.RECLAIMED})

@@ -11,9 +11,7 @@ from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.federation_session import PreparationRequest
 from intertie.model.pool import ResourceRequest
-from intertie.model.preparations import MAX_PREPARATION_MS, has_slow_staging
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.federations import FederationSessions
@@ -29,6 +27,8 @@ from regional.domain.runs.checkpoints import is_local_checkpoint
 from regional.domain.runs.run import RegionRank
 from regional.domain.scheduler.start_estimates import StartEstimate
 from regional.domain.terms.lending_rules import rejection_reason, restrict_to_lent_models
+from serverlib.model.federation_session import PreparationRequest
+from serverlib.model.preparations import MAX_PREPARATION_MS, has_slow_staging
 
 MAX_PER_PROJECT = 4
 MAX_PER_NODE = 2

@@ -12,13 +12,6 @@ from dataclasses import dataclass, field
 
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
-from intertie.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun
-from intertie.model.federation_session import PreparationEnded
-from intertie.model.preparations import (
-    BUILD_CPU_MS_PER_HOUR,
-    MAX_PREPARATION_CPU,
-    MAX_PREPARATION_MS,
-)
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.states import RunState
 from intertie.model.token import Token
@@ -32,6 +25,13 @@ from regional.domain.runs.checkpoints import needs_import
 from regional.domain.runs.commands import ZonePaths, start_command, with_access
 from regional.domain.runs.pins import with_pins
 from regional.domain.runs.run import RegionRank, RunPlacement
+from serverlib.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun
+from serverlib.model.federation_session import PreparationEnded
+from serverlib.model.preparations import (
+    BUILD_CPU_MS_PER_HOUR,
+    MAX_PREPARATION_CPU,
+    MAX_PREPARATION_MS,
+)
 from serverlib.runtime.effects import Erase, Write
 
 _REVIEW_MS = 1_000

@@ -17,7 +17,7 @@ from serverlib.scheduling.circuit_breaker import CircuitBreaker
 
 @dataclass(eq=False)
 class NodeCircuitBreaker:
-    """Applies the circuit breaker of `intertie.rules.failure` to the nodes of a region."""
+    """Applies the circuit breaker of `serverlib.rules.failure` to the nodes of a region."""
 
     timing: Timing
     effects: EffectBuffer

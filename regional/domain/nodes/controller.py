@@ -4,7 +4,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentLease, AgentWelcome, Heartbeat, PartnerLease
 from intertie.model.features import PARTNER_RUNS
 from intertie.model.states import RunState
 from intertie.model.token import Token
@@ -19,6 +18,7 @@ from regional.domain.pool.fencing import Fencing
 from regional.domain.pool.leases import NodeLeases
 from regional.domain.pool.nodes import NodePool, PoolNode
 from regional.domain.settings import Site, Timing
+from serverlib.model.agent_session import AgentLease, AgentWelcome, Heartbeat, PartnerLease
 
 
 @dataclass(eq=False)

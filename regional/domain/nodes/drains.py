@@ -11,10 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentRunUpdate
-from intertie.model.evidence import Evidence
 from intertie.model.inputs import WRITE, items_of
-from intertie.model.pilots import PilotStatus
 from intertie.model.spec import Kind
 from intertie.model.states import FailureClass, Outcome, Party, RunState
 from regional.domain.effects import EffectBuffer, RejectNode
@@ -26,6 +23,9 @@ from regional.domain.runs.commands import grace_ms, save_grace_ms
 from regional.domain.runs.run import RegionRank, StopIntent
 from regional.domain.serving import takes_requests
 from regional.domain.settings import Timing
+from serverlib.model.agent_session import AgentRunUpdate
+from serverlib.model.evidence import Evidence
+from serverlib.model.pilots import PilotStatus
 
 _SHUTDOWN = "its node is shutting down"
 _WALL_TIME = "its wall time is almost over"

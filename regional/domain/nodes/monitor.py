@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.states import WaitReason
 from intertie.model.task import Wait
-from intertie.rules.failure.recovery import costs_no_attempt
 from regional.domain.effects import EffectBuffer
 from regional.domain.execution.completion import RunCompletion
 from regional.domain.execution.controller import RunController
@@ -22,6 +21,7 @@ from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Timing
+from serverlib.rules.failure.recovery import costs_no_attempt
 from serverlib.runtime.timers import earliest
 
 _UNTIL_CONFIRMED = "until the node reconnects or an operator attests that it is dead"

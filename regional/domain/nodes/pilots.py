@@ -9,8 +9,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentHello
-from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.units import HOUR_MS
 from regional.domain.effects import EffectBuffer, RejectNode
 from regional.domain.events import NodeConnected
@@ -19,6 +17,8 @@ from regional.domain.pool.leases import NodeLeases
 from regional.domain.pool.nodes import NodePool
 from regional.domain.rows import PILOT, SHARD
 from regional.domain.settings import Site
+from serverlib.model.agent_session import AgentHello
+from serverlib.model.pilots import PilotRecord, PilotStatus
 from serverlib.runtime.effects import Erase
 
 RETENTION_MS = 2 * HOUR_MS

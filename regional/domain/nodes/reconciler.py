@@ -4,14 +4,6 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from intertie.base.values import changed
-from intertie.model.agent_session import (
-    AckRun,
-    AgentHello,
-    AgentRun,
-    AgentRunUpdate,
-    StopRun,
-)
-from intertie.model.evidence import Evidence
 from intertie.model.partners import federation_of_task
 from intertie.model.report_limits import bounded_fetch_rates, bounded_progress
 from intertie.model.run_conditions import ConditionKind
@@ -33,6 +25,14 @@ from regional.domain.runs.pins import new_pins
 from regional.domain.runs.restore_status import RestoreStatus
 from regional.domain.runs.run import RegionRank, StopIntent, placement_id
 from regional.domain.runs.usage import clamp_start_ms
+from serverlib.model.agent_session import (
+    AckRun,
+    AgentHello,
+    AgentRun,
+    AgentRunUpdate,
+    StopRun,
+)
+from serverlib.model.evidence import Evidence
 
 
 @dataclass(eq=False)

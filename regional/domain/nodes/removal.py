@@ -11,7 +11,6 @@ from dataclasses import dataclass
 
 from intertie.base.values import Value
 from intertie.errors import Reason, error
-from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import RemoveNode
@@ -20,6 +19,7 @@ from regional.domain.pool.fencing import incarnation_of, kill_failed
 from regional.domain.pool.nodes import NodeAllocation, NodePool, PoolNode, node_not_found_error
 from regional.domain.rows import REMOVED, SHARD
 from regional.domain.runs.run import placement_id
+from serverlib.model.agent_session import AgentRunUpdate
 from serverlib.runtime.effects import Erase, Record, Write
 
 

@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.formats.reservations import format_reservation
 from intertie.model.days import format_utc
 from intertie.model.reservations import InterruptedRun, NodeReservation
 from intertie.model.run_conditions import ConditionKind
@@ -39,6 +38,7 @@ from regional.domain.lending.controller import Lender
 from regional.domain.nodes.drains import NodeDrains
 from regional.domain.pool.nodes import NodePool, node_not_found_error
 from regional.domain.pool.run_store import RunStore
+from regional.domain.reservation_texts import format_reservation
 from regional.domain.rows import RESERVATION, SHARD
 from regional.domain.runs.commands import stop_command
 from regional.domain.runs.restore_status import RestoreStatus

@@ -5,7 +5,6 @@ The federation would otherwise tell users that the region has no such hardware.
 
 from collections.abc import Iterable
 
-from intertie.formats.reservations import format_reservation, nodes_are
 from intertie.model.days import format_utc
 from intertie.model.pool import NodeClass, UnavailableNodes
 from intertie.model.report_limits import MAX_DETAIL_BYTES
@@ -14,6 +13,7 @@ from regional.domain.health.store import Quarantined
 from regional.domain.placement.resources import Hardware, NodeResources
 from regional.domain.pool.classes import NodeClasses
 from regional.domain.pool.nodes import NodePool
+from regional.domain.reservation_texts import format_reservation, nodes_are
 
 _MAX_GROUPS = 16
 _MAX_CLASSES = 4

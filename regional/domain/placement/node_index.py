@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from intertie.model.pool import Device, ResourceRequest
-from intertie.rules.capability.matching import needs_link
 from regional.domain.placement.device_topology import Reach
 from regional.domain.placement.resources import NodeResources, NodeType, share_on
+from serverlib.rules.capability.matching import needs_link
 
 SHARE_STEP = 50
 """Partly used devices are grouped by their free share, in steps of this many thousandths."""

@@ -17,14 +17,6 @@ from itertools import islice, product
 
 from intertie.base.values import Value, changed
 from intertie.model.pool import WHOLE, Device, Location, ResourceRequest
-from intertie.rules.capability.matching import needs_link
-from intertie.rules.capability.topology import (
-    Domain,
-    domain_of,
-    format_domain,
-    levels_to_try,
-    required_level,
-)
 from intertie.rules.scheduling.settings import PlacementPolicy
 from regional.domain.placement.device_topology import closest_devices, describe_devices, reach_of
 from regional.domain.placement.fragmentation import TaskMix
@@ -39,6 +31,14 @@ from regional.domain.placement.resources import (
 )
 from regional.domain.placement.scoring import NodeCandidate, NodeScorer, Rank
 from regional.domain.runs.rendezvous import is_loopback
+from serverlib.rules.capability.matching import needs_link
+from serverlib.rules.capability.topology import (
+    Domain,
+    domain_of,
+    format_domain,
+    levels_to_try,
+    required_level,
+)
 
 _MAX_CACHED_RANKS = 50_000
 _CACHED_RANKS_PER_NODE = 64

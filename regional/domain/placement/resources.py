@@ -8,21 +8,21 @@ from intertie.base.values import Value, changed
 from intertie.model.features import common_features, missing_features
 from intertie.model.pool import WHOLE, Device, Location, NodeCapability, ResourceRequest
 from intertie.model.requires import accepts_guests, satisfies_requirements
-from intertie.rules.capability.derive import DEVICE_TAGS, device_tags
-from intertie.rules.capability.matching import (
+from intertie.rules.capability.matching import model_matches
+from regional.domain.derived_tags import DEVICE_TAGS, device_tags
+from regional.domain.placement.device_topology import Reach, reach_of
+from regional.domain.placement.signals import NodeSignals
+from regional.domain.runs.run import RegionRank
+from serverlib.rules.capability.matching import (
     allows_sharing,
     device_share,
     extra_host_memory,
-    model_matches,
     needs_link,
     nominal_memory,
     vendor_matches,
 )
-from intertie.rules.capability.sizing import default_per_device
-from intertie.rules.capability.software import satisfies_software
-from regional.domain.placement.device_topology import Reach, reach_of
-from regional.domain.placement.signals import NodeSignals
-from regional.domain.runs.run import RegionRank
+from serverlib.rules.capability.sizing import default_per_device
+from serverlib.rules.capability.software import satisfies_software
 
 ANY_PROJECT = "*"
 """Stands for all projects whose tasks accept soft shares with other projects."""

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
-from intertie.model.agent_session import ExtendHomeLease, HomeLeaseStatus
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import SchedulerStopping
 from regional.domain.pool.nodes import NodePool, PoolNode
 from regional.domain.rows import EXTENDED, SHARD
 from regional.domain.runs.run import RegionRank
 from regional.domain.settings import Timing
+from serverlib.model.agent_session import ExtendHomeLease, HomeLeaseStatus
 from serverlib.runtime.effects import Erase, Reply, Write
 
 

@@ -8,8 +8,6 @@ The run itself does not wait for this.
 
 from dataclasses import dataclass
 
-from intertie.model.agent_session import AgentHello, AgentRunUpdate
-from intertie.model.evidence import Evidence
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer
 from regional.domain.pool.nodes import NodePool
@@ -17,6 +15,8 @@ from regional.domain.pool.run_store import RunStore
 from regional.domain.rows import SHARD, UNFENCED
 from regional.domain.runs.lifecycle import transition
 from regional.domain.runs.run import RegionRank, placement_id
+from serverlib.model.agent_session import AgentHello, AgentRunUpdate
+from serverlib.model.evidence import Evidence
 from serverlib.runtime.effects import Erase, Write
 
 

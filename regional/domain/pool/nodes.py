@@ -11,11 +11,7 @@ from dataclasses import dataclass, field, replace
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.formats.reservations import format_reservation
-from intertie.model.agent_session import AgentHello, FromRegionToAgent
-from intertie.model.egress import RankEndpoint, parse_rank_endpoint
 from intertie.model.lending import Quantity
-from intertie.model.pilots import PilotRecord
 from intertie.model.pool import WHOLE, Device, Location, NodeClass, ResourceRequest
 from intertie.model.reservations import NodeReservation
 from intertie.model.states import Reachability
@@ -23,9 +19,8 @@ from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
 from intertie.model.units import HOUR_MS
 from intertie.model.validate.limits import MAX_BYTES
-from intertie.rules.capability.derive import LONG_RUN_HOURS
-from intertie.rules.capability.simulated import is_simulated
 from intertie.rules.scheduling.settings import PlacementPolicy
+from regional.domain.derived_tags import LONG_RUN_HOURS
 from regional.domain.effects import Alarm, EffectBuffer, ToNode
 from regional.domain.placement.fragmentation import TaskMix
 from regional.domain.placement.placer import Placer
@@ -42,9 +37,14 @@ from regional.domain.pool.classes import NodeClasses
 from regional.domain.pool.load import NodeLoad, assess_load, assess_signals
 from regional.domain.pool.locality import Locality
 from regional.domain.pool.racks import Racks
+from regional.domain.reservation_texts import format_reservation
 from regional.domain.rows import METERED, PILOT, SHARD
 from regional.domain.runs.run import RegionRank
 from regional.domain.terms.lending_rules import rank_quantity
+from serverlib.model.agent_session import AgentHello, FromRegionToAgent
+from serverlib.model.egress import RankEndpoint, parse_rank_endpoint
+from serverlib.model.pilots import PilotRecord
+from serverlib.rules.capability.simulated import is_simulated
 from serverlib.runtime.effects import Erase, Write
 
 OWNER_USE = "its owner is using the hardware outside Intertie"

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 
 from intertie.base.values import changed
 from intertie.billing.metering.grant import SignedGrant
-from intertie.billing.metering.records import Body
 from intertie.model.partners import tenant_of
 from intertie.model.token import Token
 from regional.domain.effects import EffectBuffer
 from regional.domain.events import PurgeRuns
+from regional.domain.metering_records import Body
 from regional.domain.pool.nodes import NodePool
 from regional.domain.rows import DONE, GRANT, LISTED, PREPARATION, PREPARED, RUN, SHARD
 from regional.domain.runs.run import RegionRank, key_of

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.pilots import PilotRecord
 from intertie.model.providers import PilotInfo, ProviderStatus
 from regional.domain.effects import EffectBuffer, WakeProvider
 from regional.domain.events import ProviderObserved
@@ -23,6 +22,7 @@ from regional.domain.provisioning.startable import StartableCapacity
 from regional.domain.rows import PROVIDER, SHARD
 from regional.domain.scheduler.loop import SchedulingLoop
 from regional.domain.settings import Site
+from serverlib.model.pilots import PilotRecord
 from serverlib.runtime.effects import Reply, Write
 
 MAX_SUBMITTED = 16

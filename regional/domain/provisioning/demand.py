@@ -12,7 +12,6 @@ from itertools import islice
 
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
-from intertie.model.pilots import PilotRecord
 from regional.domain.jobs.job import Job
 from regional.domain.jobs.node_reservations import closed_nodes
 from regional.domain.jobs.pilots import admits, pilot_time_ms
@@ -20,6 +19,7 @@ from regional.domain.placement.placer import RankPlacement
 from regional.domain.provisioning.provider import ProviderState
 from regional.domain.scheduler.cursor import QueueCursor
 from regional.domain.scheduler.interface import ClusterState
+from serverlib.model.pilots import PilotRecord
 
 MAX_JOBS = 2_000
 """Only this many jobs from the head of the queue create demand."""

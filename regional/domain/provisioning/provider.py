@@ -9,12 +9,10 @@ from dataclasses import dataclass, replace
 
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
-from intertie.model.pilots import MAX_QUEUE_WAIT_MS
 from intertie.model.pool import ResourceRequest
 from intertie.model.texts import abbreviated
 from intertie.model.units import format_millis
-from intertie.rules.capability.derive import NodeHistory, derive_tags
-from intertie.rules.capability.topology import domain_of, required_level
+from regional.domain.derived_tags import NodeHistory, derive_tags
 from regional.domain.placement.resources import Hardware, NodeResources
 from regional.domain.provider_observation import (
     JobState,
@@ -24,6 +22,8 @@ from regional.domain.provider_observation import (
 )
 from regional.domain.provisioning.record import ProviderRecord, lasting_capability
 from regional.domain.settings import ProviderPolicy
+from serverlib.model.pilots import MAX_QUEUE_WAIT_MS
+from serverlib.rules.capability.topology import domain_of, required_level
 
 FIRST_BACKOFF_MS = 10_000
 MAX_BACKOFF_MS = 600_000

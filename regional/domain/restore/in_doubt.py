@@ -13,8 +13,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentRun, AgentRunUpdate
-from intertie.model.evidence import Evidence
 from intertie.model.partners import federation_of_task
 from intertie.model.states import RunState
 from regional.domain.effects import EffectBuffer, ReconnectNodes
@@ -27,6 +25,8 @@ from regional.domain.rows import AWAITED, SHARD
 from regional.domain.runs.local_resumes import resumes_left
 from regional.domain.runs.restore_status import AwaitedNode, RestoreStatus
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import AgentRun, AgentRunUpdate
+from serverlib.model.evidence import Evidence
 from serverlib.runtime.effects import Erase, Write
 
 

@@ -20,7 +20,6 @@ from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.federation_session import LastSeenRun
 from intertie.model.partners import OWN_FEDERATION
 from intertie.model.restore import RestorePause
 from intertie.model.states import RunState
@@ -37,6 +36,7 @@ from regional.domain.runs.commands import probe_command
 from regional.domain.runs.replay import LoggedRun, apply_log
 from regional.domain.runs.restore_status import RestoreMarker, RestoreStatus
 from regional.domain.runs.run import RegionRank, key_of, ranks_of
+from serverlib.model.federation_session import LastSeenRun
 from serverlib.runtime.effects import Erase, Fail, Reply, Write
 
 

@@ -12,13 +12,13 @@ from collections.abc import Iterator, Mapping
 
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
-from intertie.model.federation_session import GrantRequest
 from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.units import format_millis
 from regional.domain.runs.classify import timeout_reason
 from regional.domain.runs.commands import save_grace_ms, stop_command
 from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import RegionRank, StopIntent
+from serverlib.model.federation_session import GrantRequest
 
 _MIN_RETRY_MS = 500
 _AHEAD_OF_NODE_MS = 2_000

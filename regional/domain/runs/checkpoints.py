@@ -9,11 +9,11 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from intertie.base.values import changed
-from intertie.model.agent_session import CheckpointOffer
 from intertie.model.manifest import EMPTY_MANIFEST
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef, Snapshot
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import CheckpointOffer
 
 
 class SnapshotChoice(NamedTuple):

@@ -1,23 +1,23 @@
 """Derive the outcome and failure class of a run from the evidence that its agent reports.
 
 The order is: a failed kill, the region's stop request, limits and leases, start failures, and
-finally the node's diagnosis (`intertie.rules.failure.diagnosis`).
+finally the node's diagnosis (`serverlib.rules.failure.diagnosis`).
 """
 
 from collections.abc import Mapping
 
 from intertie.base.values import Value, changed
-from intertie.model.agent_session import AgentRunUpdate
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.gateway import WITHHELD
 from intertie.model.states import FailureClass, Outcome, Party
 from intertie.model.telemetry import DiskProblem
 from intertie.model.units import format_millis
-from intertie.rules.failure.diagnosis import LIMITS, Observations, diagnose
 from regional.domain.runs.commands import time_limit
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
 from regional.domain.runs.run import RegionRank, StopIntent
+from serverlib.model.agent_session import AgentRunUpdate
+from serverlib.model.evidence import Evidence
+from serverlib.rules.failure.diagnosis import LIMITS, Observations, diagnose
 
 MAX_EVIDENCE = 2_000
 """Evidence is truncated to this many characters. An oversized update would be retried forever."""

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Sequence
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.arrays import INDEX_VARIABLE, array_id_of, parameters_of, with_braces
 from intertie.model.dependencies import with_consumer
 from intertie.model.features import OWNER_RESOURCES
@@ -27,6 +26,7 @@ from intertie.model.validate.defaults import (
 from intertie.model.variants import VARIANT_VARIABLE, variant_name
 from intertie.rules.residency.cache_keys import cache_keys
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import StartRun, StopRun
 
 ZonePaths = Callable[[tuple[str, ...], str], tuple[str, ...]]
 """Expands the residency zones of a federation to paths that the agent can compare with its site."""

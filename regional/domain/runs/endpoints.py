@@ -7,7 +7,7 @@ its peers. Ranges are unique per address, since nodes on one machine share their
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Address
 
-from intertie.model.egress import GANG_PORTS, RankEndpoint
+from serverlib.model.egress import GANG_PORTS, RankEndpoint
 
 MIN_PORTS = 64
 """Enough for a gang whose ranks are all filtered, because only its tunnel uses them."""

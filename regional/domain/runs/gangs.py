@@ -8,11 +8,11 @@ except with `gang.end_with_rank0`. A single-node run is a gang of one.
 from collections.abc import Container, Sequence
 
 from intertie.base.values import changed
-from intertie.model.federation_session import InventoryEntry, RunUpdate
 from intertie.model.move_cost import INTERRUPTED, RunInterruption
 from intertie.model.outputs import missing_outputs
 from intertie.model.report_limits import bounded_fetch_rates
 from intertie.model.run_conditions import ConditionKind, RunCondition, StagingProgress
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.task import manifests_of
 from intertie.model.texts import abbreviated
@@ -21,6 +21,7 @@ from regional.domain.runs.classify import Cause
 from regional.domain.runs.credits import UNPROVEN_FAULT_PERCENT
 from regional.domain.runs.pin_encoding import encode_pins
 from regional.domain.runs.run import RegionRank
+from serverlib.model.federation_session import InventoryEntry
 
 _PROGRAM_FAILURES = frozenset({FailureClass.USER, FailureClass.UNKNOWN, FailureClass.COMMUNICATION})
 """The failure classes of a program that exits or crashes because it lost a peer."""

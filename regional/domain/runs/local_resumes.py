@@ -6,12 +6,12 @@ that snapshot under its own token, and does not end before that unless its node 
 
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import split_run_time
-from intertie.model.agent_session import CheckpointOffer
-from intertie.model.pilots import is_pilot
 from regional.domain.runs import lifecycle
 from regional.domain.runs.checkpoints import SnapshotChoice, with_choice
 from regional.domain.runs.classify import stop_cause
 from regional.domain.runs.run import PinnedSnapshot, RegionRank
+from serverlib.model.agent_session import CheckpointOffer
+from serverlib.model.pilots import is_pilot
 
 MAX_RESUMES = 16
 """How often one run may resume in this way. A restored region skips as many tokens."""

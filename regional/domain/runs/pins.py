@@ -12,7 +12,6 @@ from contextlib import suppress
 
 from intertie.base.values import changed
 from intertie.errors import CallerError
-from intertie.model.agent_session import StartRun
 from intertie.model.features import PINS
 from intertie.model.inputs import items_of
 from intertie.model.pins import BUILD_FIELD, MAX_PIN_CHARS, PYTHON_FIELD, can_change, is_locked
@@ -20,6 +19,7 @@ from intertie.model.pool import NodeCapability
 from intertie.model.variables import expand_uri
 from regional.domain.runs.commands import environment
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import StartRun
 
 
 def awaits_rank_0(run: RegionRank) -> bool:

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 
 from intertie.base.values import changed
-from intertie.model.agent_session import UsageSample
 from intertie.model.run_record import RecordedRun, UsagePoint, usage_series
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import UsageSample
 
 
 def record_with_sample(run: RegionRank, sample: UsageSample) -> RecordedRun:

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 
 from intertie.base.values import changed
 from intertie.model.failure import Failure
-from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import WITHHELD
 from intertie.model.listings import summarize
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from regional.domain.runs.gangs import build_update

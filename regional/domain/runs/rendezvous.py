@@ -8,9 +8,9 @@ placement gets a different port, in case an unrelated process was using the prev
 import zlib
 from collections.abc import Container
 
-from intertie.model.egress import MASTER_PORTS
 from intertie.model.states import RunState
 from regional.domain.runs.run import RegionRank
+from serverlib.model.egress import MASTER_PORTS
 
 
 def is_loopback(address: str) -> bool:

@@ -4,10 +4,10 @@ from collections.abc import Mapping
 
 from intertie.base.values import Value, field
 from intertie.errors import Reason
-from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
 from intertie.model.restore import CONFIRM_COMMAND, RestorePause
 from regional.domain.runs.replay import LoggedRun
 from regional.domain.runs.run import RegionRank
+from serverlib.model.copies import CopyRequest, CopyStatus, ReleaseCopy
 
 PAUSED = f"it was restored from a backup, and is paused until its operator runs `{CONFIRM_COMMAND}`"
 

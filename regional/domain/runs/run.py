@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from intertie.base.values import Value, changed, field
 from intertie.billing.metering.intervals import RunTime
-from intertie.model.agent_session import CheckpointOffer
 from intertie.model.disconnect import (
     disconnect_policy,
     is_autonomous,
@@ -22,7 +21,6 @@ from intertie.model.disconnect import (
 from intertie.model.failure import Attestation, Diagnosis, Failure
 from intertie.model.names import order_of_id
 from intertie.model.partners import federation_of
-from intertie.model.pilots import is_pilot
 from intertie.model.pool import WHOLE, ResourceRequest
 from intertie.model.queueing import QueueInfo
 from intertie.model.report_limits import bounded_conditions
@@ -47,7 +45,9 @@ from intertie.model.task import (
 )
 from intertie.model.token import Epoch, Token
 from intertie.model.variants import with_variant
-from intertie.rules.scheduling.order import OWNER, priority_number
+from serverlib.model.agent_session import CheckpointOffer
+from serverlib.model.pilots import is_pilot
+from serverlib.rules.queue_order import OWNER, priority_number
 
 
 class StopIntent(Value, frozen=True, kw_only=True):

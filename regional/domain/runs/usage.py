@@ -11,12 +11,9 @@ from collections.abc import Mapping, Sequence
 
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
-from intertie.billing.metering import records
 from intertie.billing.metering.grant import resources_of
 from intertie.billing.metering.intervals import INTERVAL_MS, RECORD_MINUTES
 from intertie.billing.metering.observation import timeout_limit_ms, with_tolerance
-from intertie.billing.metering.records import Body, MeteredRunKey, Span
-from intertie.model.agent_session import UsageSample
 from intertie.model.grid import GridData
 from intertie.model.meters import (
     DEVICE_METER,
@@ -29,11 +26,14 @@ from intertie.model.names import TaskName
 from intertie.model.partners import node_alias, unqualified_project
 from intertie.model.pool import WHOLE, NodeCapability
 from intertie.model.units import HOUR_MS, MIB, MINUTE_MS
-from intertie.rules.capability.simulated import is_simulated_model
 from intertie.rules.residency import ResidencyDecision
+from regional.domain import metering_records
+from regional.domain.metering_records import Body, MeteredRunKey, Span
 from regional.domain.runs.lifecycle import placement_age_ms
 from regional.domain.runs.run import RegionRank, UsageInterval
 from regional.domain.settings import Timing
+from serverlib.model.agent_session import UsageSample
+from serverlib.rules.capability.simulated import is_simulated_model
 
 MAX_SAMPLE_MS = 3_600_000
 """Samples normally end at each UTC minute, but a suspended host can report a longer one."""
@@ -184,7 +184,7 @@ def usage_bodies(run: RegionRank, interval: UsageInterval, region: str) -> list[
     grid_mg = {} if factor is None else {ENERGY_METER: round(factor)}
     empty = {"cpu.used_core_ms": 0} if interval.boot_ms else {}  # It avoids a gap in the log.
     return [
-        records.usage(
+        metering_records.usage(
             key,
             span,
             meter=meter,
@@ -282,7 +282,7 @@ def placement_body(
     """Return the record of a placement: its location, and the policy and rule that allowed it."""
     assert decision.allowed, "the residency policy must allow the placement"
     assert run.node, "the run is not placed"
-    return records.placement(
+    return metering_records.placement(
         _record_key(run, region),
         start_ms=run.placement.created_ms,
         jurisdiction=jurisdiction,
@@ -298,7 +298,7 @@ def run_end_body(run: RegionRank, region: str) -> Body:
     assert run.cause is not None, "an ended run has a cause"
     assert 0 <= run.billing.lost_ms <= run.run_ms, "lost time is a part of run time"
     start_ms = run.billing.first_started_ms or run.placement.started_ms or run.result.ended_ms
-    return records.run_end(
+    return metering_records.run_end(
         _record_key(run, region),
         Span(start_ms, max(run.result.ended_ms, start_ms), run.run_ms),
         outcome=run.result.outcome,

@@ -4,9 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import assert_never
 
-from intertie.model.egress import RankEndpoint, has_overlay
 from intertie.model.states import Outcome, Party
-from intertie.rules.scheduling.order import PRIORITY_NAMES
 from intertie.rules.scheduling.settings import PreemptionRule
 from regional.domain.effects import EffectBuffer
 from regional.domain.execution.controller import RunController
@@ -25,6 +23,8 @@ from regional.domain.runs.restarts import reason_to_return, with_snapshot_to_res
 from regional.domain.runs.run import PinnedSnapshot, RegionRank, StopIntent
 from regional.domain.scheduler.interface import PlaceRun, PreemptRun, SchedulingPlan
 from regional.domain.settings import Site
+from serverlib.model.egress import RankEndpoint, has_overlay
+from serverlib.rules.queue_order import PRIORITY_NAMES
 
 
 @dataclass(eq=False)

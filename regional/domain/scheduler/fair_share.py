@@ -21,9 +21,10 @@ from typing import NamedTuple
 
 from intertie.base.values import changed
 from intertie.model.pool import ResourceRequest
-from intertie.rules.scheduling.order import OrderMode, UserTurn, service_rate
+from intertie.rules.scheduling.order import OrderMode, service_rate
 from regional.domain.jobs.job import Job, RunningJob, occupied_rate
 from regional.domain.scheduler.interface import ClusterState
+from serverlib.rules.queue_order import UserTurn
 
 _GUARANTEED_PART = 0.5
 """Without it, nearly idle projects would dilute the guarantee. YARN uses the same threshold."""

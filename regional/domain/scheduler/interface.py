@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from intertie.base.values import Value, field
-from intertie.model.pilots import PilotRecord
 from intertie.model.pool import ResourceRequest
 from intertie.model.reservations import NodeReservation
 from intertie.rules.scheduling.settings import PreemptionRule
@@ -20,6 +19,7 @@ from regional.domain.jobs.queue import JobClass, RunQueue
 from regional.domain.jobs.running import RunningJobs
 from regional.domain.placement.placer import Placer, RankPlacement
 from regional.domain.terms.lending_rules import Quota
+from serverlib.model.pilots import PilotRecord
 
 
 class Reservation(Value, frozen=True, kw_only=True):

@@ -2,9 +2,9 @@
 
 from intertie.base.values import changed
 from intertie.model.pool import ResourceRequest
-from intertie.rules.capability.matching import with_max_share
 from regional.domain.placement.placer import Placer
 from regional.domain.terms.lending_rules import Quota, restrict_to_lent_models
+from serverlib.rules.capability.matching import with_max_share
 
 _MAX_COUNTED = 64
 """Limits the search for free devices. With a larger limit, a share may use any device."""

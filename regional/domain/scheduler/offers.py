@@ -12,12 +12,11 @@ from typing import Protocol
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import changed
-from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.lending import Lending
 from intertie.model.partners import OWN_FEDERATION, federation_of
 from intertie.model.pool import ResourceRequest
 from intertie.model.reservations import NodeReservation
-from intertie.rules.scheduling.order import priority_number, service_rate
+from intertie.rules.scheduling.order import service_rate
 from regional.domain.effects import EffectBuffer
 from regional.domain.jobs.job import Job
 from regional.domain.jobs.node_reservations import (
@@ -47,6 +46,8 @@ from regional.domain.scheduler.status import MAX_REPORTED
 from regional.domain.settings import Site, Timing
 from regional.domain.terms.lending_rules import Quota, restrict_to_lent_models
 from regional.domain.terms.partner_rules import projects_of
+from serverlib.model.federation_session import Offer, OfferRequest
+from serverlib.rules.queue_order import priority_number
 
 MAX_HOLDS = 1_000
 """Beyond this many holds, offers are still made but hold nothing."""

@@ -16,12 +16,13 @@ import bisect
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from intertie.rules.scheduling.order import FIRST_GUEST, OWNER, service_rate
+from intertie.rules.scheduling.order import service_rate
 from intertie.rules.scheduling.settings import PreemptionRule, QueuePolicy
 from regional.domain.jobs.job import OPPORTUNISTIC, Job, RunningJob
 from regional.domain.jobs.running import Entries, RunningJobs
 from regional.domain.scheduler.fair_share import Donor, ProjectShares
 from regional.domain.scheduler.interface import ClusterState
+from serverlib.rules.queue_order import FIRST_GUEST, OWNER
 
 Candidate = tuple[int, RunningJob]
 """A tier and a job. Victims of a lower tier are always preferred."""

@@ -12,7 +12,7 @@ from intertie.model.queueing import ProjectShare, QueuedRun, QueueStatus, Reserv
 from intertie.model.states import WaitReason
 from intertie.model.task import Wait
 from intertie.model.units import MINUTE_MS, format_millis
-from intertie.rules.scheduling.order import PRIORITY_NAMES, service_rate
+from intertie.rules.scheduling.order import service_rate
 from intertie.rules.scheduling.settings import PreemptionRule
 from regional.domain.effects import EffectBuffer
 from regional.domain.execution.controller import RunController
@@ -24,6 +24,7 @@ from regional.domain.runs.restore_status import PAUSED, RestoreStatus
 from regional.domain.scheduler.interface import ClusterState, Outlook, Reservation
 from regional.domain.scheduler.loop import SchedulingLoop
 from regional.domain.scheduler.start_estimates import StartEstimate, StartEstimator
+from serverlib.rules.queue_order import PRIORITY_NAMES
 
 MAX_REPORTED = 1_000
 """Only this many runs at the head of the queue get a position and a start estimate."""

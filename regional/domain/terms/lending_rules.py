@@ -14,9 +14,10 @@ from intertie.model.units import (
     MINUTE_MS,
     format_millis,
 )
-from intertie.rules.capability.matching import common_models, model_matches
+from intertie.rules.capability.matching import model_matches
 from regional.domain.runs.run import RegionRank
 from regional.domain.terms.partner_rules import projects_of
+from serverlib.rules.capability.matching import common_models
 
 USER_BANNED = "the region has banned the user who submitted the task"
 _NO_NETWORK = "the region gives guests no network"

@@ -6,7 +6,6 @@ rely on the partner for that, because the partner's operator is not its own.
 
 from intertie.base.values import changed
 from intertie.model.features import PARTNER_RUNS
-from intertie.model.federation_session import Assignment, OfferRequest
 from intertie.model.inputs import VOLUME, items_of
 from intertie.model.partners import federation_of
 from intertie.model.pool import (
@@ -20,6 +19,7 @@ from intertie.model.pool import (
 from intertie.model.queueing import QueueInfo
 from intertie.model.spec import Isolation, Priority, TaskSpec
 from intertie.model.validate.limits import MAX_DEVICES, MAX_GANG, MAX_REQUIREMENTS, MAX_VARIANTS
+from serverlib.model.federation_session import Assignment, OfferRequest
 
 LEAVING = "the region no longer lends to this federation"
 _MAX_HOLD_MS = 10_000

@@ -18,12 +18,6 @@ from intertie.api.agent.v1 import session_service_pb2_grpc as pb_grpc
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import invalid
-from intertie.model.agent_session import (
-    AgentByteChunk,
-    AgentHello,
-    AgentRunUpdate,
-    UsageSample,
-)
 from intertie.model.requires import SERVICES
 from intertie.model.site_network import SiteNetwork
 from intertie.wire.mapping import mapper
@@ -32,6 +26,12 @@ from regional.server.agent.barriers import GangBarriers
 from regional.server.agent.sessions import AgentSession, AgentSessions
 from regional.server.agent.validation import check_hello, check_message, check_telemetry
 from serverlib.enrollment.listener import peer_address
+from serverlib.model.agent_session import (
+    AgentByteChunk,
+    AgentHello,
+    AgentRunUpdate,
+    UsageSample,
+)
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.session_stream import SessionSink, read_first_batch, receiving
 from serverlib.wire.agent import FROM_AGENT, agent_message_from_pb

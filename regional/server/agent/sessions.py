@@ -15,8 +15,8 @@ from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.agent_session import AgentByteChunk, AgentHello, AgentRead, FromRegionToAgent
-from intertie.model.pilots import is_pilot
+from serverlib.model.agent_session import AgentByteChunk, AgentHello, AgentRead, FromRegionToAgent
+from serverlib.model.pilots import is_pilot
 from serverlib.rpc.outbox import Outbox
 from serverlib.wire.agent import scheduler_message_to_pb
 

@@ -12,20 +12,11 @@ from msgspec.structs import astuple
 
 from intertie.errors import IntertieError, PeerError, Reason, error
 from intertie.identity.identity import Identity
-from intertie.model.agent_session import (
-    AgentHello,
-    AgentRunUpdate,
-    CheckpointOffer,
-    FromAgent,
-    Heartbeat,
-    UsageSample,
-)
 from intertie.model.features import are_features_valid
 from intertie.model.health import MAX_ERROR_TEXT, DeviceReport
 from intertie.model.images import DIGEST
 from intertie.model.jurisdiction import covers, path_error
 from intertie.model.names import TaskName
-from intertie.model.pilots import PILOT_PREFIX, PilotStatus, is_pilot
 from intertie.model.pool import NodeCapability
 from intertie.model.report_limits import listing_error
 from intertie.model.requires import requirement_error
@@ -35,11 +26,20 @@ from intertie.model.tags import SANDBOX_TAGS
 from intertie.model.telemetry import telemetry_error
 from intertie.model.token import Token
 from intertie.model.validate.limits import MAX_BYTES, MAX_CPU, MAX_OUTPUTS
-from intertie.rules.capability.topology import topology_error
 from intertie.rules.residency.cache_keys import is_valid_summary
 from intertie.transport.versions import negotiate
 from regional.domain.placement.resources import device_kind
 from regional.domain.runs.usage import MAX_INSTANT_MS, sample_error
+from serverlib.model.agent_session import (
+    AgentHello,
+    AgentRunUpdate,
+    CheckpointOffer,
+    FromAgent,
+    Heartbeat,
+    UsageSample,
+)
+from serverlib.model.pilots import PILOT_PREFIX, PilotStatus, is_pilot
+from serverlib.rules.capability.topology import topology_error
 
 MAX_INCARNATION = 128
 MAX_DEVICES = 1_024

@@ -8,12 +8,12 @@ from collections.abc import Callable
 
 from intertie.base.interfaces import Clock, IdSource
 from intertie.billing.metering.dsse import StatementKey
-from intertie.identity.bans import Bans
-from intertie.identity.check import PeerCheck
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import Role
 from intertie.model.gateway import Gateway
 from regional.config import Config
+from serverlib.identity.bans import Bans
+from serverlib.identity.peer_check import PeerCheck
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.layers.capability import CapabilityLayer
 from serverlib.rpc.methods import GATEWAY_RULES, METHODS, STANDARD_METHODS

@@ -10,14 +10,14 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceServicer
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.identity.spiffe import Role
-from intertie.model.copies import COPY_CONSUMERS, RESULTS_COPY
-from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.gateway import DIRECT, REPORT
 from intertie.model.task import OutputTree
 from intertie.wire.reports import decode_report
 from serverlib.blobs.outputs import OutputFiles
 from serverlib.blobs.service import checked_batch
 from serverlib.blobs.store import check_digests
+from serverlib.model.copies import COPY_CONSUMERS, RESULTS_COPY
+from serverlib.model.federation_session import ByteChunk, ReadBytes
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.layers.authorization import denied
 from serverlib.rpc.layers.capability import capability

@@ -1,8 +1,8 @@
 """What a scheduler sends to its data server, as JSON."""
 
 from intertie.base.values import Value
-from intertie.identity.issuers import TrustAnchors
 from serverlib.blobs.http_client import BlobRoute
+from serverlib.identity.issuers import TrustAnchors
 
 
 class WorkerSettings(Value, frozen=True, kw_only=True):

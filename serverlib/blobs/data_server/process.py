@@ -17,11 +17,11 @@ from intertie.base.background import cancel_and_wait
 from intertie.base.backoff import Backoff
 from intertie.base.logs import logger
 from intertie.base.values import changed
-from intertie.identity.issuers import TrustAnchors
 from intertie.identity.load import IdentityDirectory
 from serverlib.blobs.data_server.messages import BlobTicket, FetchJob, WorkerSettings
 from serverlib.blobs.http_client import IDLE_TIMEOUT_S, BlobRequestError
 from serverlib.blobs.store import BlobStore
+from serverlib.identity.issuers import TrustAnchors
 from serverlib.wire.tokens import Tokens
 
 URL_LIFETIME_S = 30.0

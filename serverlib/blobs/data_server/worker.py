@@ -31,7 +31,6 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from intertie.base.garbage_collection import tune_allocator
 from intertie.errors import IntertieError
 from intertie.identity.check import read_leaf
-from intertie.identity.issuers import TrustAnchors
 from intertie.transport.pinning import unverified_chain
 from serverlib.blobs.data_server.messages import BlobTicket, FetchJob, WorkerSettings
 from serverlib.blobs.http_client import (
@@ -43,6 +42,7 @@ from serverlib.blobs.http_client import (
 )
 from serverlib.blobs.root import BlobFile, BlobRoot, DirectoryRoot
 from serverlib.blobs.uploads import usable_space
+from serverlib.identity.issuers import TrustAnchors
 from serverlib.runtime.http_server import BoundedHttpServer
 from serverlib.wire.tokens import Tokens
 

@@ -7,7 +7,6 @@ from pathlib import Path
 
 from intertie.base.interfaces import Now, Store, StoreUnavailableError
 from intertie.base.values import changed
-from intertie.identity.clock_trust import ClockTrust
 from intertie.identity.identity import Identity
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.profile import LEAF_TTL_MS
@@ -22,6 +21,7 @@ from intertie.model.units import (
     format_millis,
 )
 from intertie.transport.versions import are_compatible, software
+from serverlib.identity.clock_trust import ClockTrust
 from serverlib.rpc.conditions.service import Source
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.backup.record import BackupRecord, read_record

@@ -11,14 +11,14 @@ from typing import cast
 
 from intertie.base.interfaces import Clock
 from intertie.errors import Reason, error, invalid
-from intertie.identity.check import CACHED_LEAVES, PeerCheck, clock_skew_error
-from intertie.identity.clock_trust import ClockTrust
 from intertie.identity.identity import ANONYMOUS, Identity
-from intertie.identity.issuers import TrustAnchors
 from intertie.identity.profile import MAX_SKEW_MS
 from intertie.identity.spiffe import Role, parse
 from intertie.transport.metadata import CLOCK_KEY
 from intertie.transport.versions import negotiate
+from serverlib.identity.clock_trust import ClockTrust
+from serverlib.identity.issuers import TrustAnchors
+from serverlib.identity.peer_check import CACHED_LEAVES, PeerCheck, clock_skew_error
 from serverlib.rpc.call import (
     Call,
     set_caller,

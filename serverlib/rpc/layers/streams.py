@@ -9,8 +9,8 @@ from typing import cast
 
 from intertie.base.interfaces import Clock
 from intertie.errors import IntertieError
-from intertie.identity.check import PeerCheck
 from intertie.transport.metadata import STREAM_OWNER_KEY
+from serverlib.identity.peer_check import PeerCheck
 from serverlib.rpc.call import Call
 from serverlib.rpc.layers.identity import Pairs
 from serverlib.telemetry.metrics import RPC_STREAMS_ABORTED

@@ -20,7 +20,7 @@ from intertie.base import garbage_collection, logs
 from intertie.base.background import wait_first
 from intertie.base.clock import SystemClock
 from intertie.errors import IntertieError
-from intertie.model.shutdown import SERVING_STATUS
+from serverlib.model.shutdown import SERVING_STATUS
 from serverlib.telemetry import cpu
 
 GIL_SWITCH_S = 0.0005

@@ -11,7 +11,7 @@ from edge_agent.devices.monitor import DeviceMonitor
 from edge_agent.devices.plugin import ROOT_VARIABLE
 from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock
-from intertie.rules.capability.simulated import Simulation
+from serverlib.rules.capability.simulated import Simulation
 from tests.support import fake_nvml
 from tests.support.device_hosts import Host
 from tests.support.native import NoCompilerError

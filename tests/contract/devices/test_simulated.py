@@ -10,7 +10,7 @@ from devcluster.faults import inject
 from edge_agent.devices.monitor import DeviceMonitor
 from intertie.errors import IntertieError
 from intertie.model.devices import DeviceEvent
-from intertie.rules.capability.simulated import Simulation
+from serverlib.rules.capability.simulated import Simulation
 from tests.support.waiting import eventually
 
 

@@ -8,7 +8,6 @@ import pytest
 
 from intertie.errors import IntertieError, Reason
 from intertie.identity.identity import Identity
-from intertie.identity.issuance import Issuance
 from intertie.identity.join_string import JoinString, Purpose, hash_secret, new_join_string
 from intertie.identity.requests import JoinRequest, JoinState
 from intertie.identity.spiffe import parse
@@ -18,6 +17,7 @@ from serverlib.enrollment.ledger import EnrollmentLedger, StoreLedger
 from serverlib.enrollment.registry import Bearer, IssueRecords, Registry
 from serverlib.enrollment.tokens import REPLAY_MS, RETENTION_MS, StoredJoinToken
 from serverlib.etcd.interface import Absent, Remove, Unchanged, WriteKey
+from serverlib.identity.issuance import Issuance
 from serverlib.store.memory import MemoryStore
 from tests.support.clock import FakeClock, SeededIds
 from tests.support.memory_etcd import MemoryEtcd

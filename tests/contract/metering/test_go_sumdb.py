@@ -13,7 +13,7 @@ from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import CompactRange, leaf_hash
 from intertie.billing.metering.log.note import Signer
 from intertie.billing.metering.log.parsing import base64_text
-from intertie.billing.metering.log.tiles import TreeEdge, tiles_after_append
+from serverlib.metering.tiles import TreeEdge, tiles_after_append
 from tests.support.go import build_go
 from tests.support.metering import nodes_of
 

@@ -15,13 +15,8 @@ from intertie.billing.metering.log import checkpoint, merkle, note
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import CompactRange, leaf_hash
 from intertie.billing.metering.log.note import Signer
-from intertie.billing.metering.log.tiles import (
-    WIDTH,
-    Tile,
-    TreeEdge,
-    encode_bundle,
-    tiles_after_append,
-)
+from intertie.billing.metering.log.tiles import WIDTH, Tile, encode_bundle
+from serverlib.metering.tiles import TreeEdge, tiles_after_append
 from tests.support.metering import nodes_of
 
 ORIGIN = "fed.example/region/r1/metering"

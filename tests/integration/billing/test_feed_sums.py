@@ -11,10 +11,10 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from federation.server.billing.closing import close_period
+from federation.server.billing.credits import cost_of, issue_credit_note, reverse_charges
 from federation.server.billing.feed.tables import payer_feed, region_feed
 from intertie.base.interfaces import StoreUnavailableError
-from intertie.billing.charges.closing import close_period
-from intertie.billing.charges.credits import cost_of, issue_credit_note, reverse_charges
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.pricing import rating
 from intertie.billing.pricing.invoice import CreditBearer, CreditOrder

@@ -9,16 +9,15 @@ from pathlib import Path
 
 import pytest
 
+from federation.server.billing.closing import close_period
+from federation.server.billing.credits import issue_credit_note, reverse_charges
 from intertie.base.codec import encode
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.values import changed
-from intertie.billing.charges.closing import close_period
-from intertie.billing.charges.credits import issue_credit_note, reverse_charges
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.log.trust import parse_trust
-from intertie.billing.metering.records import Body
 from intertie.billing.pricing import rating
 from intertie.billing.pricing.charges import ChargeKind, sum_by_line
 from intertie.billing.pricing.invoice import PAYLOAD_TYPE, CreditBearer, CreditOrder, Invoice
@@ -27,6 +26,7 @@ from intertie.errors import IntertieError
 from intertie.model.account import BillingAccount, Package
 from intertie.model.money import Money
 from intertie.sdk.metering.invoices import InvoiceVerdict, InvoiceVerifier, read_invoice
+from regional.domain.metering_records import Body
 from serverlib.store.charges import open_charge_store
 from serverlib.store.open import open_store
 from tests.support.metering import void_record

@@ -7,6 +7,9 @@ from decimal import Decimal
 
 import pytest
 
+from federation.domain.billing import focus
+from federation.domain.billing.usage_report import SUM_COLUMNS, Sold, Sums, payback_rows
+from federation.server.billing.closing import close_period
 from federation.server.billing.reports.settlement import read_payback, read_period
 from federation.server.billing.reports.usage import (
     ReportScope,
@@ -14,12 +17,9 @@ from federation.server.billing.reports.usage import (
     usage_rows,
     usage_rows_of_days,
 )
-from intertie.billing.charges.closing import close_period
 from intertie.billing.charges.store import ChargeStore
-from intertie.billing.reports import focus
 from intertie.billing.reports.settlement import SettlementTerms, by_operator
 from intertie.billing.reports.table import Row
-from intertie.billing.reports.usage import SUM_COLUMNS, Sold, Sums, payback_rows
 from intertie.model.account import BillingAccount, Package
 from serverlib.store.charges import open_charge_store
 from tests.support.metering import void_record

@@ -4,7 +4,7 @@ import re
 
 from intertie.base.values import changed
 from intertie.model.failure import Attestation
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef
 from tests.support.cli_harness import CliHarness

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from intertie.billing.metering import canonical, records
+from intertie.billing.metering import canonical
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.log.checkpoint import LogCheckpoint, cosign, sign
 from intertie.billing.metering.log.merkle import CompactRange
@@ -15,6 +15,7 @@ from intertie.billing.metering.log.note import Signer
 from intertie.billing.metering.log.trust import Trust, format_trust
 from intertie.cli.app import app
 from intertie.sdk.metering.directory import LogDirectory
+from regional.domain import metering_records
 
 ORIGIN = "fed.example/region/r1/metering"
 NOON = 1_796_036_400_000
@@ -23,13 +24,15 @@ POLICY = "ab" * 32
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 
 
-def _key(task: str, run: str = "1-1.1") -> records.MeteredRunKey:
+def _key(task: str, run: str = "1-1.1") -> metering_records.MeteredRunKey:
     fields = {"region": "r1", "project": "p", "payer": "p", "principal": "u", "node": "n"}
-    return records.MeteredRunKey(task=task, run=run, rank=0, grant_sha256="cd" * 32, **fields)
+    return metering_records.MeteredRunKey(
+        task=task, run=run, rank=0, grant_sha256="cd" * 32, **fields
+    )
 
 
-def placement(task: str = TASK, run: str = "1-1.1") -> records.Body:
-    return records.placement(
+def placement(task: str = TASK, run: str = "1-1.1") -> metering_records.Body:
+    return metering_records.placement(
         _key(task, run),
         start_ms=NOON,
         jurisdiction="DE/DE-HE/fra1",
@@ -38,13 +41,13 @@ def placement(task: str = TASK, run: str = "1-1.1") -> records.Body:
     )
 
 
-def usage(task: str = TASK, run: str = "1-1.1", start_ms: int = NOON) -> records.Body:
-    span = records.Span(start_ms, start_ms + 60_000, 60_000)
+def usage(task: str = TASK, run: str = "1-1.1", start_ms: int = NOON) -> metering_records.Body:
+    span = metering_records.Span(start_ms, start_ms + 60_000, 60_000)
     meter = "cpu.held_core_ms"
-    return records.usage(_key(task, run), span, meter=meter, interval=1, quantity=60_000)
+    return metering_records.usage(_key(task, run), span, meter=meter, interval=1, quantity=60_000)
 
 
-def write(path: Path, *bodies: records.Body, tampered: bool = False) -> Path:
+def write(path: Path, *bodies: metering_records.Body, tampered: bool = False) -> Path:
     """Write these records as a pulled, cosigned log and return the path of the trust file."""
     leaves = [
         canonical.encode(dict(body) | {"seq": i, "recorded_ms": NOON + 200_000, "salt": "0" * 32})

@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import PreparationUpdate, PrepareRun, StartRun
 from intertie.model.arrays import array_id_of, member_id
-from intertie.model.evidence import Evidence
 from intertie.model.spec import BuildSpec
 from intertie.model.states import Outcome
 from intertie.model.token import Token
+from serverlib.model.agent_session import PreparationUpdate, PrepareRun, StartRun
+from serverlib.model.evidence import Evidence
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.old_hosts import LINUX_4_18

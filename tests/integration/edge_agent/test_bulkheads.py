@@ -11,13 +11,13 @@ import pytest
 
 from edge_agent.domain.events import Stage, StagingFailed
 from edge_agent.staging.stager import Stager
-from intertie.model.agent_session import StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.inputs import BLOB
 from intertie.model.spec import DataItem
 from intertie.model.states import RunState
 from intertie.model.task import CheckpointRef
 from intertie.tree.paths import portable_name
+from serverlib.model.agent_session import StartRun
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.stored_trees import put_tree, stored_outputs
 from tests.support.waiting import WAIT_TIMEOUT_S

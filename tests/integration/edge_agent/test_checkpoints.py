@@ -15,10 +15,10 @@ from edge_agent.run_files.blobs import RegionBlobs
 from edge_agent.run_files.directories import RunDirectories
 from edge_agent.snapshots.pins import Spool
 from edge_agent.supervisor.logs import LogReader
-from intertie.model.agent_session import AgentRunUpdate, StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.states import Outcome, RunState
+from serverlib.model.agent_session import AgentRunUpdate, StartRun
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.stored_trees import read_tree
 from tests.support.waiting import eventually

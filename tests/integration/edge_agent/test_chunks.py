@@ -14,11 +14,11 @@ import obstore
 import pytest
 
 from intertie.formats.run_status import format_status
-from intertie.model.agent_session import AgentRunUpdate
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.manifest import MAX_BYTES, decode_manifest
 from intertie.model.task import CheckpointRef
 from serverlib.blobs import uploads
+from serverlib.model.agent_session import AgentRunUpdate
 from tests.support.edge_agent_harness import Agent, Site, use_store
 from tests.support.s3_server import MinioServer, S3Server
 from tests.support.waiting import eventually

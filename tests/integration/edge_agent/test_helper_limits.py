@@ -22,7 +22,7 @@ from edge_agent.supervisor.machine.containment import helper_backend
 from edge_agent.supervisor.machine.linux import KERNEL
 from intertie.base.background import cancel_and_wait
 from intertie.errors import CallerError, IntertieError, Reason
-from intertie.sdk.membership.selftest import host_problems
+from serverlib.setup.selftest import host_problems
 from tests.support.waiting import eventually
 
 LIMITS = HelperLimits(field="run.python", memory_bytes=64 << 20, cpu_millis=1_500)

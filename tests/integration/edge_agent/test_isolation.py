@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
+from serverlib.model.agent_session import StartRun
 from tests.support.edge_agent_harness import Agent, Site
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root runs tasks as other users")

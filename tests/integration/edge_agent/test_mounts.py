@@ -18,10 +18,10 @@ from edge_agent.domain.events import RunKey
 from edge_agent.run_files.directories import Directories
 from edge_agent.supervisor.machine import procfs
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentRunUpdate, StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.spec import DataItem
 from intertie.model.states import FailureClass
+from serverlib.model.agent_session import AgentRunUpdate, StartRun
+from serverlib.model.evidence import Evidence
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.old_hosts import LINUX_4_18

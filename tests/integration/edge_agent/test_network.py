@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
-from intertie.model.agent_session import StartRun
-from intertie.model.egress import RankEndpoint, has_overlay
-from intertie.model.evidence import Evidence
-from intertie.sdk.membership.node_setup import sharing_warnings
 from regional.domain.runs.endpoints import choose_endpoints
+from serverlib.model.agent_session import StartRun
+from serverlib.model.egress import RankEndpoint, has_overlay
+from serverlib.model.evidence import Evidence
+from serverlib.setup.node_setup import sharing_warnings
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.namespaces import OTHER_PUBLIC, PUBLIC, ROUTER, Namespace, network

@@ -3,9 +3,9 @@
 import pytest
 
 from intertie.api.agent.v1.session_pb2 import SchedulerMessage
-from intertie.model.agent_session import StopRun
-from intertie.model.evidence import Evidence
 from intertie.model.states import Outcome, RunState
+from serverlib.model.agent_session import StopRun
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.next_version import NEXT_VALUE, NextPeer, add_field, new_kind
 

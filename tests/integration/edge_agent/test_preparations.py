@@ -14,7 +14,11 @@ import pytest
 
 from edge_agent.staging.preparer import MAX_ACTIVE
 from intertie.base.values import changed
-from intertie.model.agent_session import (
+from intertie.model.inputs import digest_of
+from intertie.model.spec import DataItem, FileRef, PythonSpec, WorkspaceSpec
+from intertie.model.task import CheckpointRef
+from intertie.model.token import Epoch, Token
+from serverlib.model.agent_session import (
     CancelPreparation,
     PreparationUpdate,
     PrepareRun,
@@ -22,11 +26,7 @@ from intertie.model.agent_session import (
     ScheduleStop,
     StartRun,
 )
-from intertie.model.evidence import Evidence
-from intertie.model.inputs import digest_of
-from intertie.model.spec import DataItem, FileRef, PythonSpec, WorkspaceSpec
-from intertie.model.task import CheckpointRef
-from intertie.model.token import Epoch, Token
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent_harness import Agent, Site, use_store
 from tests.support.processes import alive
 from tests.support.python_builds import tiny_project

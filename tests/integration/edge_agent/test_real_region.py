@@ -17,7 +17,6 @@ from intertie.api.regional.v1.pool_service_pb2_grpc import PoolServiceStub
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.cli.app import app
 from intertie.errors import Exit, Reason
-from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.spec import OutputSpec, Resources, RunSpec, TaskSpec
 from intertie.sdk.contexts import Context, Contexts, RegionAccess
 from intertie.wire.tasks import spec_to_pb
@@ -27,6 +26,7 @@ from regional.metering.store import LogStore
 from serverlib.blobs.references import StorageClass
 from serverlib.blobs.store import BlobStore
 from serverlib.config import load
+from serverlib.model.federation_session import ByteChunk, ReadBytes
 from serverlib.rpc.channels import monitored_channels
 from serverlib.telemetry.registry import Metrics
 from tests.support.edge_agent_harness import Agent, Site

@@ -12,12 +12,12 @@ import pytest
 
 from edge_agent.snapshots.disk_swap import DiskSwap
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.spec import DataItem, FileRef
 from intertie.model.task import FIRST_EPOCH, CheckpointRef
 from intertie.model.token import Token
+from serverlib.model.agent_session import StartRun
+from serverlib.model.evidence import Evidence
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.registry import busybox_layer, entry, layer, running_registry

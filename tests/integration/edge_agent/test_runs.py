@@ -5,10 +5,10 @@ from hashlib import sha256
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.evidence import Evidence
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef
-from intertie.rules.failure.signature import digest_of_tail
+from serverlib.model.evidence import Evidence
+from serverlib.rules.failure.signature import digest_of_tail
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.processes import task_pids
 from tests.support.stored_trees import read_tree, stored_outputs

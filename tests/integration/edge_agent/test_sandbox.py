@@ -23,9 +23,9 @@ from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.supervisor.machine import procfs
 from intertie.base.programs import program
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentRunUpdate, StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.spec import PythonSpec
+from serverlib.model.agent_session import AgentRunUpdate, StartRun
+from serverlib.model.evidence import Evidence
 from tests.support import unprivileged
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.podman import program_layer

@@ -5,10 +5,10 @@ import pytest
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.site_network import monitor
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.evidence import Evidence
 from intertie.model.pool import NO_TASKS
 from intertie.model.site_network import PACKAGES, SiteNetwork
 from intertie.model.spec import DataItem
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent_harness import CAPABILITY, Site
 from tests.support.waiting import eventually
 

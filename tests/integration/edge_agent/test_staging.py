@@ -6,13 +6,13 @@ from collections.abc import AsyncIterator
 import pytest
 
 from intertie.model.chunks import CHUNK_BYTES
-from intertie.model.evidence import Evidence
 from intertie.model.inputs import BLOB
 from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.run_conditions import ProgressStep, StagingProgress
 from intertie.model.spec import DataItem, FileRef
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import CheckpointRef
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.waiting import eventually
 

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from intertie.model.agent_session import StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.states import Outcome, RunState
+from serverlib.model.agent_session import StartRun
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.processes import alive, task_pids
 from tests.support.waiting import consistently, eventually, let_pass

@@ -6,12 +6,12 @@ import pytest
 
 from edge_agent.domain.command_paths import unsafe_path_error
 from intertie.base.values import changed
-from intertie.model.agent_session import PreparationUpdate, PrepareRun, StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.sharing import CHECKPOINT_DIRECTORY, GangSharing
 from intertie.model.spec import BuildSpec, DataItem, FileRef, OutputSpec, PythonSpec
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
+from serverlib.model.agent_session import PreparationUpdate, PrepareRun, StartRun
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent_harness import Agent, Site
 from tests.support.fakes.region_server import start_command
 from tests.support.waiting import eventually

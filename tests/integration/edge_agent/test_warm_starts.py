@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from edge_agent.run_files import chunk_cache
-from intertie.model.agent_session import PurgeCache
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.spec import DataItem, WorkspaceSpec
 from intertie.model.task import CheckpointRef
+from serverlib.model.agent_session import PurgeCache
 from tests.support.edge_agent_harness import Agent, Site, use_store
 from tests.support.stored_trees import put_tree
 from tests.support.waiting import eventually

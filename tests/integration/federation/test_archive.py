@@ -18,7 +18,6 @@ from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.base.clock import SystemClock
 from intertie.base.interfaces import ShardCommit, Store, StoreUnavailableError
-from intertie.billing.metering import records
 from intertie.billing.metering.dsse import StatementKey, StatementSigner
 from intertie.billing.metering.log.receipt import check_receipt
 from intertie.billing.metering.log.trust import parse_trust
@@ -27,6 +26,7 @@ from intertie.errors import Reason
 from intertie.model.names import SHARDS
 from intertie.model.shards import MIRROR_SHARD
 from intertie.model.states import Outcome, RunState
+from regional.domain import metering_records
 from serverlib.blobs.archive import Archive
 from serverlib.store.charges import open_charge_store
 from tests.support.cli_harness import MeteringLog
@@ -89,7 +89,7 @@ class Federation:
 
     async def grow(self, size: int) -> None:
         for seq in range(len(self.log.leaves), size):
-            self.log.append(records.heartbeat("eu", seq + 1))
+            self.log.append(metering_records.heartbeat("eu", seq + 1))
         await self.log.publish(self.region.channel)
 
     async def close(self, size: int) -> None:

@@ -7,7 +7,7 @@ from federation.domain.bulkhead import replacement_for
 from federation.domain.core import FederationCore
 from federation.domain.events import CreateTask, Event, MessageReceived
 from intertie.errors import Reason
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token

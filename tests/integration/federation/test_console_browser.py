@@ -13,9 +13,9 @@ from intertie.api.federation.v1.console_service_pb2_grpc import ConsoleServiceSt
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.values import changed
 from intertie.model.gateway import Gateway
-from intertie.model.service_routes import ServiceLoad, ServiceLoadReport
 from intertie.model.spec import Kind, Parameter, Replicas, ServiceSpec, WorkspaceSpec
 from intertie.model.states import Outcome, RunState
+from serverlib.model.service_routes import ServiceLoad, ServiceLoadReport
 from tests.support.browser import Browser, open_browser
 from tests.support.fakes.region_client import LARGE_POOL, FakeRegion
 from tests.support.federation_harness import (

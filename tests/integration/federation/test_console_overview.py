@@ -24,9 +24,10 @@ from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.errors import Reason
 from intertie.model.gateway import Gateway
-from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceTraffic
+from intertie.model.service_routes import ServiceTraffic
 from intertie.model.spec import Kind, ServiceSpec
 from intertie.model.states import Outcome
+from serverlib.model.service_routes import ServiceLoad, ServiceLoadReport
 from serverlib.store.open import open_store
 from tests.integration.federation.test_console import HTML, new_link
 from tests.support.fakes.region_client import LARGE_POOL

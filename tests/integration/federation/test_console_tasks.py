@@ -21,7 +21,6 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.base.values import changed
 from intertie.model.debug import DeviceStats, RankStats
-from intertie.model.federation_session import ReadBytes
 from intertie.model.gateway import Gateway
 from intertie.model.money import Money
 from intertie.model.spec import Budget, TaskSpec
@@ -29,6 +28,7 @@ from intertie.model.states import Outcome
 from intertie.model.task import Lineage, Task
 from intertie.sdk.client import Client
 from intertie.wire.tasks import task_from_pb
+from serverlib.model.federation_session import ReadBytes
 from tests.integration.federation.test_console import HTML, new_link
 from tests.integration.federation.test_metering import Granted, Log, cosign, push
 from tests.support.fakes.region_client import FakeRegion

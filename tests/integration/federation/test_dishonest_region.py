@@ -32,20 +32,7 @@ from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.identity.spiffe import federation_dns_name
-from intertie.model.federation_session import (
-    AssignAck,
-    FromRegion,
-    InventoryEntry,
-    InventoryRequest,
-    Offer,
-    OfferRequest,
-    ReadBytes,
-    RoundTrip,
-    RttReport,
-    RunInventory,
-)
 from intertie.model.pool import NodeClass, Summary
-from intertie.model.service_routes import ServiceLoad, ServiceLoadReport
 from intertie.model.spec import Accelerators, DataItem, FileRef, Placement, Resources, Tolerance
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import CheckpointOrigin, OutputTree, Task
@@ -63,6 +50,19 @@ from regional.server.task_inputs import InputServicer
 from regional.storage.peers import Peers
 from regional.storage.pull import Puller, PullSource
 from serverlib.blobs.space import StoreSpace
+from serverlib.model.federation_session import (
+    AssignAck,
+    FromRegion,
+    InventoryEntry,
+    InventoryRequest,
+    Offer,
+    OfferRequest,
+    ReadBytes,
+    RoundTrip,
+    RttReport,
+    RunInventory,
+)
+from serverlib.model.service_routes import ServiceLoad, ServiceLoadReport
 from serverlib.rpc.server import Server
 from serverlib.telemetry.registry import Metrics
 from tests.integration.federation.test_console import new_link

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from federation.adapters.enrollment import open_enrollment
-from intertie.identity.bans import Bans
 from serverlib.etcd.interface import WriteKey
+from serverlib.identity.bans import Bans
 from serverlib.store.open import open_store
 from tests.support.etcd_server import etcd_binary, running_etcd
 from tests.support.server_files import ServerFiles

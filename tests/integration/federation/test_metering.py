@@ -12,7 +12,6 @@ from intertie.api.federation.v1 import task_service_pb2
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.base.clock import SystemClock
-from intertie.billing.metering import records
 from intertie.billing.metering.dsse import StatementKey, open_envelope
 from intertie.billing.metering.grant import SignedGrant, parse_grant, verify_grant
 from intertie.billing.metering.intervals import RunTime
@@ -26,11 +25,12 @@ from intertie.billing.metering.log.note import Note, Signer
 from intertie.billing.metering.log.receipt import check_receipt
 from intertie.billing.metering.log.rotation import sign_rotation
 from intertie.billing.metering.log.trust import open_checkpoint, parse_trust
-from intertie.billing.metering.log.witness import SIZE_TYPE, build_request
 from intertie.billing.metering.observation import with_tolerance
-from intertie.billing.metering.records import MeteredRunKey, Span
 from intertie.errors import Reason
 from intertie.model.states import Outcome, Party
+from regional.domain import metering_records
+from regional.domain.metering_records import MeteredRunKey, Span
+from serverlib.metering.witness import SIZE_TYPE, build_request
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import FederationHarness, make_create, refusal_of
 from tests.support.metering import nodes_of
@@ -47,15 +47,17 @@ class Log:
     signer: Signer = field(default_factory=lambda: Signer.from_seed(ORIGIN, b"\7" * 32))
     leaves: list[bytes] = field(default_factory=list)
 
-    def add(self, *bodies: records.Body) -> None:
+    def add(self, *bodies: metering_records.Body) -> None:
         for body in bodies:
             seq = len(self.leaves)
             salt = f"{seq:032x}"
-            self.leaves.append(records.seal(dict(body), seq=seq, recorded_ms=HOUR_MS, salt=salt))
+            self.leaves.append(
+                metering_records.seal(dict(body), seq=seq, recorded_ms=HOUR_MS, salt=salt)
+            )
 
     def add_heartbeats(self, count: int) -> None:
         done = len(self.leaves)
-        self.add(*(records.heartbeat("eu", done + n) for n in range(1, count + 1)))
+        self.add(*(metering_records.heartbeat("eu", done + n) for n in range(1, count + 1)))
 
     def hashes(self, size: int) -> list[bytes]:
         return [leaf_hash(leaf) for leaf in self.leaves[:size]]
@@ -184,7 +186,7 @@ async def test_forked_log_is_not_cosigned(
     log.add_heartbeats(5)
     await cosign(scheduler, log.request(0))
     other = Log()
-    other.add(*(records.heartbeat("eu", n) for n in range(10, 19)))
+    other.add(*(metering_records.heartbeat("eu", n) for n in range(10, 19)))
     assert alarms(replica) == 0
     assert (await cosign(scheduler, other.request(5))).status == 422
     assert alarms(replica) == 1
@@ -230,7 +232,7 @@ async def test_uncosigned_entries_can_be_replaced(
     await push(scheduler, log)
     await cosign(scheduler, log.request(0))
     lost = Log(log.signer, list(log.leaves))
-    lost.add(*(records.heartbeat("eu", n) for n in range(500, 620)))
+    lost.add(*(metering_records.heartbeat("eu", n) for n in range(500, 620)))
     await push(scheduler, lost, 10)
     log.add_heartbeats(30)
     assert await push(scheduler, log, 10) == 40
@@ -295,7 +297,7 @@ async def test_region_with_a_different_log_key_is_rejected(
 # --- access control ---------------------------------------------------------------------------
 
 
-def usage(project: str, interval: int, *, grant: str = "") -> records.Body:
+def usage(project: str, interval: int, *, grant: str = "") -> metering_records.Body:
     key = MeteredRunKey(
         region="eu",
         project=project,
@@ -308,13 +310,15 @@ def usage(project: str, interval: int, *, grant: str = "") -> records.Body:
         grant_sha256=grant or "a" * 64,
     )
     span = Span(interval * 1_000, interval * 1_000 + 1_000, 1_000)
-    return records.usage(key, span, meter="cpu.held_core_ms", interval=interval, quantity=1_000)
+    return metering_records.usage(
+        key, span, meter="cpu.held_core_ms", interval=interval, quantity=1_000
+    )
 
 
 async def test_project_sees_its_own_records_and_hashes_of_others(
     harness: FederationHarness, replica: Application, scheduler: MeteringServiceStub, log: Log
 ) -> None:
-    log.add(usage("demo", 1), usage("other", 2), records.heartbeat("eu", 1))
+    log.add(usage("demo", 1), usage("other", 2), metering_records.heartbeat("eu", 1))
     await push(scheduler, log)
     response = await cosign(scheduler, log.request(0))
     note = add_lines(log.signed(), response.body)
@@ -401,7 +405,7 @@ class Granted:
     task: str
     sha256: str
 
-    def usage(self, interval: int, **changes: Any) -> records.Body:
+    def usage(self, interval: int, **changes: Any) -> metering_records.Body:
         body = usage("demo", interval, grant=self.sha256) | {"task": self.task} | changes
         name = f"{body['task']}/{body['run']}/0/{interval}"
         return body | {"rid": f"{name}/{body['meter']}"}
@@ -502,7 +506,7 @@ async def test_statement_is_capped_by_the_grant(
     granted: Granted,
 ) -> None:
     log.add(granted.usage(1))
-    log.add(records.adjustment(log.leaves[0], n=1, quantity=HOUR_MS, reason="inflated"))
+    log.add(metering_records.adjustment(log.leaves[0], n=1, quantity=HOUR_MS, reason="inflated"))
     await push(scheduler, log)
     await cosign(scheduler, log.request(0))
     statement = await get_statement(harness, replica)
@@ -525,7 +529,9 @@ async def test_region_cannot_make_a_statement_too_large_to_fetch(
 ) -> None:
     log.add(granted.usage(1))
     for n in range(1, 901):
-        log.add(records.adjustment(log.leaves[0], n=n, quantity=1, reason="\U0001f4b8" * 512))
+        log.add(
+            metering_records.adjustment(log.leaves[0], n=n, quantity=1, reason="\U0001f4b8" * 512)
+        )
     key = MeteredRunKey(
         region="eu",
         project="invented",
@@ -538,7 +544,7 @@ async def test_region_cannot_make_a_statement_too_large_to_fetch(
     )
     span, time = Span(0, 1_000, 1_000), RunTime(useful_ms=1_000, lost_ms=0, reclaimed_ms=0)
     log.add(
-        records.run_end(
+        metering_records.run_end(
             key, span, outcome=Outcome.SUCCEEDED, time=time, cause=Party.TASK, complete=True
         )
     )

@@ -9,17 +9,17 @@ import pytest
 from federation.adapters.mirror import Mirror
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.base.interfaces import Put, ShardCommit, ShardHead, Store
-from intertie.billing.metering import records
 from intertie.billing.metering.log.note import ED25519_COSIGNATURE, Signer
-from intertie.billing.metering.log.witness import WitnessKeys
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.shards import METERING_LOG_SHARD
+from regional.domain import metering_records
 from regional.domain.rows import PENDING, SHARD
 from regional.metering.publisher import Publisher
 from regional.metering.sequencer import Sequencer
 from regional.metering.signing import DurableSigner
 from regional.metering.store import LogStore
 from regional.metering.witness import WitnessClient
+from serverlib.metering.witness import WitnessKeys
 from serverlib.store.open import open_store
 from tests.support.clock import FakeClock, SeededIds
 from tests.support.waiting import eventually
@@ -91,7 +91,7 @@ async def region(tmp_path: Path) -> AsyncIterator[tuple[Store, dict[int, ShardHe
 
 async def add_pending(region: tuple[Store, dict[int, ShardHead]], first: int, count: int) -> None:
     store, heads = region
-    key = records.MeteredRunKey(
+    key = metering_records.MeteredRunKey(
         region="eu",
         project="eu",
         payer="eu",
@@ -102,12 +102,16 @@ async def add_pending(region: tuple[Store, dict[int, ShardHead]], first: int, co
         node="n1",
     )
     bodies = [
-        records.usage(
-            key, records.Span(n, n + 1, 1), meter="cpu.held_core_ms", interval=n, quantity=1
+        metering_records.usage(
+            key,
+            metering_records.Span(n, n + 1, 1),
+            meter="cpu.held_core_ms",
+            interval=n,
+            quantity=1,
         )
         for n in range(first, first + count)
     ]
-    puts = [Put(PENDING, body["rid"], records.pending_bytes(body)) for body in bodies]
+    puts = [Put(PENDING, body["rid"], metering_records.pending_bytes(body)) for body in bodies]
     await store.commit([ShardCommit(SHARD, heads[SHARD].epoch, 0, puts)])
 
 

@@ -10,12 +10,12 @@ from intertie.api.federation.v1 import status_service_pb2
 from intertie.api.federation.v1.status_service_pb2_grpc import StatusServiceStub
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
-from intertie.billing.metering import records
 from intertie.billing.metering.log.checkpoint import LogCheckpoint, sign
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.log.note import Signer
-from intertie.billing.metering.log.witness import build_request
 from intertie.errors import Reason
+from regional.domain import metering_records
+from serverlib.metering.witness import build_request
 from tests.support.federation_harness import FederationHarness, refusal_of
 
 ORIGIN = "intertie.example/region/eu/metering"
@@ -29,7 +29,9 @@ async def billing(harness: FederationHarness, replica: Application) -> MeteringS
     signer = Signer.from_seed(ORIGIN, b"\7" * 32)
     await harness.region(replica.address, log_vkey=signer.key.vkey).attach()
     leaves = [
-        records.seal(records.heartbeat("eu", n + 1), seq=n, recorded_ms=n, salt=f"{n:032x}")
+        metering_records.seal(
+            metering_records.heartbeat("eu", n + 1), seq=n, recorded_ms=n, salt=f"{n:032x}"
+        )
         for n in range(SIZE)
     ]
     head = LogCheckpoint(ORIGIN, SIZE, CompactRange().absorb(leaves).root())

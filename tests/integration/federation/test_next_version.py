@@ -7,8 +7,8 @@ from intertie.api.federation.v1 import session_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import Reason
-from intertie.model.federation_session import LeaseGrant, LeaseRenew, RunClosed
 from intertie.wire.canonical import encode_spec
+from serverlib.model.federation_session import LeaseGrant, LeaseRenew, RunClosed
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import (
     PARENT,

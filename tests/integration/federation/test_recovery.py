@@ -16,11 +16,11 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.errors import Reason
-from intertie.model.federation_session import LeaseGrant
 from intertie.model.spec import Tolerance
 from intertie.model.states import FailureClass, Outcome
 from intertie.rules.audit.entry import AuditEntry, merge_outcomes
 from servercli.generation import restore
+from serverlib.model.federation_session import LeaseGrant
 from serverlib.rpc.log import AuditLog
 from serverlib.store.memory import MemoryStore
 from serverlib.store.open import open_store

@@ -12,19 +12,13 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.errors import IntertieError, Reason
-from intertie.model.federation_session import (
-    Assign,
-    CancelRun,
-    LeaseGrant,
-    RegionHello,
-    RunClosed,
-    RunUpdate,
-)
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Residency, Tolerance
 from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState
 from intertie.model.token import Epoch, Token
 from intertie.transport.rpc_errors import error_from_rpc
 from intertie.transport.versions import PROTOCOL_MAX
+from serverlib.model.federation_session import Assign, CancelRun, LeaseGrant, RegionHello, RunClosed
 from serverlib.telemetry.metrics import ALARMS
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import (

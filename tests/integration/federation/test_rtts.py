@@ -11,9 +11,9 @@ from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.api.federation.v1.status_service_pb2 import GetStatusRequest
 from intertie.api.federation.v1.status_service_pb2_grpc import StatusServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
-from intertie.model.federation_session import Beacons, RoundTrip, RttReport
 from intertie.model.spec import Latency
 from intertie.wire.tasks import spec_to_pb
+from serverlib.model.federation_session import Beacons, RoundTrip, RttReport
 from tests.support.clock import ShiftedClock
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import FederationHarness, make_spec

@@ -19,7 +19,7 @@ import pytest
 
 from devcluster.cluster import supervisor_pids
 from devcluster.ports import free_ports
-from intertie.sdk.membership.selftest import host_problems
+from serverlib.setup.selftest import host_problems
 
 PAGE = Path(__file__).parents[3] / "docs" / "operate" / "joining.md"
 PORTS = ("7443", "7444", "7171", "7172", "7173", "7174")

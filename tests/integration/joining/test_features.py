@@ -8,9 +8,9 @@ import pytest
 
 from devcluster.ports import free_ports
 from edge_agent.config import Config as AgentConfig
-from intertie.sdk.membership import features
 from regional.config import Config as RegionalConfig
 from serverlib.config import load
+from serverlib.setup import features
 from tests.support.joining_harness import JoinHarness
 
 

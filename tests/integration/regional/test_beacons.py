@@ -12,12 +12,12 @@ from devcluster.ports import free_port
 from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.errors import IntertieError, Reason
-from intertie.model.federation_session import Beacon as Named
-from intertie.model.federation_session import Beacons, RttReport
-from intertie.rules.latency import echo, probe
+from intertie.rules.latency.probe import echo, probe
 from intertie.transport.beacon_probe import measure_rtt_us
 from regional.adapters.beacon.monitor import NetworkMonitor
 from regional.adapters.beacon.prober import Prober, ProbeSettings
+from serverlib.model.federation_session import Beacon as Named
+from serverlib.model.federation_session import Beacons, RttReport
 from serverlib.rpc.beacon_echo import BeaconServer, TokenBucket
 from tests.support.clock import ShiftedClock
 from tests.support.configs import region_config

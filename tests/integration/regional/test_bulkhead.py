@@ -3,11 +3,11 @@
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentRunUpdate, UsageSample
 from intertie.model.spec import TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from regional.domain.core import RegionCore
 from regional.domain.events import Assigned, NodeMessage, RegionEvent
+from serverlib.model.agent_session import AgentRunUpdate, UsageSample
 from serverlib.telemetry.metrics import ALARMS
 from tests.support.regional_harness import RegionHarness, commit_loop_of
 from tests.support.waiting import eventually

@@ -14,8 +14,8 @@ from intertie.api.federation.v1.task_service_pb2 import ReadTaskCheckpointRespon
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.values import changed
 from intertie.errors import Reason, error
-from intertie.model.federation_session import RunUpdate
 from intertie.model.manifest import Manifest, encode_manifest
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import FileRef, TaskSpec
 from intertie.model.states import FailureClass
 from intertie.model.task import CheckpointOrigin, CheckpointRef, Snapshot

@@ -11,7 +11,6 @@ from intertie.api.regional.v1 import lending_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.base.values import changed
 from intertie.errors import Reason
-from intertie.model.agent_session import StopRun
 from intertie.model.lending import UNLIMITED
 from intertie.model.spec import TaskSpec
 from intertie.sdk.resources import QUANTITY
@@ -19,6 +18,7 @@ from regional.app import Application
 from serverlib.config import INSTALLERS_DIRECTORY
 from serverlib.console import sessions
 from serverlib.gate import gate
+from serverlib.model.agent_session import StopRun
 from tests.support.federation_harness import make_request_id, reason_of
 from tests.support.regional_harness import REGION, RegionHarness
 from tests.support.waiting import eventually

@@ -6,7 +6,6 @@ from intertie.base.interfaces import Put, ShardCommit
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.days import day_of
-from intertie.model.federation_session import ReadBytes
 from intertie.model.pool_overview import (
     DEVICE_USE_STREAM,
     OVERVIEW_STREAM,
@@ -17,6 +16,7 @@ from intertie.model.pool_overview import (
 from intertie.model.shards import DEVICE_HISTORY_SHARD
 from intertie.model.units import DAY_MS
 from regional.adapters.overview import DEVICE_DAY
+from serverlib.model.federation_session import ReadBytes
 from tests.support.regional_harness import RegionHarness, commit_loop_of
 
 

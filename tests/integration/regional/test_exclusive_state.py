@@ -8,9 +8,9 @@ import pytest
 from federation.adapters.replica_session import ReplicaSession, remember_incarnation
 from intertie.base.clock import SystemClock
 from intertie.errors import IntertieError, Reason
-from intertie.identity.bans import Bans
 from intertie.model.spec import TaskSpec
 from serverlib.etcd.interface import WriteKey
+from serverlib.identity.bans import Bans
 from tests.support.memory_etcd import MemoryEtcd
 from tests.support.regional_harness import RegionHarness, publisher_of
 from tests.support.waiting import consistently, eventually

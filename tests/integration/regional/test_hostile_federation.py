@@ -22,8 +22,6 @@ from intertie.api.federation.v1.session_pb2 import FederationMessage
 from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.identity.ca_files import write_authority
-from intertie.model import federation_session as session
-from intertie.model.agent_session import Heartbeat, PurgeCache
 from intertie.model.debug import DialBack
 from intertie.model.partners import Partner
 from intertie.model.pool import Summary
@@ -42,6 +40,8 @@ from regional.adapters.run_reader import RunReader
 from regional.app import Application
 from regional.domain.core import RegionCore
 from regional.domain.scheduler.offers import Offers
+from serverlib.model import federation_session as session
+from serverlib.model.agent_session import Heartbeat, PurgeCache
 from serverlib.rpc.call import Context
 from serverlib.wire.federation_session import FROM_FEDERATION, region_message_to_pb
 from tests.support.edge import fill

@@ -10,9 +10,9 @@ from google.protobuf.duration_pb2 import Duration
 from intertie.api.regional.v1 import lending_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.errors import Reason
-from intertie.model.agent_session import StopRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
+from serverlib.model.agent_session import StopRun
 from tests.support.federation_harness import refusal_of
 from tests.support.regional_harness import RegionHarness
 from tests.support.waiting import eventually

@@ -11,13 +11,13 @@ import pytest
 from intertie.api.agent.v1.log_service_pb2 import AppendLogRequest, LogOffsets
 from intertie.base.background import cancel_and_wait
 from intertie.errors import IntertieError, Reason
-from intertie.model.agent_session import StartRun
-from intertie.model.federation_session import ByteChunk, ReadBytes
 from intertie.model.spec import TaskSpec
 from intertie.model.task_logs import COMBINED, decode_spans, encode_spans
 from intertie.transport.rpc_errors import error_from_rpc
 from regional.data_plane import DataPlane
 from serverlib.blobs.references import StorageClass
+from serverlib.model.agent_session import StartRun
+from serverlib.model.federation_session import ByteChunk, ReadBytes
 from tests.support.node_logs import NodeLogs
 from tests.support.regional_harness import RegionHarness
 from tests.support.waiting import eventually

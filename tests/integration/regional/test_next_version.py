@@ -12,14 +12,14 @@ from intertie.base.values import changed
 from intertie.billing.metering import canonical
 from intertie.billing.metering.grant import sign_grants
 from intertie.errors import Reason
-from intertie.model.agent_session import AckUsage, StopRun
-from intertie.model.copies import CopyRequest, CopyStatus
-from intertie.model.federation_session import Assign, BanList, CancelRun, PolicyUpdate
-from intertie.model.service_routes import ServiceRoute, ServiceRoutes
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.task import CheckpointOrigin
 from intertie.model.token import Epoch
+from serverlib.model.agent_session import AckUsage, StopRun
+from serverlib.model.copies import CopyRequest, CopyStatus
+from serverlib.model.federation_session import Assign, BanList, CancelRun, PolicyUpdate
+from serverlib.model.service_routes import ServiceRoute, ServiceRoutes
 from tests.support.federation_harness import make_request_id, refusal_of
 from tests.support.next_version import NEXT_VALUE, NextPeer, add_field, from_next, new_kind
 from tests.support.regional_harness import RegionHarness

@@ -10,12 +10,12 @@ import pytest
 from intertie.api.federation.v1.status_service_pb2 import StorageReport
 from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStatus
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.federation_session import ReadBytes
 from intertie.model.names import project_of
 from intertie.model.storage import STORAGE_STREAM
 from regional.adapters import data_review
 from regional.data_plane import DataPlane
 from serverlib.blobs.references import Reference, StorageClass
+from serverlib.model.federation_session import ReadBytes
 from tests.support.blob_table import digest
 from tests.support.regional_harness import RegionHarness
 from tests.support.waiting import eventually

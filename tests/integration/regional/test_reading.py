@@ -7,8 +7,6 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.errors import Reason
-from intertie.model.agent_session import AgentByteChunk, AgentRead
-from intertie.model.federation_session import ReadBytes
 from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.spec import FileRef, TaskSpec
 from intertie.model.states import Outcome
@@ -16,6 +14,8 @@ from intertie.model.task import CheckpointRef, StoredFile
 from intertie.model.token import Epoch, Token
 from intertie.transport.rpc_errors import error_from_rpc
 from regional.adapters.run_reader import RunReader
+from serverlib.model.agent_session import AgentByteChunk, AgentRead
+from serverlib.model.federation_session import ReadBytes
 from tests.support.fakes.agent import FakeAgent
 from tests.support.regional_harness import RegionHarness
 from tests.support.stored_trees import output_tree

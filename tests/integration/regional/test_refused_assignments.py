@@ -10,10 +10,10 @@ import pytest
 from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.grant import parse_grant, sign_grants
-from intertie.model.federation_session import Assign
 from intertie.model.spec import Residency, TaskSpec, Tolerance
 from intertie.model.token import Epoch
 from intertie.wire.canonical import decode_spec, encode_spec
+from serverlib.model.federation_session import Assign
 from tests.support.regional_harness import RegionHarness
 from tests.support.waiting import eventually
 

@@ -12,9 +12,6 @@ from intertie.api.federation.v1 import blob_service_pb2 as blob_pb
 from intertie.api.federation.v1.task_service_pb2 import StoredRun, StoredRunStatus
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.agent_session import CheckpointOffer
-from intertie.model.copies import CopyRequest, CopyStatus
-from intertie.model.federation_session import CancelRun, ReadBytes
 from intertie.model.spec import TaskSpec
 from intertie.model.task import CheckpointOrigin, Snapshot
 from intertie.model.token import Epoch
@@ -26,6 +23,9 @@ from regional.domain.rows import DONE
 from regional.storage.pull import PullSource, TransferProgress
 from regional.storage.task_data import stored_ranks
 from serverlib.blobs.references import Reference, StorageClass
+from serverlib.model.agent_session import CheckpointOffer
+from serverlib.model.copies import CopyRequest, CopyStatus
+from serverlib.model.federation_session import CancelRun, ReadBytes
 from tests.support.blob_table import digest, manifest_of, stored_digests
 from tests.support.clock import ShiftedClock
 from tests.support.fakes.agent import FakeAgent

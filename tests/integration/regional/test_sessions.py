@@ -10,10 +10,10 @@ from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.agent_session import AgentHello, FromAgent, Heartbeat, UsageSample
 from intertie.model.token import Epoch, Token
 from intertie.transport.rpc_errors import error_from_rpc, preserve_status
 from intertie.transport.versions import PROTOCOL_MAX
+from serverlib.model.agent_session import AgentHello, FromAgent, Heartbeat, UsageSample
 from serverlib.telemetry.metrics import ALARMS
 from serverlib.wire.agent import agent_message_to_pb
 from tests.support.fakes.agent import SMALL

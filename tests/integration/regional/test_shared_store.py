@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from devcluster.postgres import LocalPostgres, postgres_programs
-from intertie.model.agent_session import AgentLease
+from serverlib.model.agent_session import AgentLease
 from tests.support.fault_proxy import FaultProxy
 from tests.support.postgres import running_postgres
 from tests.support.regional_harness import RegionHarness

@@ -7,8 +7,8 @@ import pytest
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.states_pb2 import TASK_STATE_SUCCEEDED
-from intertie.model.federation_session import Assign
 from intertie.model.states import Outcome
+from serverlib.model.federation_session import Assign
 from tests.support.replicas_harness import Replicas
 from tests.support.waiting import eventually
 

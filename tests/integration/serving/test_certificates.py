@@ -15,8 +15,8 @@ from intertie.identity.ca_files import write_authority
 from intertie.identity.load import load
 from intertie.model.services import ServiceRegion
 from intertie.sdk.ca_bundle import write_ca_bundle
-from intertie.sdk.membership.region_setup import issue_identities
 from regional.adapters.serving.certificate import PublicCertificate, single_host_pem
+from serverlib.setup.region_setup import issue_identities
 from tests.support import serving
 from tests.support.pki import federation_pki
 from tests.support.public_ca import PublicCa

@@ -1,7 +1,7 @@
 """The lease checker detects deadlines beyond the region's lease and grants by a stale leader."""
 
-from intertie.model.federation_session import LeaseGrant, LeaseRenew
 from intertie.model.token import Epoch, Token
+from serverlib.model.federation_session import LeaseGrant, LeaseRenew
 from tests.simulator.checkers.base import CheckerSet
 from tests.simulator.checkers.leases import LeaseChecker
 from tests.simulator.engine.history import Entry, MessageSent, ProcessEvent, ShardAccessed

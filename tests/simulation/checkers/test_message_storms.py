@@ -1,7 +1,7 @@
 """The message storm checker detects endless message loops."""
 
-from intertie.model.agent_session import AckRun
 from intertie.model.token import Epoch, Token
+from serverlib.model.agent_session import AckRun
 from tests.simulator.checkers.base import CheckerSet
 from tests.simulator.checkers.message_storms import MAX_PER_SECOND, MessageStormChecker
 from tests.simulator.engine.history import MessageSent

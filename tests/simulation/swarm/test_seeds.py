@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from intertie.model.task import TaskEvent
-from intertie.rules.failure.recovery import Action
 from regional.domain.runs.run import RegionRank
+from serverlib.rules.failure.recovery import Action
 from tests.simulator.engine.history import Committed, Entry
 from tests.simulator.swarm.generate import generate_plan, plan_of
 from tests.simulator.swarm.run import simulate

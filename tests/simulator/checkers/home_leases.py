@@ -10,13 +10,13 @@ from collections.abc import Callable, Mapping
 from types import NoneType
 from typing import Any
 
-from intertie.model.agent_session import AgentLease, ExtendHomeLease
-from intertie.model.pilots import is_pilot
 from intertie.model.states import OnDisconnect
 from intertie.model.task import Task
 from intertie.model.token import Epoch
 from regional.domain.pool.extensions import LeaseExtension
 from regional.domain.rows import EXTENDED
+from serverlib.model.agent_session import AgentLease, ExtendHomeLease
+from serverlib.model.pilots import is_pilot
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, MessageSent, ProcessEvent
 

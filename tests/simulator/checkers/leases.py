@@ -13,9 +13,9 @@ from collections.abc import Callable, Mapping
 from types import NoneType
 from typing import Any
 
-from intertie.model.agent_session import AgentLease, ExtendHomeLease
-from intertie.model.federation_session import LeaseGrant, LeaseRenew
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import AgentLease, ExtendHomeLease
+from serverlib.model.federation_session import LeaseGrant, LeaseRenew
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import (
     Committed,

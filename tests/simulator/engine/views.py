@@ -8,7 +8,6 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from intertie.base.values import changed
-from intertie.model.agent_session import PrepareRun
 from intertie.model.partners import (
     OWN_FEDERATION,
     federation_of_task,
@@ -24,6 +23,7 @@ from regional.domain.rows import (
     pending_key,
 )
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import PrepareRun
 from tests.simulator.engine.disk import Rows
 from tests.simulator.engine.history import (
     BreakerEvent,

@@ -41,7 +41,6 @@ from typing import Any
 
 from federation.domain.events import CancelTask, FenceRun, RetryTask, SetProjectTrust
 from intertie.base.values import changed
-from intertie.model.agent_session import CancelPreparation, PrepareRun
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.project import ProjectTrust
 from intertie.model.spec import (
@@ -64,6 +63,7 @@ from intertie.model.states import FailureClass, OnDisconnect
 from intertie.model.task import Task
 from intertie.model.token import Token
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import CancelPreparation, PrepareRun
 from tests.simulator.checkers.all import all_checkers
 from tests.simulator.checkers.base import CheckerSet, Violation
 from tests.simulator.checkers.transitions import TransitionCoverage

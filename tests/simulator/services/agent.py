@@ -41,7 +41,10 @@ from edge_agent.domain.lease import LeaseMargin
 from edge_agent.domain.run import REPORTED_STATE, NodeRun
 from edge_agent.domain.state import COMMAND, RUN, SAMPLE, SHARD
 from intertie.base.interfaces import Now
-from intertie.model.agent_session import (
+from intertie.model.pool import NodeCapability
+from intertie.model.run_conditions import ConditionKind, RunCondition
+from intertie.model.task import KeepSnapshots, OutputTree
+from serverlib.model.agent_session import (
     AgentHello,
     AgentRun,
     AgentWelcome,
@@ -51,11 +54,8 @@ from intertie.model.agent_session import (
     PrepareRun,
     StartRun,
 )
-from intertie.model.evidence import Evidence
-from intertie.model.pilots import PilotStatus, is_pilot
-from intertie.model.pool import NodeCapability
-from intertie.model.run_conditions import ConditionKind, RunCondition
-from intertie.model.task import KeepSnapshots, OutputTree
+from serverlib.model.evidence import Evidence
+from serverlib.model.pilots import PilotStatus, is_pilot
 from serverlib.runtime.runtime import Core, LoadedRow
 from tests.simulator.engine.history import MessageSent
 from tests.simulator.engine.host import Host

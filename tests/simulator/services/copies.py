@@ -7,10 +7,10 @@ from collections.abc import Callable
 
 from intertie.base.values import changed
 from intertie.errors import Reason
-from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
 from regional.adapters.copies.rows import copy_name
 from regional.domain.rows import PAUSE, SINGLETON_KEY
 from regional.domain.runs.restore_status import brings_data, paused_status
+from serverlib.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
 from tests.simulator.engine.history import ItemName
 from tests.simulator.engine.host import Host
 from tests.simulator.services.files import (

@@ -3,9 +3,9 @@
 from dataclasses import replace
 from typing import Any
 
-from intertie.model.federation_session import Assign, FromRegion
 from intertie.model.partners import OWN_FEDERATION
 from regional.adapters.edge.translator import Translator
+from serverlib.model.federation_session import Assign, FromRegion
 from serverlib.wire.federation_session import (
     federation_message_from_pb,
     federation_message_to_pb,

@@ -33,15 +33,15 @@ from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant
 from intertie.errors import IntertieError
 from intertie.model.circuit_breaker import CircuitBreakerChanged
-from intertie.model.federation_session import (
-    FederationHello,
-    FromFederation,
-    RegionHello,
-)
 from intertie.model.names import SHARDS
 from intertie.model.spec import Priority, TaskSpec
 from intertie.model.task import Task
 from intertie.wire.canonical import spec_sha256
+from serverlib.model.federation_session import (
+    FederationHello,
+    FromFederation,
+    RegionHello,
+)
 from serverlib.runtime.runtime import Core, LoadedRow
 from tests.simulator.engine.disk import Disk
 from tests.simulator.engine.history import BreakerEvent, MessageSent, TasksListed

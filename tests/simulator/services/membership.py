@@ -12,18 +12,7 @@ from intertie.base.interfaces import Store
 from intertie.base.values import changed
 from intertie.billing.metering.grant import SignedGrant
 from intertie.errors import IntertieError
-from intertie.model.copies import CopyRequest, ReleaseCopy
 from intertie.model.features import declared_features
-from intertie.model.federation_session import (
-    FederationHello,
-    FromRegion,
-    LeaseGrant,
-    LeaseRenew,
-    RegionHello,
-    ResyncPage,
-    ResyncRequest,
-    ResyncRun,
-)
 from intertie.model.gateway import Gateway
 from intertie.model.partners import OWN_FEDERATION
 from intertie.model.pool import Summary
@@ -52,6 +41,17 @@ from regional.domain.rows import (
 )
 from regional.domain.runs.gangs import build_update
 from regional.domain.runs.run import RegionRank, key_of
+from serverlib.model.copies import CopyRequest, ReleaseCopy
+from serverlib.model.federation_session import (
+    FederationHello,
+    FromRegion,
+    LeaseGrant,
+    LeaseRenew,
+    RegionHello,
+    ResyncPage,
+    ResyncRequest,
+    ResyncRun,
+)
 from tests.simulator.engine.disk import Disk, DiskReader
 from tests.simulator.engine.history import MessageRefused, MessageSent
 from tests.simulator.engine.host import Host

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from intertie.model.federation_session import Assignment
 from intertie.model.spec import TaskSpec
+from serverlib.model.federation_session import Assignment
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,8 +2,8 @@
 
 from collections.abc import Callable
 
-from intertie.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun
 from intertie.model.token import Token
+from serverlib.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun
 from tests.simulator.engine.host import Host
 
 

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 
 from edge_agent.domain.events import RunKey, SavedCheckpoint
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
 from intertie.model.token import Token
+from serverlib.model.agent_session import StartRun
 from tests.simulator.engine.history import ProcessEvent
 from tests.simulator.engine.host import Host
 from tests.simulator.engine.loop import MS, Callback

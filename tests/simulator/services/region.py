@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from typing import assert_never
 
 from intertie.base.interfaces import Now
-from intertie.model.agent_session import AgentHello, FromRegionToAgent
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.grid import GridData
 from intertie.model.health import CheckDevices
@@ -40,6 +39,7 @@ from regional.domain.rows import (
     SHARD,
 )
 from regional.domain.settings import Site, Timing
+from serverlib.model.agent_session import AgentHello, FromRegionToAgent
 from serverlib.runtime.runtime import Core, LoadedRow
 from tests.simulator.engine.history import BreakerEvent, MessageSent
 from tests.simulator.engine.host import Host

@@ -5,7 +5,11 @@ record of any run, so it cancels active runs and closes ended ones. A region can
 after it has been connected to a newer leader, so the fault is injected only in that case.
 """
 
-from intertie.model.federation_session import (
+from intertie.model.run_update import RunUpdate
+from intertie.model.states import RunState
+from intertie.model.token import Token
+from regional.domain.session import Leader
+from serverlib.model.federation_session import (
     CancelRun,
     FederationHello,
     InventoryRequest,
@@ -14,11 +18,7 @@ from intertie.model.federation_session import (
     RegionHello,
     RunClosed,
     RunInventory,
-    RunUpdate,
 )
-from intertie.model.states import RunState
-from intertie.model.token import Token
-from regional.domain.session import Leader
 from tests.simulator.engine.host import Host
 from tests.simulator.engine.network import Stream
 

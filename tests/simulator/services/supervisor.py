@@ -63,7 +63,7 @@ from edge_agent.supervisor.domain.table import RunTable
 from edge_agent.supervisor.report import STARTING, RunView, Usage
 from edge_agent.supervisor.spec import Limits, read_stop
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
+from serverlib.model.agent_session import StartRun
 from tests.simulator.engine.host import Host
 from tests.simulator.engine.loop import MS
 from tests.simulator.services.processes import Kernel, TaskProcess

@@ -17,10 +17,9 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
-from intertie.model.agent_session import AgentHello, AgentRunUpdate, UsageSample
-from intertie.model.federation_session import Offer, RegionHello, RunUpdate
 from intertie.model.money import Money
 from intertie.model.pool import Summary
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import (
     Accelerators,
     Budget,
@@ -37,6 +36,8 @@ from intertie.model.spec import (
 from intertie.model.units import DAY_MS, HOUR_MS, MIB
 from intertie.transport.versions import PROTOCOL_MAX
 from regional.server.agent import validation as region_validation
+from serverlib.model.agent_session import AgentHello, AgentRunUpdate, UsageSample
+from serverlib.model.federation_session import Offer, RegionHello
 from serverlib.wire.agent import agent_message_from_pb, agent_message_to_pb
 from serverlib.wire.federation_session import region_message_from_pb, region_message_to_pb
 from tests.simulator.checkers.isolation import BYSTANDERS

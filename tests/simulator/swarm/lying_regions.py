@@ -10,8 +10,8 @@ from functools import partial
 from unittest.mock import patch
 
 from intertie.base.values import changed
-from intertie.model.federation_session import Offer, RunUpdate
 from intertie.model.pool import Summary
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import (
     Accelerators,
     DataItem,
@@ -25,6 +25,7 @@ from intertie.model.spec import (
 from intertie.model.units import MIB
 from intertie.rules.residency.cache_keys import cache_keys
 from regional.domain.core import RegionCore
+from serverlib.model.federation_session import Offer
 from tests.simulator.checkers.tasks.queue_moves import LIE_PREFIX
 from tests.simulator.services.workload import Workload
 from tests.simulator.swarm.cluster import GIB, Cluster

@@ -1,9 +1,9 @@
 """Formats history entries as text, one line each."""
 
-from intertie.model.agent_session import AgentLease, Heartbeat
-from intertie.model.federation_session import LeaseGrant, LeaseRenew, OfferRelease, RunInventory
 from intertie.model.partners import federation_of_task, qualified_project
 from intertie.model.pool import Summary
+from serverlib.model.agent_session import AgentLease, Heartbeat
+from serverlib.model.federation_session import LeaseGrant, LeaseRenew, OfferRelease, RunInventory
 from tests.simulator.engine.history import (
     BreakerEvent,
     ClusterHealed,

@@ -13,7 +13,6 @@ from unittest.mock import patch
 from federation.domain.core import FederationCore
 from federation.domain.events import ChangeRegion, PolicyChanged
 from intertie.base.values import changed
-from intertie.model.federation_session import FromRegion, Offer
 from intertie.model.lending import Hours, Lending, Quantity
 from intertie.model.money import Money
 from intertie.model.pool import Summary
@@ -31,6 +30,7 @@ from intertie.model.states import RegionState, TaskState
 from intertie.rules.residency import Policy, Zone
 from regional.domain.core import RegionCore
 from regional.domain.events import CreateReclaim, SetLending
+from serverlib.model.federation_session import FromRegion, Offer
 from tests.simulator.checkers.all import all_checkers
 from tests.simulator.checkers.base import CheckerSet, Violation
 from tests.simulator.checkers.pool.residency import ResidencyChecker

@@ -15,7 +15,16 @@ from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub
 from intertie.base.interfaces import Clock
 from intertie.errors import IntertieError
-from intertie.model.agent_session import (
+from intertie.model.features import declared_features
+from intertie.model.pool import NodeCapability
+from intertie.model.states import RunState
+from intertie.model.task import OutputTree, StoredFile
+from intertie.model.token import Token
+from intertie.transport.channels import Channels
+from intertie.transport.client import clock_metadata
+from intertie.transport.rpc_errors import error_from_rpc, preserve_status
+from intertie.transport.versions import PROTOCOL_MAX
+from serverlib.model.agent_session import (
     AckRun,
     AckUsage,
     AgentByteChunk,
@@ -33,16 +42,7 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
-from intertie.model.evidence import Evidence
-from intertie.model.features import declared_features
-from intertie.model.pool import NodeCapability
-from intertie.model.states import RunState
-from intertie.model.task import OutputTree, StoredFile
-from intertie.model.token import Token
-from intertie.transport.channels import Channels
-from intertie.transport.client import clock_metadata
-from intertie.transport.rpc_errors import error_from_rpc, preserve_status
-from intertie.transport.versions import PROTOCOL_MAX
+from serverlib.model.evidence import Evidence
 from serverlib.wire.agent import agent_message_to_pb, scheduler_message_from_pb
 from tests.support.fakes.peer import Peer, cancel
 

@@ -14,7 +14,17 @@ from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.grant import Grant, resources_of, sign_grants
 from intertie.errors import IntertieError
-from intertie.model.federation_session import (
+from intertie.model.names import TaskName, shard_of_id, task_id
+from intertie.model.pool import Summary
+from intertie.model.run_update import RunUpdate
+from intertie.model.spec import TaskSpec
+from intertie.model.states import RunState
+from intertie.model.task import CheckpointRef
+from intertie.model.token import Epoch
+from intertie.model.validate import resource_requests
+from intertie.transport.versions import PROTOCOL_MAX
+from intertie.wire.canonical import encode_spec, spec_sha256
+from serverlib.model.federation_session import (
     Assign,
     AssignAck,
     Assignment,
@@ -29,17 +39,7 @@ from intertie.model.federation_session import (
     RegionHello,
     ResyncDone,
     RunClosed,
-    RunUpdate,
 )
-from intertie.model.names import TaskName, shard_of_id, task_id
-from intertie.model.pool import Summary
-from intertie.model.spec import TaskSpec
-from intertie.model.states import RunState
-from intertie.model.task import CheckpointRef
-from intertie.model.token import Epoch
-from intertie.model.validate import resource_requests
-from intertie.transport.versions import PROTOCOL_MAX
-from intertie.wire.canonical import encode_spec, spec_sha256
 from serverlib.rpc.call import Context, caller
 from serverlib.wire.federation_session import federation_message_to_pb, region_message_from_pb
 from tests.support.fakes.peer import Peer, PendingReads, cancel

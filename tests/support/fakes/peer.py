@@ -5,8 +5,8 @@ import itertools
 from collections.abc import Callable
 from typing import Generic, TypeVar
 
-from intertie.model.agent_session import AgentByteChunk
-from intertie.model.federation_session import ByteChunk
+from serverlib.model.agent_session import AgentByteChunk
+from serverlib.model.federation_session import ByteChunk
 from tests.support.waiting import WAIT_TIMEOUT_S
 
 Message = TypeVar("Message")

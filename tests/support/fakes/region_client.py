@@ -21,7 +21,20 @@ from intertie.base.clock import SystemClock
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.grant import SignedGrant, verify_grant
 from intertie.model.features import declared_features
-from intertie.model.federation_session import (
+from intertie.model.gateway import Gateway
+from intertie.model.names import TaskName
+from intertie.model.pool import NodeClass, Summary
+from intertie.model.run_update import RunUpdate
+from intertie.model.spec import TaskSpec
+from intertie.model.states import FailureClass, Outcome, RunState
+from intertie.model.task import CheckpointRef, OutputTree
+from intertie.model.task_logs import SPAN
+from intertie.model.token import Token
+from intertie.transport.client import clock_metadata
+from intertie.transport.rpc_errors import preserve_status
+from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
+from intertie.wire.canonical import decode_spec
+from serverlib.model.federation_session import (
     Assign,
     AssignAck,
     ByteChunk,
@@ -42,20 +55,7 @@ from intertie.model.federation_session import (
     ResyncRequest,
     RunClosed,
     RunInventory,
-    RunUpdate,
 )
-from intertie.model.gateway import Gateway
-from intertie.model.names import TaskName
-from intertie.model.pool import NodeClass, Summary
-from intertie.model.spec import TaskSpec
-from intertie.model.states import FailureClass, Outcome, RunState
-from intertie.model.task import CheckpointRef, OutputTree
-from intertie.model.task_logs import SPAN
-from intertie.model.token import Token
-from intertie.transport.client import clock_metadata
-from intertie.transport.rpc_errors import preserve_status
-from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN, software
-from intertie.wire.canonical import decode_spec
 from serverlib.wire.federation_session import federation_message_from_pb, region_message_to_pb
 from tests.support.fakes.peer import Peer, byte_range, cancel
 from tests.support.stored_trees import output_tree

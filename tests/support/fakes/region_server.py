@@ -34,7 +34,17 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import Role
-from intertie.model.agent_session import (
+from intertie.model.spec import RunSpec
+from intertie.model.states import Outcome, RunState
+from intertie.model.task import CheckpointRef
+from intertie.model.task_logs import COMBINED, LogBlock, LogPosition
+from intertie.model.token import Epoch, Token
+from intertie.transport.versions import PROTOCOL_MAX
+from serverlib.blobs.data_server.process import DataServer
+from serverlib.blobs.direct import DirectTransfers
+from serverlib.blobs.service import BlobCaller, BlobServicer
+from serverlib.blobs.store import BlobStore
+from serverlib.model.agent_session import (
     AckRun,
     AckUsage,
     AgentByteChunk,
@@ -53,16 +63,6 @@ from intertie.model.agent_session import (
     StopRun,
     UsageSample,
 )
-from intertie.model.spec import RunSpec
-from intertie.model.states import Outcome, RunState
-from intertie.model.task import CheckpointRef
-from intertie.model.task_logs import COMBINED, LogBlock, LogPosition
-from intertie.model.token import Epoch, Token
-from intertie.transport.versions import PROTOCOL_MAX
-from serverlib.blobs.data_server.process import DataServer
-from serverlib.blobs.direct import DirectTransfers
-from serverlib.blobs.service import BlobCaller, BlobServicer
-from serverlib.blobs.store import BlobStore
 from serverlib.rpc.call import Context
 from serverlib.rpc.methods import METHODS
 from serverlib.rpc.outbox import Outbox

@@ -11,8 +11,8 @@ from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1 import metering_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import Clock
 from intertie.billing.metering.log.note import ED25519_COSIGNATURE, NoteKey, Signer
-from intertie.billing.metering.log.witness import WitnessState, decide
 from intertie.errors import Reason, error
+from serverlib.metering.witness import WitnessState, decide
 from serverlib.rpc.call import Context
 
 PAGE_SIZE = 500

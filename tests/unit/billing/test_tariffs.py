@@ -13,11 +13,11 @@ from zoneinfo import ZoneInfo
 import pytest
 from typer.testing import CliRunner
 
+from federation.domain.billing.ceiling import NO_CEILING
 from federation.domain.routing.quote import quote
 from intertie.billing.metering import canonical
 from intertie.billing.metering.grant import Grant, RateTerms, parse_grant
 from intertie.billing.pricing import rating
-from intertie.billing.pricing.ceiling import NO_CEILING
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.schedule import Schedule
 from intertie.billing.pricing.skus import carbon_grams, credits_of, max_hourly_nanos, sku_of

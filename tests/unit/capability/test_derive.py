@@ -9,11 +9,11 @@ from intertie.base.values import changed
 from intertie.model.pool import Device, NodeCapability, NodeClass, Performance, ResourceRequest
 from intertie.model.requires import satisfies_requirements
 from intertie.model.tags import SANDBOX_TAGS, TAGS
-from intertie.rules.capability.derive import NodeHistory, derive_tags
 from intertie.rules.capability.devices import _TABLE, data_sheet
-from intertie.rules.capability.performance import capped
-from intertie.rules.capability.simulated import simulated_devices
+from regional.domain.derived_tags import NodeHistory, derive_tags
 from regional.domain.placement.resources import Hardware, share_on
+from serverlib.rules.capability.performance import capped
+from serverlib.rules.capability.simulated import simulated_devices
 from tests.support.datasets import data_file
 
 SMALL = NodeCapability(

@@ -8,12 +8,13 @@ from edge_agent.drivers.devices import nearby_cpus
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.formats.specfile import spec_from_dict
-from intertie.model.agent_session import StartRun
 from intertie.model.pool import NodeCapability
 from intertie.model.validate import validate
-from intertie.rules.capability.matching import common_models, model_matches
-from intertie.rules.capability.simulated import simulated_devices
-from intertie.rules.capability.topology import topology_error
+from intertie.rules.capability.matching import model_matches
+from serverlib.model.agent_session import StartRun
+from serverlib.rules.capability.matching import common_models
+from serverlib.rules.capability.simulated import simulated_devices
+from serverlib.rules.capability.topology import topology_error
 from tests.support.regional import CAPABILITY, Region, gpu_spec, new_region, sent
 
 

@@ -10,12 +10,12 @@ from federation.domain.routing.mismatch import capability_remedy
 from intertie.base.values import changed
 from intertie.model.pool import WHOLE, Device, NodeCapability, NodeClass, ResourceRequest
 from intertie.model.units import GIB, MIB
-from intertie.rules.capability.derive import NodeHistory, derive_tags
 from intertie.rules.capability.devices import data_sheet, virtual_partition
-from intertie.rules.capability.matching import device_share
-from intertie.rules.capability.topology import topology_error
+from regional.domain.derived_tags import NodeHistory, derive_tags
 from regional.domain.placement.resources import Hardware, NodeResources
 from regional.domain.pool.classes import NodeClasses
+from serverlib.rules.capability.matching import device_share
+from serverlib.rules.capability.topology import topology_error
 
 ONE = ResourceRequest(cpu=1, memory=1, disk=1, devices=1)
 SHARE = changed(ONE, sharing="none")

@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from intertie.rules.capability.software import satisfies_software
+from serverlib.rules.capability.software import satisfies_software
 
 NODE = {"cuda": "12.4", "driver": "550.54.15", "python": "3.11.2", "odd": "unknown"}
 

@@ -12,7 +12,7 @@ from typer.testing import CliRunner, Result
 from devcluster import configs
 from intertie.cli.app import COMMANDS, app
 from intertie.errors import CATALOGUE, Exit, Reason
-from intertie.sdk.membership.node_setup import find_private_path
+from serverlib.setup.node_setup import find_private_path
 from tools.docs import cli, errors, tasks
 
 QUICK = """
@@ -178,7 +178,7 @@ def test_serve_writes_no_unit_on_a_host_without_systemd(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr("intertie.sdk.membership.systemd._unit_directory", lambda: tmp_path)
+    monkeypatch.setattr("servercli.systemd._unit_directory", lambda: tmp_path)
     config = tmp_path / "config.toml"
     config.write_text(f'state_dir = "{tmp_path}"\nidentity_dir = "{tmp_path}"\n')
     result = run("server", "federation", "serve", "--config", str(config), "--systemd")

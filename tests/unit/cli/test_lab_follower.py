@@ -13,7 +13,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.units import HOUR_MS, MINUTE_MS
-from intertie.model.upgrades import OUTCOME_FILE, PIN_FILE, RETRY_FILE, UpgradeOutcome
 from servercli import installation
 from servercli.lab import follower
 from servercli.lab.release import (
@@ -23,6 +22,7 @@ from servercli.lab.release import (
     UpgradeRetry,
     sign_release,
 )
+from serverlib.model.upgrades import OUTCOME_FILE, PIN_FILE, RETRY_FILE, UpgradeOutcome
 
 BUNDLE = b"the new version"
 ARCHIVE = ReleasedArchive(

@@ -18,7 +18,6 @@ from intertie.identity.join_string import Purpose, new_join_string
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.local_issuer import issue_locally
 from intertie.model.units import DAY_MS, HOUR_MS
-from intertie.model.upgrades import UpgradeOutcome, UpgradePin
 from intertie.sdk.contexts import DEFAULT_TRUST_DOMAIN, VARIABLE, load_contexts
 from intertie.sdk.membership.addresses import AddressChange
 from intertie.sdk.membership.config_file import edit_config, read_config
@@ -26,6 +25,7 @@ from intertie.sdk.membership.values import TOKEN, JoinToken
 from servercli.lab import identities, steps
 from servercli.lab.release import LabRelease, ReleasedArchive, sign_release, verify_release
 from servercli.server_files import load_server
+from serverlib.model.upgrades import UpgradeOutcome, UpgradePin
 from serverlib.rpc.conditions.sources import expiry
 from serverlib.store.backup.source import find_source
 

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 from devcluster.ports import LAST_PORT, free_ports
-from intertie.model.egress import RENDEZVOUS_PORTS
+from serverlib.model.egress import RENDEZVOUS_PORTS
 
 
 def test_no_service_can_take_the_rendezvous_port_of_a_gang() -> None:

@@ -28,11 +28,11 @@ from edge_agent.domain.events import (
     SupervisorDown,
 )
 from intertie.base.values import changed
-from intertie.model.agent_session import AckRun, AckUsage, AgentRunUpdate, StartRun, UsageSample
-from intertie.model.evidence import Evidence
 from intertie.model.spec import FileRef
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import OutputTree
+from serverlib.model.agent_session import AckRun, AckUsage, AgentRunUpdate, StartRun, UsageSample
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent import CoreHarness
 from tests.support.properties import examples
 

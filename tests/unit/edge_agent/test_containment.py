@@ -22,9 +22,9 @@ from edge_agent.snapshots.disk import TaskDisk
 from edge_agent.staging.crashes import CrashRecords, RepeatedCrashError
 from edge_agent.supervisor.protocol import INVALID_ARGUMENT, ProtocolError
 from intertie.base.clock import SystemClock
-from intertie.model.evidence import Evidence
 from intertie.model.token import Epoch, Token
 from intertie.tree.reader import RefusedError, TreeReader
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent import TASK
 
 KEY = RunKey(TASK, Token(Epoch(1, 1), 1))

@@ -9,9 +9,9 @@ from edge_agent.domain.events import (
     StopProcess,
     TakeSnapshot,
 )
-from intertie.model.evidence import Evidence
 from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.states import Outcome, RunState
+from serverlib.model.evidence import Evidence
 from serverlib.runtime.effects import Tick
 from tests.support.edge_agent import CoreHarness
 

@@ -25,17 +25,17 @@ from edge_agent.domain.events import (
 )
 from edge_agent.domain.run import REPORTED_STATE, TRANSITIONS
 from intertie.base.values import changed
-from intertie.model.agent_session import (
+from intertie.model.spec import FileRef
+from intertie.model.states import RUN_TRANSITIONS, Outcome, RunState
+from intertie.model.task import OutputTree
+from serverlib.model.agent_session import (
     AckRun,
     AgentRunUpdate,
     CheckpointOffer,
     StartRun,
     UsageSample,
 )
-from intertie.model.evidence import Evidence
-from intertie.model.spec import FileRef
-from intertie.model.states import RUN_TRANSITIONS, Outcome, RunState
-from intertie.model.task import OutputTree
+from serverlib.model.evidence import Evidence
 from serverlib.runtime.effects import Tick
 from tests.support.edge_agent import CoreHarness, key_of
 

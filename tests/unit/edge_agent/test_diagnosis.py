@@ -14,13 +14,13 @@ from edge_agent.diagnosis.failures import (
 from edge_agent.domain.progress import ActivitySample, ProcessActivity, describe_stall, has_progress
 from intertie.base.values import changed
 from intertie.model.devices import DeviceEvent, DeviceSample, Severity
-from intertie.model.evidence import Evidence
 from intertie.model.failure import EvidenceSource
 from intertie.model.spec import DataItem
 from intertie.model.states import FailureClass
-from intertie.rules.failure.diagnosis import Observations, diagnose
-from intertie.rules.logscan.rules import load_rules
-from intertie.rules.logscan.scan import scan
+from serverlib.logscan.rules import load_rules
+from serverlib.logscan.scan import scan
+from serverlib.model.evidence import Evidence
+from serverlib.rules.failure.diagnosis import Observations, diagnose
 from tests.support.edge_agent import CoreHarness
 from tests.support.fakes.region_server import start_command
 

@@ -13,14 +13,14 @@ from edge_agent.run_files.steps import DriverMismatchError, Image, Prepared
 from edge_agent.software.driver_check import SETUP_CHECK_VARIABLE, check_driver, with_setup_check
 from intertie.base.values import changed
 from intertie.model.devices import DeviceSample
-from intertie.model.evidence import Evidence
 from intertie.model.pool import NodeCapability
 from intertie.model.requires import satisfies_requirements
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.runtimes import runtime_requirement
 from intertie.model.spec import RunSpec
-from intertie.rules.capability.derive import device_tags
-from intertie.rules.capability.simulated import simulated_devices, simulated_software
+from regional.domain.derived_tags import device_tags
+from serverlib.model.evidence import Evidence
+from serverlib.rules.capability.simulated import simulated_devices, simulated_software
 from tests.support.edge_agent import CoreHarness
 from tests.support.python_builds import write_files
 from tests.support.regional import CAPABILITY

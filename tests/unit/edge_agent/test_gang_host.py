@@ -9,9 +9,9 @@ from edge_agent.drivers.device_access import has_infiniband
 from edge_agent.drivers.translate import end_evidence
 from edge_agent.supervisor.report import BY_SELF, Ended
 from intertie.errors import CallerError
-from intertie.model.evidence import Evidence
 from intertie.model.spec import RunSpec
-from intertie.rules.failure.diagnosis import Observations, diagnose
+from serverlib.model.evidence import Evidence
+from serverlib.rules.failure.diagnosis import Observations, diagnose
 
 
 @pytest.mark.parametrize(

@@ -20,8 +20,8 @@ from edge_agent.selftest.trials import Trial, TrialResult, TrialSettings
 from edge_agent.selftest.watcher import NodeState, describe_change
 from edge_agent.telemetry.reporter import TelemetryReporter
 from intertie.model.pool import Device
-from intertie.rules.capability.simulated import SETTINGS_VARIABLE
 from servercli.doctor import _write_capture
+from serverlib.rules.capability.simulated import SETTINGS_VARIABLE
 from tests.support.captures import KFD, ReplayedMachine, gpu_xml
 from tests.support.clock import FakeClock
 from tests.support.device_hosts import mlu_table, npu_910b, npu_table

@@ -23,9 +23,9 @@ from edge_agent.supervisor.container import hooks, veth
 from edge_agent.supervisor.container.spec import ContainerSpec
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.egress import parse_egress_rule
 from intertie.model.pool import Location
 from intertie.model.spec import RunSpec
+from serverlib.model.egress import parse_egress_rule
 from tests.support.edge_agent_harness import CAPABILITY
 
 

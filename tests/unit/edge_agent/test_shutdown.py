@@ -5,9 +5,9 @@ import pytest
 from edge_agent.domain.events import PreemptRuns, StopProcess
 from edge_agent.domain.shutdown import REGION_TIMEOUT_MS, DrainProgress, DrainStep, next_step
 from intertie.base.values import changed
-from intertie.model.agent_session import ScheduleStop
-from intertie.model.evidence import Evidence
 from intertie.model.spec import FileRef
+from serverlib.model.agent_session import ScheduleStop
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent import CoreHarness
 
 BUSY = DrainProgress(live_runs=1, runs=1, disconnected_ms=None, is_released=False)

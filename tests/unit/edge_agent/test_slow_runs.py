@@ -19,7 +19,7 @@ from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.staging.crashes import CrashRecords
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.agent_session import StartRun
+from serverlib.model.agent_session import StartRun
 from tests.support.edge_agent import TASK, key_of
 from tests.support.fakes.region_server import start_command
 from tests.support.waiting import eventually

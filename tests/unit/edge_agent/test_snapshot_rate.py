@@ -24,9 +24,9 @@ from edge_agent.staging.checkpoints import Snapshotter
 from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
-from intertie.model.agent_session import OUT_OF_STEP, CheckpointOffer, CheckpointVerdict
 from intertie.tree import packer
 from intertie.tree.reader import TreeReader
+from serverlib.model.agent_session import OUT_OF_STEP, CheckpointOffer, CheckpointVerdict
 from serverlib.runtime.effects import Tick
 from tests.support.edge_agent import TASK, CoreHarness, key_of
 from tests.support.fakes.region_server import start_command

@@ -9,7 +9,7 @@ from edge_agent.domain.events import (
     SnapshotWanted,
     TakeSnapshot,
 )
-from intertie.model.agent_session import CheckpointOffer, CheckpointVerdict
+from serverlib.model.agent_session import CheckpointOffer, CheckpointVerdict
 from serverlib.runtime.effects import Tick
 from tests.support.edge_agent import CoreHarness, key_of
 

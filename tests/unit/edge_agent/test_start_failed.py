@@ -2,8 +2,8 @@
 
 from edge_agent.domain.bulkhead import replacement_for
 from edge_agent.domain.events import RegionMessage
-from intertie.model.evidence import Evidence
 from intertie.model.states import RunState
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent import CoreHarness
 
 

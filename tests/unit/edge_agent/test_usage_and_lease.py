@@ -19,8 +19,8 @@ from edge_agent.domain.events import (
 from edge_agent.domain.lease import Lease, LeaseMargin
 from intertie.billing.metering.intervals import INTERVAL_MS
 from intertie.errors import IntertieError, Reason
-from intertie.model.agent_session import AckUsage, AgentLease, PartnerLease, StartRun, UsageSample
-from intertie.model.evidence import Evidence
+from serverlib.model.agent_session import AckUsage, AgentLease, PartnerLease, StartRun, UsageSample
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent import CoreHarness, key_of
 
 MS = 1_000_000

@@ -10,19 +10,19 @@ from hypothesis import strategies as st
 from intertie.errors import IntertieError, Reason
 from intertie.identity.hosts import check_hosts
 from intertie.identity.identity import Identity
-from intertie.identity.issuance import (
-    MIN_RENEWAL_INTERVAL_MS,
-    Issuance,
-    check_free,
-    check_renewal,
-    next_issuance,
-)
 from intertie.identity.join_string import Purpose, hash_secret
 from intertie.identity.requests import JoinRequest, JoinState, apply_decision
 from intertie.identity.spiffe import parse
 from intertie.model.units import DAY_MS, HOUR_MS, MINUTE_MS
 from serverlib.enrollment.throttle import MAX_ADDRESSES, MAX_FAILURES, JoinThrottle
 from serverlib.enrollment.tokens import REPLAY_MS, Redemption, StoredJoinToken, check_new, redeem
+from serverlib.identity.issuance import (
+    MIN_RENEWAL_INTERVAL_MS,
+    Issuance,
+    check_free,
+    check_renewal,
+    next_issuance,
+)
 from tests.support.clock import FakeClock
 
 SECRET = b"s" * 32

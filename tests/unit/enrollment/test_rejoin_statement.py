@@ -2,7 +2,7 @@
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from intertie.identity.proof import prove
+from serverlib.identity.proof import prove
 
 
 def test_a_proof_signs_the_statement_that_every_version_checks() -> None:

@@ -2,7 +2,7 @@
 
 from intertie.model.failure import Failure
 from intertie.model.states import FailureClass, Outcome
-from intertie.rules.failure.remedies import remedy
+from serverlib.rules.failure.remedies import remedy
 from serverlib.scheduling.blame import repeated_signature
 
 

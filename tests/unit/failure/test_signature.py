@@ -1,7 +1,7 @@
 """Failure signatures match for similar failures and reveal no task output."""
 
 from intertie.model.states import FailureClass
-from intertie.rules.failure.signature import digest_of_tail, signature
+from serverlib.rules.failure.signature import digest_of_tail, signature
 
 TRACE = b"""Traceback (most recent call last):
   File "/var/lib/agent/runs/0a1b/work/train.py", line 31, in <module>

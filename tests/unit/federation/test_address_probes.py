@@ -11,7 +11,6 @@ from federation.server.region.sessions import RegionSessions
 from intertie.base.clock import SystemClock
 from intertie.identity.load import IdentityDirectory
 from intertie.identity.spiffe import Role
-from intertie.model.federation_session import RegionHello
 from intertie.model.gateway import Gateway
 from intertie.transport.connection_errors import (
     CLOSED_IN_HANDSHAKE,
@@ -19,6 +18,7 @@ from intertie.transport.connection_errors import (
     connection_cause,
 )
 from intertie.transport.versions import PROTOCOL_MAX
+from serverlib.model.federation_session import RegionHello
 from serverlib.rpc.beacon_echo import BeaconServer
 from tests.support.pki import federation_pki
 from tests.support.waiting import eventually

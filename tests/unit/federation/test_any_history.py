@@ -18,13 +18,6 @@ from federation.domain.rows import GRANT
 from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant
 from intertie.model.arrays import new_member
-from intertie.model.federation_session import (
-    AssignAck,
-    InventoryEntry,
-    InventoryRequest,
-    OfferRequest,
-    RunInventory,
-)
 from intertie.model.spec import FileRef, RunSpec
 from intertie.model.states import (
     TASK_FINAL,
@@ -36,6 +29,13 @@ from intertie.model.states import (
 )
 from intertie.model.task import Task
 from intertie.model.token import Token
+from serverlib.model.federation_session import (
+    AssignAck,
+    InventoryEntry,
+    InventoryRequest,
+    OfferRequest,
+    RunInventory,
+)
 from serverlib.runtime.effects import Write
 from tests.support.federation import CoreHarness, all_of, make_spec, messages
 from tests.support.properties import examples

@@ -9,9 +9,9 @@ from federation.config import Config
 from federation.domain.effects import SendAssignment
 from intertie.errors import IntertieError
 from intertie.formats.tariff_file import parse_tariff
-from intertie.model.federation_session import OfferRequest
 from intertie.model.shards import AUDIT_SHARD
 from serverlib.audit.wiring import Auditing
+from serverlib.model.federation_session import OfferRequest
 from serverlib.store.memory import MemoryStore
 from tests.support.audit import CHANGES, LogHistory
 from tests.support.configs import federation_config

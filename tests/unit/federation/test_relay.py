@@ -12,7 +12,7 @@ from federation.adapters.relay import Relay
 from federation.server.task.files import CHUNK, read_to_end
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.federation_session import ByteChunk, FromFederation, ReadBytes
+from serverlib.model.federation_session import ByteChunk, FromFederation, ReadBytes
 from tests.support.edge_agent import TASK
 
 MIB = 1 << 20

@@ -16,12 +16,10 @@ from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import Reason
 from intertie.formats.policy_file import parse_policy
-from intertie.model.federation_session import OfferRequest, StartMove
 from intertie.model.members import MemberRole
 from intertie.model.money import Money
 from intertie.model.project import ProjectSettings, Quotas
 from intertie.model.run_conditions import ConditionKind, RunCondition
-from intertie.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceRoutes
 from intertie.model.services import (
     ReplicaState,
     RevisionState,
@@ -55,6 +53,8 @@ from intertie.model.states import (
 )
 from intertie.model.task import Plan, Task, Wait
 from intertie.wire.tasks import SERVICE, SPEC
+from serverlib.model.federation_session import OfferRequest, StartMove
+from serverlib.model.service_routes import ServiceLoad, ServiceLoadReport, ServiceRoutes
 from serverlib.runtime.effects import Fail
 from tests.support.federation import (
     CoreHarness,

@@ -2,13 +2,13 @@
 
 import pytest
 
-from intertie.model.federation_session import InventoryEntry
 from intertie.model.pool import LendingTerms
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.spec import Kind, Resources, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import WorkspaceChanges
 from intertie.model.workspaces import SetIdleTimeout, Workspace
+from serverlib.model.federation_session import InventoryEntry
 from tests.support.federation import CoreHarness, make_node_class, make_spec, messages
 
 SPEC = make_spec(name="lab", kind=Kind.WORKSPACE, workspace=WorkspaceSpec(retention=100_000))

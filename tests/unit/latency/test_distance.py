@@ -6,9 +6,8 @@ from statistics import median, quantiles
 
 import pytest
 
+from federation.domain.membership.distance import distance_km, estimated_ms
 from intertie.model.position import parse_position
-from intertie.rules.latency import estimated_ms
-from intertie.rules.latency.distance import distance_km
 from tests.support.datasets import data_file
 
 FRANKFURT, SHANGHAI = (50.11, 8.68), (31.23, 121.47)

@@ -3,7 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.rules.latency import Matrix, Stats
+from federation.domain.membership.rtt_matrix import Matrix
+from intertie.rules.latency.stats import Stats
 
 MS = 1_000_000
 KEEP_MS = 1_000

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.rules.latency import SIZE, echo, is_echo, probe
+from intertie.rules.latency.probe import SIZE, echo, is_echo, probe
 
 NONCES = st.binary(min_size=16, max_size=16)
 

@@ -1,7 +1,7 @@
 """Bandwidth estimates from recent transfers."""
 
-from intertie.model.federation_session import BandwidthReport
-from intertie.rules.latency import TransferRates
+from regional.domain.transfer_rates import TransferRates
+from serverlib.model.federation_session import BandwidthReport
 
 MIB, S = 1 << 20, 1_000_000_000
 

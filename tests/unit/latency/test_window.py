@@ -5,7 +5,8 @@ from fractions import Fraction
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.rules.latency import MAX_RTT_US, Stats, Window, percentile
+from intertie.rules.latency.stats import MAX_RTT_US, Stats, percentile
+from intertie.rules.latency.window import Window
 
 MS = 1_000_000
 PROBES = st.lists(

@@ -10,10 +10,10 @@ from typer.testing import CliRunner
 
 from bench.datasets import describe_missing
 from intertie.errors import IntertieError
-from intertie.rules.logscan.reader import BLOCK_BYTES, excerpt
-from intertie.rules.logscan.rules import load_rules
-from intertie.rules.logscan.scan import scan
 from servercli.serve import agent
+from serverlib.logscan.reader import BLOCK_BYTES, excerpt
+from serverlib.logscan.rules import load_rules
+from serverlib.logscan.scan import scan
 from tests.support.failure_logs import SAMPLE, accepted_classes, read_labelled
 
 OOM = "torch.OutOfMemoryError: CUDA out of memory. Tried to allocate 2.00 GiB\n"

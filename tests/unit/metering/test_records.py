@@ -21,6 +21,7 @@ from intertie.billing.metering.intervals import (
 from intertie.billing.metering.record_ids import parse_rid
 from intertie.model.meters import METERS
 from intertie.model.states import FailureClass, Outcome, Party
+from regional.domain import metering_records
 from tests.support.metering import LogBuilder, period_close_record, void_record
 
 HOUR = 3_600_000
@@ -28,13 +29,13 @@ SEAL: dict[str, Any] = {"seq": 0, "recorded_ms": 1, "salt": "0" * 32}
 
 
 @pytest.fixture
-def bodies(builder: LogBuilder) -> dict[str, records.Body]:
+def bodies(builder: LogBuilder) -> dict[str, metering_records.Body]:
     """One body of each kind."""
-    leaf = records.seal(builder.usage(), seq=0, recorded_ms=1, salt="0" * 32)
-    span = records.Span(0, 1000, 1000)
+    leaf = metering_records.seal(builder.usage(), seq=0, recorded_ms=1, salt="0" * 32)
+    span = metering_records.Span(0, 1000, 1000)
     made = [
         builder.usage(),
-        records.run_end(
+        metering_records.run_end(
             builder.key(),
             span,
             outcome=Outcome.FAILED,
@@ -44,41 +45,41 @@ def bodies(builder: LogBuilder) -> dict[str, records.Body]:
             failure_class=FailureClass.OOM_HOST,
             checkpoint="step-7",
         ),
-        records.placement(
+        metering_records.placement(
             builder.key(),
             start_ms=0,
             jurisdiction="CN/CN-JS",
             policy_sha256="ab" * 32,
             verdict="yes",
         ),
-        records.adjustment(leaf, n=1, quantity=-7, reason="clock stepped"),
+        metering_records.adjustment(leaf, n=1, quantity=-7, reason="clock stepped"),
         void_record(leaf, n=1, reason="metered twice"),
         period_close_record("r1", payer="acme", month="2026-11", sums={}, record_count=0),
-        records.key_rotation("r1", 1, old_vkey="a", new_vkey="b"),
-        records.heartbeat("r1", 1),
+        metering_records.key_rotation("r1", 1, old_vkey="a", new_vkey="b"),
+        metering_records.heartbeat("r1", 1),
     ]
     return {body["kind"]: body for body in made}
 
 
-def test_every_kind_can_be_built_sealed_and_read(bodies: dict[str, records.Body]) -> None:
+def test_every_kind_can_be_built_sealed_and_read(bodies: dict[str, metering_records.Body]) -> None:
     assert tuple(bodies) == schema.KINDS
     for kind, body in bodies.items():
-        leaf = records.seal(body, **SEAL)
+        leaf = metering_records.seal(body, **SEAL)
         record = records.parse_record(leaf)
         assert parse_rid(str(record["rid"])).kind == kind
-        assert records.unsealed(record) == body
-        assert records.body_digest(record) == records.body_digest(body)
+        assert metering_records.unsealed(record) == body
+        assert metering_records.body_digest(record) == metering_records.body_digest(body)
 
 
-def test_digest_ignores_sequencing_fields(bodies: dict[str, records.Body]) -> None:
+def test_digest_ignores_sequencing_fields(bodies: dict[str, metering_records.Body]) -> None:
     end = bodies["run_end"]
     sealed = end | SEAL | {"first_seq": 3, "last_seq": 9}
-    assert records.body_digest(sealed) == records.body_digest(end)
+    assert metering_records.body_digest(sealed) == metering_records.body_digest(end)
     other = end | {"cause": Party.REGION}
-    assert records.body_digest(other) != records.body_digest(end)
+    assert metering_records.body_digest(other) != metering_records.body_digest(end)
 
 
-def test_missing_or_extra_field_is_reported(bodies: dict[str, records.Body]) -> None:
+def test_missing_or_extra_field_is_reported(bodies: dict[str, metering_records.Body]) -> None:
     for kind, body in bodies.items():
         record = body | SEAL
         for name in schema.REQUIRED[kind] - {"kind", "type"}:
@@ -152,14 +153,16 @@ WRONG: list[tuple[str, str, Any]] = [
 
 @pytest.mark.parametrize(("kind", "name", "value"), WRONG)
 def test_invalid_value_is_rejected(
-    bodies: dict[str, records.Body], kind: str, name: str, value: object
+    bodies: dict[str, metering_records.Body], kind: str, name: str, value: object
 ) -> None:
     with pytest.raises(MeteringError) as caught:
         schema.check(bodies[kind] | SEAL | {name: value})
     assert caught.value.code is ErrorCode.NON_CANONICAL
 
 
-def test_period_sums_are_decimal_strings_of_known_meters(bodies: dict[str, records.Body]) -> None:
+def test_period_sums_are_decimal_strings_of_known_meters(
+    bodies: dict[str, metering_records.Body],
+) -> None:
     body = bodies["period_close"] | SEAL
     big = {"meters": ["cpu.held_core_ms"], "sums": [str(2**60)]}
     schema.check(body | big)
@@ -299,7 +302,7 @@ def test_only_held_meters_are_allocations() -> None:
 
 
 def test_leaf_parses_like_standard_json(builder: LogBuilder) -> None:
-    leaf = records.seal(builder.usage(), **SEAL)
+    leaf = metering_records.seal(builder.usage(), **SEAL)
     assert json.loads(leaf) == records.parse_record(leaf)
     with pytest.raises(MeteringError):
         records.parse_record(leaf + b"\n")
@@ -307,10 +310,10 @@ def test_leaf_parses_like_standard_json(builder: LogBuilder) -> None:
         records.parse_record(canonical.encode({"type": "other"}))
 
 
-def test_only_usage_is_corrected(bodies: dict[str, records.Body]) -> None:
-    leaf = records.seal(bodies["heartbeat"], **SEAL)
+def test_only_usage_is_corrected(bodies: dict[str, metering_records.Body]) -> None:
+    leaf = metering_records.seal(bodies["heartbeat"], **SEAL)
     with pytest.raises(AssertionError):
-        records.adjustment(leaf, n=1, quantity=1, reason="x")
+        metering_records.adjustment(leaf, n=1, quantity=1, reason="x")
     builder = LogBuilder()
-    usage = records.seal(builder.usage(quantity=9), **SEAL)
+    usage = metering_records.seal(builder.usage(quantity=9), **SEAL)
     assert void_record(usage, n=1, reason="x")["quantity"] == -9

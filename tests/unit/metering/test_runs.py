@@ -7,23 +7,25 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.billing.metering import records
 from intertie.billing.metering.audit.auditor import Auditor
 from intertie.billing.metering.audit.runs import Runs
 from intertie.billing.metering.errors import ErrorCode
 from intertie.billing.metering.intervals import RunTime
 from intertie.model.states import Outcome, Party
+from regional.domain import metering_records
 from tests.support.metering import LogBuilder
 
 NOON = 1_796_036_400_000
 MINUTE = 60_000
 
 
-def end(builder: LogBuilder, ran_ms: int, *, complete: bool = True, **changes: Any) -> records.Body:
+def end(
+    builder: LogBuilder, ran_ms: int, *, complete: bool = True, **changes: Any
+) -> metering_records.Body:
     end_ms = changes.pop("end_ms", NOON + ran_ms)
-    return records.run_end(
+    return metering_records.run_end(
         builder.key(**changes),
-        records.Span(NOON, end_ms, ran_ms),
+        metering_records.Span(NOON, end_ms, ran_ms),
         outcome=Outcome.SUCCEEDED,
         time=RunTime(ran_ms, 0, 0),
         cause=Party.TASK,

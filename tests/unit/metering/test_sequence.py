@@ -6,20 +6,22 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from intertie.billing.metering import canonical, records, sequence
+from intertie.billing.metering import canonical, records
 from intertie.billing.metering.intervals import RunTime
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.log.note import Note
 from intertie.errors import IntertieError, Reason
 from intertie.model.states import Outcome, Party
+from regional.domain import metering_records
+from regional.metering import sequence
 from tests.support.metering import LogBuilder
 
 
-def run_end(builder: LogBuilder, **changes: Any) -> records.Body:
-    return records.run_end(
+def run_end(builder: LogBuilder, **changes: Any) -> metering_records.Body:
+    return metering_records.run_end(
         builder.key(**changes),
-        records.Span(0, 1000, 1000),
+        metering_records.Span(0, 1000, 1000),
         outcome=Outcome.SUCCEEDED,
         time=RunTime(1000, 0, 0),
         cause=Party.TASK,
@@ -32,9 +34,9 @@ def test_bodies_become_leaves_in_order(builder: LogBuilder) -> None:
     assert [leaf.seq for leaf in batch.leaves] == [0, 1]
     for leaf, body in zip(batch.leaves, [builder.usage(1), builder.usage(2)], strict=True):
         record = records.parse_record(leaf.data)
-        assert records.unsealed(record) == body
+        assert metering_records.unsealed(record) == body
         assert (record["seq"], record["salt"]) == (leaf.seq, builder.salt(leaf.seq))
-        assert leaf.digest == records.body_digest(body)
+        assert leaf.digest == metering_records.body_digest(body)
     assert batch.state.edge.range == CompactRange().absorb(builder.leaves)
     assert len(batch.tiles) == 1
 
@@ -58,14 +60,14 @@ def test_another_body_under_the_same_rid_is_a_conflict(builder: LogBuilder) -> N
 
 
 def test_invalid_body_does_not_block_others(builder: LogBuilder) -> None:
-    good = [records.pending_bytes(builder.usage(n)) for n in (1, 2)]
+    good = [metering_records.pending_bytes(builder.usage(n)) for n in (1, 2)]
     poison = [
         b"junk",
         b'{"rid":7}',
         b'{"rid":"x"}',
-        records.pending_bytes(builder.usage(3, region="r2")),
-        records.pending_bytes(builder.usage(4) | {"seq": 9}),
-        records.pending_bytes(run_end(builder) | {"first_seq": 0, "last_seq": 0}),
+        metering_records.pending_bytes(builder.usage(3, region="r2")),
+        metering_records.pending_bytes(builder.usage(4) | {"seq": 9}),
+        metering_records.pending_bytes(run_end(builder) | {"first_seq": 0, "last_seq": 0}),
         canonical.encode(builder.usage(5) | {"quantity": -1}),
     ]
     bodies = [good[0], *poison, good[1]]
@@ -89,7 +91,7 @@ def test_run_end_records_its_usage_span(builder: LogBuilder) -> None:
     ends = [records.parse_record(leaf.data) for leaf in batch.leaves[1:]]
     assert (ends[0]["first_seq"], ends[0]["last_seq"]) == (0, 2)
     assert "first_seq" not in ends[1]
-    assert records.body_digest(ends[0]) == records.body_digest(run_end(builder))
+    assert metering_records.body_digest(ends[0]) == metering_records.body_digest(run_end(builder))
     assert builder.append(run_end(builder)).replays == (0,)
 
 
@@ -100,7 +102,7 @@ def test_heartbeats_and_key_rotations_are_numbered_without_gaps(builder: LogBuil
     rotation = sequence.next_key_rotation(builder.state, old_vkey="a", new_vkey="b")
     builder.append(canonical.parse(rotation))
     assert (builder.state.heartbeats, builder.state.key_rotations) == (2, 1)
-    batch = builder.append(records.heartbeat("r1", 4))
+    batch = builder.append(metering_records.heartbeat("r1", 4))
     assert "expected heartbeat/3" in batch.poison[0].message
     assert len(builder.leaves) == 3
 

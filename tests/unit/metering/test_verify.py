@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from intertie.billing.metering import canonical, records
+from intertie.billing.metering import canonical
 from intertie.billing.metering.audit import findings
 from intertie.billing.metering.audit.auditor import Auditor
 from intertie.billing.metering.audit.overlaps import HeldIntervals
@@ -28,6 +28,7 @@ from intertie.billing.metering.verify import (
 )
 from intertie.errors import IntertieError
 from intertie.model.states import Outcome, Party
+from regional.domain import metering_records
 from tests.support.metering import LogBuilder, period_close_record, void_record
 from tests.support.properties import examples
 
@@ -53,8 +54,8 @@ def error_codes(report: VerificationReport) -> list[tuple[ErrorCode, int | None]
 
 
 def test_valid_log_passes_and_advances_the_cursor(builder: LogBuilder) -> None:
-    builder.append(*(builder.usage(n) for n in range(1, 30)), records.heartbeat("r1", 1))
-    builder.append(records.adjustment(builder.leaves[3], n=1, quantity=-7, reason="step"))
+    builder.append(*(builder.usage(n) for n in range(1, 30)), metering_records.heartbeat("r1", 1))
+    builder.append(metering_records.adjustment(builder.leaves[3], n=1, quantity=-7, reason="step"))
     builder.append(void_record(builder.leaves[4], n=1, reason="twice"))
     report = verify(builder)
     assert report.findings == ()
@@ -71,7 +72,8 @@ def test_verification_resumes_from_a_cursor(builder: LogBuilder) -> None:
     again = Cursor.from_json(first.to_json())
     assert again == first
     builder.append(
-        builder.usage(4), records.adjustment(builder.leaves[0], n=1, quantity=-1, reason="x")
+        builder.usage(4),
+        metering_records.adjustment(builder.leaves[0], n=1, quantity=-1, reason="x"),
     )
     report = verify(builder, cursor=again, leaves=builder.leaves[3:])
     assert report.ok
@@ -92,7 +94,7 @@ def test_leaves_beyond_the_checkpoint_are_not_read(builder: LogBuilder) -> None:
 
 def test_corrections_without_leaf_access_are_counted_as_unchecked(builder: LogBuilder) -> None:
     builder.append(builder.usage(1))
-    builder.append(records.adjustment(builder.leaves[0], n=1, quantity=-7, reason="step"))
+    builder.append(metering_records.adjustment(builder.leaves[0], n=1, quantity=-7, reason="step"))
     report = verify(builder, leaf_at=None)
     assert report.ok
     assert report.unchecked_corrections == 1
@@ -263,7 +265,9 @@ def test_over_grant_when_more_is_billed_than_granted(builder: LogBuilder) -> Non
     report = verify(builder, grants={cap.sha256: builder.observed(cap)})
     assert error_codes(report) == [(ErrorCode.OVER_GRANT, 2)]
     assert "allows 500000, billed 720000" in report.findings[0].detail
-    builder.append(records.adjustment(builder.leaves[1], n=1, quantity=-220_000, reason="step"))
+    builder.append(
+        metering_records.adjustment(builder.leaves[1], n=1, quantity=-220_000, reason="step")
+    )
     assert verify(builder, grants={cap.sha256: builder.observed(cap)}).ok, (
         "what was corrected is not billed"
     )
@@ -272,7 +276,9 @@ def test_over_grant_when_more_is_billed_than_granted(builder: LogBuilder) -> Non
 def test_over_grant_when_correction_exceeds_limit(builder: LogBuilder) -> None:
     cap = replace(builder.grant, resources={"cpu.held_core_ms": 500_000})
     builder.append(builder.usage(1, grant_sha256=cap.sha256))
-    builder.append(records.adjustment(builder.leaves[0], n=1, quantity=300_000, reason="x"))
+    builder.append(
+        metering_records.adjustment(builder.leaves[0], n=1, quantity=300_000, reason="x")
+    )
     report = verify(builder, grants={cap.sha256: builder.observed(cap)})
     assert error_codes(report) == [(ErrorCode.OVER_GRANT, 1)]
     assert "allows 500000, billed 540000" in report.findings[0].detail
@@ -283,7 +289,9 @@ def test_over_grant_when_only_the_correction_is_read(builder: LogBuilder) -> Non
     builder.append(builder.usage(1, grant_sha256=cap.sha256))
     known = {cap.sha256: builder.observed(cap)}
     seen = verify(builder, grants=known).cursor
-    builder.append(records.adjustment(builder.leaves[0], n=1, quantity=500_001, reason="x"))
+    builder.append(
+        metering_records.adjustment(builder.leaves[0], n=1, quantity=500_001, reason="x")
+    )
     report = verify(builder, grants=known, cursor=seen, leaves=builder.leaves[1:])
     assert error_codes(report) == [(ErrorCode.OVER_GRANT, 1)]
     assert error_codes(verify(builder, grants={}, cursor=seen, leaves=builder.leaves[1:])) == [
@@ -342,9 +350,9 @@ def test_overlap_allows_for_clock_errors_only_between_runs_on_different_nodes(
         (NOON, {"run": "1-1.1", "node": "n7"}),
         (NOON + run_ms - minutes * 60_000, {"run": run, "node": node}),
     ):
-        end = records.run_end(
+        end = metering_records.run_end(
             builder.key(**key),
-            records.Span(start, start + run_ms, run_ms),
+            metering_records.Span(start, start + run_ms, run_ms),
             outcome=Outcome.SUCCEEDED,
             time=RunTime(run_ms, 0, 0),
             cause=Party.TASK,
@@ -360,10 +368,12 @@ def test_overlap_allows_for_clock_errors_only_between_runs_on_different_nodes(
 
 def test_bad_adjustment_when_target_does_not_match(builder: LogBuilder) -> None:
     builder.append(
-        builder.usage(1, quantity=10), builder.usage(2, quantity=10), records.heartbeat("r1", 1)
+        builder.usage(1, quantity=10),
+        builder.usage(2, quantity=10),
+        metering_records.heartbeat("r1", 1),
     )
     builder.append_raw(b"junk")
-    good = records.adjustment(builder.leaves[0], n=1, quantity=-8, reason="x")
+    good = metering_records.adjustment(builder.leaves[0], n=1, quantity=-8, reason="x")
     target = good["adjusts"]
     junk = leaf_hash(builder.leaves[3]).hex()
     heartbeat = leaf_hash(builder.leaves[2]).hex()
@@ -414,10 +424,10 @@ def test_clock_anomaly_when_timestamps_conflict(
 
 
 def test_recording_time_must_not_go_backwards(builder: LogBuilder) -> None:
-    builder.append(records.heartbeat("r1", 1), at=NOON)
-    builder.append(records.heartbeat("r1", 2), at=NOON - 600_000)
+    builder.append(metering_records.heartbeat("r1", 1), at=NOON)
+    builder.append(metering_records.heartbeat("r1", 2), at=NOON - 600_000)
     assert verify(builder).ok
-    builder.append(records.heartbeat("r1", 3), at=NOON - 1_200_001)
+    builder.append(metering_records.heartbeat("r1", 3), at=NOON - 1_200_001)
     assert error_codes(verify(builder)) == [(ErrorCode.CLOCK_ANOMALY, 2)]
 
 

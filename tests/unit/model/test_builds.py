@@ -7,12 +7,12 @@ import pytest
 from edge_agent.software.layer_plan import task_variables, withheld_variables
 from intertie.errors import CallerError
 from intertie.formats.specfile import parse_spec
-from intertie.model.preparations import is_staging_secret
 from intertie.model.spec import TaskSpec
 from intertie.model.validate import validate
 from intertie.model.validate.requests import resource_requests
 from intertie.rules.residency.payload import without_payload
 from intertie.sdk.calls.packing import pack
+from serverlib.model.preparations import is_staging_secret
 
 
 def task(fields: str) -> TaskSpec:

@@ -4,8 +4,8 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.federation_session import RunUpdate
 from intertie.model.listings import check_listing, listing_digest, summarize
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import RunState
 from intertie.model.task import FIRST_EPOCH, OutputTree
 from intertie.model.token import Token

@@ -5,7 +5,7 @@ import pytest
 from intertie.errors import IntertieError
 from intertie.identity.spiffe import parse
 from intertie.model.names import node_id_of
-from intertie.sdk.membership.node_setup import choose_node_id
+from serverlib.setup.node_setup import choose_node_id
 
 
 @pytest.mark.parametrize(

@@ -8,10 +8,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from intertie.base.clock import SystemClock
 from intertie.base.interfaces import Now
 from intertie.errors import IntertieError, Reason
-from intertie.identity.bans import SESSION
 from intertie.identity.profile import BACKDATE_MS
 from intertie.identity.spiffe import Role
 from intertie.model.units import HOUR_MS, MINUTE_MS
+from serverlib.identity.bans import SESSION
 from tests.support.pki import FederationPki, Forgery
 
 NODE = "spiffe://eu.intertie.example/node/n1"

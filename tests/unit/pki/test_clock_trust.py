@@ -2,7 +2,7 @@
 
 import pytest
 
-from intertie.identity.clock_trust import ClockTrust
+from serverlib.identity.clock_trust import ClockTrust
 from tests.support.clock import FakeClock
 
 DAY_MS = 86_400_000

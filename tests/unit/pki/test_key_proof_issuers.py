@@ -14,9 +14,10 @@ from intertie.identity.authority import (
     to_pem,
 )
 from intertie.identity.issue import build_leaf, create_csr, issue
-from intertie.identity.key_proof import sign_request, verify_request
+from intertie.identity.key_proof import sign_request
 from intertie.identity.rotation import retire_roots, rotate_root
 from intertie.identity.spiffe import SpiffeId, parse
+from serverlib.identity.key_proof import verify_request
 
 DOMAIN = "intertie.example"
 ADMIN = parse(f"spiffe://{DOMAIN}/admin/root", DOMAIN)

@@ -5,7 +5,6 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentRunUpdate, CheckpointOffer, StartRun
 from intertie.model.checkpoint_rates import CheckpointRates
 from intertie.model.pool import Summary
 from intertie.model.spec import CheckpointSpec, TaskSpec
@@ -14,6 +13,7 @@ from intertie.model.token import Epoch
 from intertie.model.units import GIB, HOUR_MS, MIB
 from regional.domain.events import FederationDisconnected, ImportMeasured
 from regional.domain.execution.delayed_stops import save_time_ms
+from serverlib.model.agent_session import AgentRunUpdate, CheckpointOffer, StartRun
 from tests.support.regional import Region, present, sent, task_name
 
 

@@ -3,11 +3,11 @@
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
 from intertie.model.forecast import Forecast, Pressure
 from intertie.model.pool import Summary
 from intertie.model.spec import Resources, RunSpec, TaskSpec
 from regional.domain.events import CreateNative
+from serverlib.model.agent_session import StartRun
 from serverlib.runtime.effects import Tick
 from tests.support.regional import CAPABILITY, TIMING, Region, present, sent, task_name
 

@@ -11,17 +11,17 @@ from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.skus import carbon_grams
-from intertie.model.agent_session import CheckpointOffer, StartRun, StopRun, UsageSample
-from intertie.model.federation_session import CancelRun
 from intertie.model.grid import GridData, GridPoint
 from intertie.model.meters import ENERGY_METER
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec
 from intertie.model.units import HOUR_MS
-from intertie.rules.capability.simulated import simulated_devices
 from regional.adapters.grid import GridFeed
 from regional.adapters.grid_formats import parse_feed
 from regional.config import GridSection
 from regional.domain.events import GridChanged
+from serverlib.model.agent_session import CheckpointOffer, StartRun, StopRun, UsageSample
+from serverlib.model.federation_session import CancelRun
+from serverlib.rules.capability.simulated import simulated_devices
 from tests.support.json_server import serve_json
 from tests.support.regional import CAPABILITY, Region, present, sent
 

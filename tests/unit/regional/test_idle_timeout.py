@@ -3,11 +3,11 @@
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import WorkspaceSpec
 from intertie.model.workspaces import SetIdleTimeout
+from serverlib.model.agent_session import StartRun
+from serverlib.model.evidence import Evidence
 from tests.support.regional import move_spec, new_region, sent
 
 

@@ -3,13 +3,13 @@
 import pytest
 
 from intertie.base.codec import encode
-from intertie.model.agent_session import StartRun
 from intertie.model.pool import NodeCapability
 from intertie.model.pool_overview import DeviceHistory, DeviceTime, UserDeviceTime
 from intertie.model.telemetry import DeviceTelemetry, NodeTelemetry
 from intertie.model.units import DAY_MS, HOUR_MS
 from regional.domain.overview.builder import OverviewBuilder
 from regional.domain.overview.history import sample_pool, sum_histories
+from serverlib.model.agent_session import StartRun
 from tests.support.regional import Region, gpu_spec, gpus, sent
 
 NOW_MS = 20_000 * DAY_MS

@@ -5,8 +5,6 @@ from dataclasses import dataclass, field
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from intertie.model.agent_session import AckRun, StartRun, StopRun
-from intertie.model.federation_session import CancelRun, RunClosed
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, RunState
@@ -15,6 +13,8 @@ from regional.domain.effects import ToNode
 from regional.domain.events import EvictRun, FederationDisconnected, RemoveNode
 from regional.domain.runs.run import RegionRank
 from regional.domain.runs.usage import billing_limits
+from serverlib.model.agent_session import AckRun, StartRun, StopRun
+from serverlib.model.federation_session import CancelRun, RunClosed
 from serverlib.runtime.effects import Tick
 from tests.support.properties import examples
 from tests.support.regional import (

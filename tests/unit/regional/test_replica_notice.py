@@ -5,15 +5,15 @@ from collections.abc import Callable
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import ScheduleStop, StartRun, StopRun
-from intertie.model.federation_session import CancelRun, StartMove
 from intertie.model.lending import Lending, Quantity
-from intertie.model.pilots import PilotStatus
 from intertie.model.spec import Kind, ServiceSpec
 from intertie.model.states import Outcome
 from intertie.model.token import Epoch
 from regional.domain.events import CreateNative, CreateReclaim, ReturnReclaim
 from regional.domain.serving import EXIT_MS, takes_requests
+from serverlib.model.agent_session import ScheduleStop, StartRun, StopRun
+from serverlib.model.federation_session import CancelRun, StartMove
+from serverlib.model.pilots import PilotStatus
 from serverlib.runtime.effects import Tick
 from tests.support.regional import (
     CAPABILITY,

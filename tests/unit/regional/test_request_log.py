@@ -4,8 +4,9 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from intertie.base.interfaces import NS_PER_S
-from intertie.model.service_routes import ServiceRoute, ServiceTraffic
+from intertie.model.service_routes import ServiceTraffic
 from regional.adapters.serving.requests import RequestLog
+from serverlib.model.service_routes import ServiceRoute
 from serverlib.telemetry.registry import Metrics
 
 

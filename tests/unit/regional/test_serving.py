@@ -9,9 +9,7 @@ import pytest
 from intertie.base.values import changed
 from intertie.formats.policy_file import load_policy
 from intertie.identity.authority import region_trust_pem
-from intertie.model.agent_session import StopRun
 from intertie.model.gateway import Gateway
-from intertie.model.service_routes import ServicePeer, ServiceRoute, ServiceRoutes
 from intertie.model.spec import Residency
 from intertie.model.states import Outcome
 from intertie.model.token import Epoch, Token
@@ -22,6 +20,8 @@ from regional.adapters.serving.routes import StoredRoutes
 from regional.domain.effects import ToNode
 from regional.domain.serving import permitted_routes, split_grace
 from serverlib.haproxy.config import plain
+from serverlib.model.agent_session import StopRun
+from serverlib.model.service_routes import ServicePeer, ServiceRoute, ServiceRoutes
 from tests.support.examples import EXAMPLES
 from tests.support.pki import federation_pki
 from tests.support.waiting import eventually

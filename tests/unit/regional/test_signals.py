@@ -3,14 +3,14 @@
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import Heartbeat
 from intertie.model.spec import Accelerators, Gang, Resources, RunSpec, TaskSpec
 from intertie.model.telemetry import DeviceTelemetry, NodeTelemetry
 from intertie.model.validate import resource_requests
-from intertie.rules.capability.simulated import simulated_devices
 from regional.domain.placement.placer import RankPlacement
 from regional.domain.placement.signals import NO_SIGNALS
 from regional.domain.pool.load import assess_signals
+from serverlib.model.agent_session import Heartbeat
+from serverlib.rules.capability.simulated import simulated_devices
 from tests.support.regional import CAPABILITY, TIMING, Region
 
 NODES = ("n1", "n2", "n3")

@@ -7,7 +7,7 @@ import pytest
 
 from intertie.api.declared import METADATA, PAYLOAD
 from intertie.base.values import changed, fields, is_value
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import (
     CheckpointSpec,
     DataItem,

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from federation.domain.tasks.residency_checks import check_against
 from intertie.errors import CallerError
 from intertie.formats.policy_file import (
     dump_policy,
@@ -16,7 +17,6 @@ from intertie.formats.policy_file import (
 from intertie.model.spec import DataItem, Residency, RunSpec, TaskSpec
 from intertie.rules.residency import EMPTY_POLICY, NO_POLICY, OnDeny
 from intertie.rules.residency.parser import decode_policy
-from intertie.rules.residency.spec_checks import check_against
 
 EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
 

@@ -109,7 +109,7 @@ def test_the_sync_client_has_the_methods_of_the_client() -> None:
     [
         "from intertie.sdk.client import Client",
         "from intertie import (\n    Client,\n    sdk,\n)",
-        "from intertie.model.agent_session import StartRun",
+        "from serverlib.model.agent_session import StartRun",
         "import serverlib.config",
         "Call `intertie.formats.specfile.load_spec`.",
     ],

@@ -22,6 +22,14 @@ REMOVED_FIELDS = {
     "same_user",  # Only the cluster of the old demo set it.
 }
 """The migration has moved their values, or only a merged gang has used them."""
+MOVED = {
+    "intertie.identity.Issuance": "serverlib.identity.Issuance",
+    "intertie.model.HighWater": "serverlib.model.HighWater",
+    "intertie.model.PilotRecord": "serverlib.model.PilotRecord",
+    "intertie.model.StartRun": "serverlib.model.StartRun",
+    "intertie.model.UsageSample": "serverlib.model.UsageSample",
+}
+"""Today's labels of the types that have moved since a release. No store contains a label."""
 
 
 def describe_schema(database: str) -> str:
@@ -43,14 +51,14 @@ def test_released_rows_keep_all_their_fields() -> None:
     for label, row in json.loads((RELEASE / "rows.json").read_text())["rows"].items():
         if label == "federation.domain.CopyingTask":  # The migration deletes these rows.
             continue
-        written = round_trip(stored_types()[label], row)
+        written = round_trip(stored_types()[MOVED.get(label, label)], row)
         lost = set(field_paths(row, label)) - set(field_paths(written, label))
         assert not [path for path in lost if REMOVED_FIELDS.isdisjoint(re.findall(r"\w+", path))]
 
 
 def test_rows_of_this_release_keep_all_their_fields() -> None:
     for label, row in json.loads((DATA / "stores-0.7.0" / "rows.json").read_text())["rows"].items():
-        written = round_trip(stored_types()[label], row)
+        written = round_trip(stored_types()[MOVED.get(label, label)], row)
         assert set(field_paths(row, label)) <= set(field_paths(written, label))
 
 

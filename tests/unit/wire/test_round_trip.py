@@ -8,10 +8,10 @@ from google.protobuf.message import Message
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from intertie.model.agent_session import FromAgent, FromRegionToAgent
-from intertie.model.federation_session import FromFederation, FromRegion
 from intertie.wire import failures, pool, tasks
 from intertie.wire.mapping import Mapper
+from serverlib.model.agent_session import FromAgent, FromRegionToAgent
+from serverlib.model.federation_session import FromFederation, FromRegion
 from serverlib.wire import agent, federation_session
 from serverlib.wire.oneof import OneOf
 from tests.support.converters import all_converters

@@ -15,10 +15,9 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.formats.specfile import parse_spec
 from intertie.formats.specwriter import format_spec
-from intertie.model.agent_session import AgentRunUpdate, Heartbeat
-from intertie.model.federation_session import RunUpdate
 from intertie.model.lending import Lending, ProjectCap, Quantity
 from intertie.model.run_conditions import ConditionKind, RunCondition
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import FileRef, Priority, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, RunState
 from intertie.model.telemetry import NodeTelemetry
@@ -34,6 +33,7 @@ from intertie.wire.payloads import decode_payload
 from intertie.wire.reports import decode_report
 from intertie.wire.strictness import check_known, is_strict
 from intertie.wire.tasks import spec_from_pb, spec_to_pb
+from serverlib.model.agent_session import AgentRunUpdate, Heartbeat
 from serverlib.wire.agent import FROM_AGENT, FROM_SCHEDULER
 from serverlib.wire.federation_session import FROM_FEDERATION, FROM_REGION
 from tests.support.converters import all_converters

@@ -1,5 +1,5 @@
 """Verifiable usage records: their format, the transparency log, and its verification.
 
 No I/O, clock or threads. The `log` package treats leaves as opaque bytes; only `records`,
-`sequence`, `audit` and `verify` interpret them. See docs/billing/metering.md.
+`audit` and `verify` interpret them. See docs/billing/metering.md.
 """

@@ -1,1 +1,1 @@
-"""Turns charges and invoices into tables: usage, FOCUS, settlement and payback."""
+"""Turns charges into tables: the feed, settlement and payback."""

@@ -1,9 +1,12 @@
 """`intertie join TOKEN`: join as a region, node or user, depending on the token."""
 
 import platform
-from dataclasses import asdict, dataclass, replace
+from collections.abc import Mapping
+from dataclasses import dataclass
+from importlib import import_module
 from pathlib import Path
-from typing import Annotated
+from types import ModuleType
+from typing import Annotated, Any
 
 import typer
 
@@ -11,26 +14,17 @@ from intertie.base.text_input import read_stdin_line
 from intertie.cli.clients import run
 from intertie.cli.joining import features as options
 from intertie.cli.joining.checks import JoinOptions, check_join
-from intertie.cli.joining.terms import LendingOptions, apply_terms
 from intertie.cli.joining.user import join_as_user
 from intertie.cli.options import Format, Output, Systemd, reject_options
-from intertie.cli.printing import print_lines, print_notice, print_result, progress_to_stderr
+from intertie.cli.printing import print_result, progress_to_stderr
 from intertie.cli.setup.extras import require_server
 from intertie.errors import invalid
-from intertie.identity.hosts import check_host_syntax
 from intertie.identity.join_string import Purpose, parse_join_string
-from intertie.identity.sudo import owner_of_path
-from intertie.model.jurisdiction import Jurisdiction
-from intertie.sdk.membership import systemd as units
-from intertie.sdk.membership import upgrade_pin
 from intertie.sdk.membership.config_file import CONFIG_FILE, read_config
-from intertie.sdk.membership.features import MemberFeatures, check_endpoint
 from intertie.sdk.membership.join_client import JoinClient
-from intertie.sdk.membership.node_setup import choose_node_id, join_node
-from intertie.sdk.membership.region_setup import RegionSettings, join_region, trust_hint
-from intertie.sdk.membership.values import Join
 
 STDIN = "-"
+FOLLOW_UPGRADES = "--follow-upgrades"
 INTERRUPTED = "The join request is still open. Run the same command again to continue."
 
 Token = Annotated[
@@ -136,66 +130,60 @@ def join(
 
     Example: intertie join TOKEN --dir ./node --systemd
     """
-    request = _Request(
+    request = JoinArguments(
         token=read_stdin_line() if token == STDIN else token,
         endpoint=endpoint,
         directory=directory,
         node=node,
         upgrade_pin=follow_upgrades,
         context=context,
-        region=_region(directory, jurisdiction, hosts, listen, join_listen, wait=not no_wait),
-        terms=LendingOptions(directory=directory or Path(), lend=lend, tariff=tariff, free=free),
-        features=MemberFeatures(
-            gateway=gateway,
-            gateway_listen=gateway_listen,
-            gateway_advertise=gateway_advertise,
-            beacon=beacon,
-            beacon_listen=beacon_listen,
-            beacon_advertise=beacon_advertise,
-            coordinates=coordinates,
-            services=services,
-            services_listen=services_listen,
-            try_services=try_services,
-            gangs=gangs,
-            gang_host_network=gang_host_network,
-            address=address,
-            allow_accounts=tuple(allow_accounts or ()),
-        ),
+        region=RegionArguments(jurisdiction, _hosts(hosts), listen, join_listen, wait=not no_wait),
+        terms=TermsArguments(lend=lend, tariff=tariff, free=free),
+        features={
+            "gateway": gateway,
+            "gateway_listen": gateway_listen,
+            "gateway_advertise": gateway_advertise,
+            "beacon": beacon,
+            "beacon_listen": beacon_listen,
+            "beacon_advertise": beacon_advertise,
+            "coordinates": coordinates,
+            "services": services,
+            "services_listen": services_listen,
+            "try_services": try_services,
+            "gangs": gangs,
+            "gang_host_network": gang_host_network,
+            "address": address,
+            "allow_accounts": tuple(allow_accounts or ()),
+        },
         is_dry_run=check,
         systemd=systemd,
     )
     _execute(ctx, request, output, is_joining=bool(token or endpoint))
 
 
-def _region(
-    directory: Path | None,
-    jurisdiction: str,
-    hosts: list[str] | None,
-    listen: str,
-    join_listen: str,
-    *,
-    wait: bool,
-) -> RegionSettings:
-    return RegionSettings(
-        directory=directory or Path(),
-        jurisdiction=jurisdiction,
-        hosts=tuple(hosts or (platform.node().lower(),)),
-        listen=listen,
-        join_listen=join_listen,
-        wait=wait,
-        has_lending_file=True,
-    )
+@dataclass(frozen=True, slots=True)
+class RegionArguments:
+    """Where a joining region is, and whether to wait for its approval."""
 
-
-def _execute(ctx: typer.Context, request: "_Request", output: Format, *, is_joining: bool) -> None:
-    with progress_to_stderr(output):
-        result = _join(ctx, request) if is_joining else _change_features(ctx, request)
-    print_result(result, output, ())
+    jurisdiction: str
+    hosts: tuple[str, ...]
+    listen: str
+    join_listen: str
+    wait: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Request:
-    """The arguments of the command."""
+class TermsArguments:
+    """What a joining region lends, and at which prices."""
+
+    lend: str
+    tariff: Path | None
+    free: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JoinArguments:
+    """What the user asked for. `servercli.join` carries it out for a region or a node."""
 
     token: str
     endpoint: str
@@ -203,81 +191,62 @@ class _Request:
     node: str
     upgrade_pin: str
     context: str
-    region: RegionSettings
-    terms: LendingOptions
-    features: MemberFeatures
+    region: RegionArguments
+    terms: TermsArguments
+    features: Mapping[str, Any]
+    """The fields of `serverlib.setup.features.MemberFeatures`."""
     is_dry_run: bool
     systemd: bool
 
+    def to_check(self) -> JoinOptions:
+        """Return the values that `--check` asks the enrollment service about."""
+        return JoinOptions(
+            jurisdiction=self.region.jurisdiction,
+            hosts=self.region.hosts,
+            node=self.node,
+            directory=self.directory,
+        )
 
-def _join(ctx: typer.Context, request: _Request) -> dict[str, object]:
+
+def _hosts(given: list[str] | None) -> tuple[str, ...]:
+    return tuple(given or (platform.node().lower(),))
+
+
+def _execute(
+    ctx: typer.Context, request: JoinArguments, output: Format, *, is_joining: bool
+) -> None:
+    with progress_to_stderr(output):
+        result = _join(ctx, request) if is_joining else _change_features(ctx, request)
+    print_result(result, output, ())
+
+
+def _server_commands() -> ModuleType:
+    """Load the code for regions and nodes, which comes with intertie-server."""
+    require_server()
+    return import_module("servercli.join.command")
+
+
+def _join(ctx: typer.Context, request: JoinArguments) -> dict[str, object]:
     purpose = parse_join_string(request.token, "TOKEN").purpose
-    if purpose is Purpose.NODE:
-        request = replace(request, node=choose_node_id(request.node))
-    directory = request.directory
-    region = replace(request.region, features=request.features)
-    join_options = JoinOptions(
-        jurisdiction=region.jurisdiction, hosts=region.hosts, node=request.node, directory=directory
-    )
-    _check_options(ctx, purpose, join_options, is_dry_run=request.is_dry_run)
-    _check_before_joining(purpose, request)
+    why = f"with a token for the role {purpose}"
+    _reject_other_features(ctx, purpose, why)
+    if purpose in (Purpose.REGION, Purpose.NODE):
+        reject_options(ctx, "--context", why=why)
+        return dict(_server_commands().join_server(purpose, request))
+    reject_options(ctx, *options.SERVER_OPTIONS, why=why)
 
-    async def call() -> Join | None:
+    async def call() -> None:
         async with await JoinClient.open(request.endpoint, request.token) as joiner:
             if request.is_dry_run:
-                await check_join(joiner, joiner.endpoint, join_options)
-            elif directory is not None and purpose is Purpose.NODE:
-                await join_node(joiner, directory, request.node, print_lines)
-            elif purpose is Purpose.REGION:
-                return await join_region(joiner, region, print_lines, print_notice)
+                await check_join(joiner, joiner.endpoint, request.to_check())
             else:
-                await join_as_user(joiner, directory, request.context)
-        return None
+                await join_as_user(joiner, request.directory, request.context)
 
-    if approved := run(call(), lambda: INTERRUPTED):
-        apply_terms(request.terms, approved)
-        print_lines([trust_hint(approved.region)])
-    has_joined = not request.is_dry_run and (purpose is not Purpose.REGION or approved is not None)
-    result: dict[str, object] = {"role": purpose.value, "joined": has_joined}
-    if has_joined and directory is not None and purpose in (Purpose.REGION, Purpose.NODE):
-        config = directory / CONFIG_FILE
-        _, ports = options.apply_features(request.features, config)
-        result["ports"] = [asdict(port) for port in ports]
-        service: units.Service = "regional" if approved else "agent"
-        name = approved.region if approved else request.node
-        if request.upgrade_pin:
-            print_lines(upgrade_pin.follow_upgrades(config, request.upgrade_pin))
-        if request.systemd:
-            print_lines(units.install_unit(service, name, config))
-        else:
-            print_lines(units.start_hint(service, config))
-    return result
+    run(call(), lambda: INTERRUPTED)
+    return {"role": purpose.value, "joined": not request.is_dry_run}
 
 
-def _check_before_joining(purpose: Purpose, request: _Request) -> None:
-    """Find every problem of this machine while the token is still unused."""
-    request.features.check()
-    config = request.region.directory / CONFIG_FILE
-    current = read_config(config) if request.directory and config.exists() else {}
-    if purpose is Purpose.REGION:
-        region = request.region
-        if region.directory.exists() and (owner := owner_of_path(config)):
-            problem = f"{region.directory} belongs to the user with ID {owner[0]}."
-            raise invalid("--dir", problem, remedy="Run this as that user, or name a new one.")
-        request.terms.check(required=region.wait and not request.is_dry_run)
-        check_endpoint(region.listen, "--listen")
-        check_endpoint(region.join_listen, "--join-listen")
-        listeners = {"listen": region.listen, "enrollment.listen": region.join_listen}
-        request.features.region_settings(current or listeners)
-    elif purpose is Purpose.NODE:
-        request.features.node_settings(current)
-    if request.upgrade_pin:
-        upgrade_pin.check_pin(request.upgrade_pin, has_systemd=request.systemd)
-    if request.systemd:
-        units.require_systemd()
-
-
-def _change_features(ctx: typer.Context, request: _Request) -> dict[str, object]:
+def _change_features(ctx: typer.Context, request: JoinArguments) -> dict[str, object]:
     """Edit the configuration of a region or node that has already joined."""
     if request.directory is None:
         ctx.fail("Pass a TOKEN to join, or the --dir of a region or node that has joined.")
@@ -287,7 +256,7 @@ def _change_features(ctx: typer.Context, request: _Request) -> dict[str, object]
         "--node",
         "--context",
         "--check",
-        upgrade_pin.OPTION,
+        FOLLOW_UPGRADES,
         why="without a token",
     )
     config = request.directory / CONFIG_FILE
@@ -297,45 +266,11 @@ def _change_features(ctx: typer.Context, request: _Request) -> dict[str, object]
         raise invalid("--dir", f"no region or node has joined in {config.parent}.", remedy=remedy)
     purpose = Purpose.NODE if "node" in current else Purpose.REGION
     _reject_other_features(ctx, purpose, f"for a {purpose}")
-    require_server()
-    request.features.check()
-    if request.systemd:
-        units.require_systemd()
-    has_changed, ports = options.apply_features(request.features, config)
-    service: units.Service = "agent" if purpose is Purpose.NODE else "regional"
-    name = current.get("node", current["region"])
-    if request.systemd:
-        print_lines(units.install_unit(service, name, config))
-    elif has_changed:
-        print_lines(units.restart_hint(service, name, config))
-    return {"role": purpose.value, "joined": True, "ports": [asdict(port) for port in ports]}
+    return dict(_server_commands().change_features(purpose, config, request))
 
 
 def _reject_other_features(ctx: typer.Context, purpose: Purpose, why: str) -> None:
     if purpose is not Purpose.REGION:
         reject_options(ctx, *_JOIN_OPTIONS, *options.REGION_OPTIONS, why=why)
     if purpose is not Purpose.NODE:
-        reject_options(ctx, "--node", upgrade_pin.OPTION, *options.NODE_OPTIONS, why=why)
-
-
-def _check_options(
-    ctx: typer.Context, purpose: Purpose, given: JoinOptions, *, is_dry_run: bool
-) -> None:
-    why = f"with a token for the role {purpose}"
-    _reject_other_features(ctx, purpose, why)
-    if purpose not in (Purpose.REGION, Purpose.NODE):
-        reject_options(ctx, *options.SERVER_OPTIONS, why=why)
-        return
-    reject_options(ctx, "--context", why=why)
-    require_server()
-    if given.directory is None and not is_dry_run:
-        remedy = "Pass --dir DIR with a new directory for its keys and configuration."
-        raise invalid("--dir", f"is required for a {purpose}.", remedy=remedy)
-    if purpose is Purpose.REGION and not given.jurisdiction:
-        remedy = "Pass the region's location, for example --jurisdiction DE/DE-HE/fra1."
-        raise invalid("--jurisdiction", "is required for a region.", remedy=remedy)
-    if purpose is Purpose.REGION:
-        Jurisdiction.parse(given.jurisdiction, "--jurisdiction")
-        for host in given.hosts:
-            remedy = "Pass --host with a DNS name without underscores, or with an IP address."
-            check_host_syntax(host, "--host", remedy)
+        reject_options(ctx, "--node", FOLLOW_UPGRADES, *options.NODE_OPTIONS, why=why)

@@ -8,7 +8,7 @@ from msgspec.structs import asdict
 from intertie.cli.options import Format
 from intertie.cli.printing import Column, View, print_table
 from intertie.model.spec import HERE
-from intertie.rules.latency import Stats
+from intertie.rules.latency.stats import Stats
 from intertie.sdk.resources import Rtt
 
 UNMEASURED = "unmeasured"

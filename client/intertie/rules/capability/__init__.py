@@ -1,1 +1,1 @@
-"""Rules for node capabilities and software requirements, shared by the services."""
+"""What devices can do, as far as clients need it. `serverlib.rules.capability` has the rest."""

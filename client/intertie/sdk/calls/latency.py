@@ -11,7 +11,8 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.spec import HERE, Latency, MeasuredRtt, TaskSpec
 from intertie.model.validate.limits import MAX_MEASURED
-from intertie.rules.latency import Stats, Window
+from intertie.rules.latency.stats import Stats
+from intertie.rules.latency.window import Window
 from intertie.transport.beacon_probe import measure_rtt_us
 
 PROBES = 20

@@ -19,11 +19,11 @@ from intertie.api.regional.v1.payload_service_pb2_grpc import PayloadServiceStub
 from intertie.base.values import changed
 from intertie.errors import REUSED_ID_REMEDY, IntertieError, Reason, error
 from intertie.model.features import used_features
-from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import PAYLOAD_COPIES, Scope
 from intertie.model.listings import check_listing, listing_digest
 from intertie.model.report_limits import bounded_conditions, bounded_progress
 from intertie.model.run_record import without_annotations
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.task import Run, Task
 from intertie.model.validate import with_defaults

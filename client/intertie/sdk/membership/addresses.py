@@ -18,7 +18,7 @@ from intertie.sdk.membership.config_file import (
     read_config,
     rewrite_file,
 )
-from intertie.sdk.membership.features import check_endpoint, host_of, port_of
+from intertie.sdk.membership.endpoints import check_endpoint, host_of, port_of
 
 _ADDRESS_SETTINGS = (
     "scheduler",

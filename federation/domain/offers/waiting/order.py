@@ -11,7 +11,7 @@ from itertools import count
 
 from federation.domain.task_state.queue import ClassQueue
 from intertie.model.queueing import QueueInfo
-from intertie.rules.scheduling.order import OrderKey
+from serverlib.rules.queue_order import OrderKey
 
 MAX_WALKED = 256
 """A walk reads this many classes of each line, so a very long queue does not make it slow."""

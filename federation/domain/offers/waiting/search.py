@@ -25,10 +25,11 @@ from federation.domain.routing.ranking import REROUTE_MS
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.task_state.queue import ClassQueue
 from intertie.base.values import changed
-from intertie.model.federation_session import Offer
 from intertie.model.pool import ResourceRequest
 from intertie.model.queueing import QueueInfo
-from intertie.rules.scheduling.order import OrderKey, service_rate
+from intertie.rules.scheduling.order import service_rate
+from serverlib.model.federation_session import Offer
+from serverlib.rules.queue_order import OrderKey
 
 FIRST_BATCH = 2
 """A search asks this many classes at once, and one more after each that gets resources."""

@@ -12,10 +12,10 @@ from numpy.typing import NDArray
 
 from federation.domain.membership.fleet import FleetMember
 from intertie.base.interfaces import NS_PER_MS, Now
-from intertie.model.federation_session import RegionHello
 from intertie.model.pool import LendingTerms, NodeClass, ResourceRequest
 from intertie.model.states import RegionState
-from intertie.rules.capability.matching import nominal_memory
+from serverlib.model.federation_session import RegionHello
+from serverlib.rules.capability.matching import nominal_memory
 
 Ints = NDArray[np.int64]
 NO_KIND = 0

@@ -4,10 +4,10 @@ from collections.abc import Iterator, Mapping
 from decimal import Decimal
 from typing import Any
 
+from federation.domain.billing import focus
 from intertie.base.values import Value, changed, field
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
 from intertie.billing.pricing.invoice import Invoice
-from intertie.billing.reports import focus
 from intertie.billing.reports.feed import FeedEntryKind, FeedEvent, invoice_key
 from intertie.billing.reports.table import number
 from intertie.formats.text import format_time

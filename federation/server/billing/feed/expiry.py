@@ -3,11 +3,11 @@
 import json
 from itertools import takewhile
 
+from federation.server.billing.closing import Issuer
 from federation.server.billing.feed.publisher import FeedPublisher
 from federation.server.billing.feed.reader import FeedReader
 from federation.server.billing.feed.tables import FEDERATION_FEED, FeedRow
 from intertie.base.interfaces import Clock
-from intertie.billing.charges.closing import Issuer
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.pricing.invoice import PeriodClose, serial_of
 from intertie.billing.reports.feed import FeedEntryKind, saved_page

@@ -9,10 +9,10 @@ only if it has promised to take them back; a `void` event names them. Any other 
 import re
 from collections.abc import AsyncIterator, Sequence
 
+from federation.server.billing.closing import Issuer
 from federation.server.billing.feed.entries import cloud_event, entry_data
 from federation.server.billing.feed.publisher import FeedPublisher
 from federation.server.billing.feed.tables import FeedPosition, FeedRow, region_feed
-from intertie.billing.charges.closing import Issuer
 from intertie.billing.reports.feed import (
     PAGE_ENTRIES,
     PAYLOAD_TYPE,

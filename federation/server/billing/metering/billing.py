@@ -5,19 +5,14 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 
 from federation.domain.membership.registry import RegionRecord
+from federation.server.billing.closing import Issuer, check_period, close_period, sign_invoices
 from federation.server.billing.feed.publisher import FeedPublisher
 from federation.server.billing.metering.imports import InvoiceImporter
 from federation.server.billing.metering.logs import MeteringLogs
 from federation.server.region.validation import origin_of
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
-from intertie.billing.charges.closing import (
-    Issuer,
-    check_period,
-    close_period,
-    describe_refused,
-    sign_invoices,
-)
+from intertie.billing.charges.closing import describe_refused
 from intertie.billing.charges.rater import Rater
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.metering.intervals import month_of

@@ -7,11 +7,12 @@ ones from the void ones. An invoice brings back its close, which fixes the bille
 from dataclasses import dataclass
 from functools import partial
 
+from federation.server.billing.closing import Issuer
 from federation.server.billing.metering.logs import MeteringLogs
 from federation.server.billing.metering.statements import ChargeSelection, select_charges
 from federation.server.region.validation import origin_of
 from intertie.base.values import changed
-from intertie.billing.charges.closing import Issuer, observed_at
+from intertie.billing.charges.closing import observed_at
 from intertie.billing.charges.database import SqliteConnection
 from intertie.billing.charges.rater import Rater
 from intertie.billing.charges.store import ChargeStore

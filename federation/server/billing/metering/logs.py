@@ -15,11 +15,11 @@ from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.log.note import NoteKey
 from intertie.billing.metering.log.receipt import Receipt
 from intertie.billing.metering.log.trust import Trust, WitnessGroup, format_trust
-from intertie.billing.metering.log.witness import WitnessDecision, WitnessKeys
 from intertie.billing.metering.verify import region_of
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import BILLING_READ_ROLES, Role
+from serverlib.metering.witness import WitnessDecision, WitnessKeys
 
 WITNESS = "federation"
 """The name of the federation's witness in the trust file."""

@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import Callable
 
+from federation.domain.billing.ceiling import CAPPED_PREFIX, NO_CEILING, PriceCeiling
 from federation.domain.events import PublishTariff
+from federation.domain.routing.price_comparison import large_change
 from federation.domain.routing.prices import NO_PRICES, Prices
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.billing.metering.dsse import StatementSigner
-from intertie.billing.pricing.ceiling import CAPPED_PREFIX, NO_CEILING, PriceCeiling
-from intertie.billing.pricing.comparison import large_change
 from intertie.billing.pricing.prices import SignedPrices, sign_prices
 from intertie.errors import Reason, error, invalid
 from intertie.formats.tariff_file import parse_tariff

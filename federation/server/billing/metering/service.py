@@ -15,13 +15,13 @@ from intertie.api.metering.v1 import metering_service_pb2_grpc as pb_grpc
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.log.merkle import leaf_hash
 from intertie.billing.metering.log.tiles import MAX_ENTRY
-from intertie.billing.metering.log.witness import request_origin
 from intertie.billing.metering.record_ids import MONTH
 from intertie.billing.pricing.invoice import serial_of
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from intertie.model.names import PROJECT
+from serverlib.metering.witness import request_origin
 from serverlib.rpc.call import Context, caller
 
 MAX_PUSH = 10_000

@@ -8,13 +8,13 @@ from typing import Any
 
 from msgspec import to_builtins
 
+from federation.domain.billing.usage_report import Sums
 from intertie.base.codec import encode
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.charges.usage import RUN_TIMES
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind, sum_by_line
 from intertie.billing.pricing.invoice import to_lines
 from intertie.billing.pricing.prices import SignedPrices
-from intertie.billing.reports.usage import Sums
 from intertie.errors import invalid
 from intertie.model.arrays import MEMBER_DIGITS, array_id_of
 from intertie.model.meters import USED_METERS

@@ -5,12 +5,12 @@ from collections.abc import AsyncIterator
 from decimal import Decimal
 
 from federation.domain.rows import scope_of
+from federation.server.billing.credits import cost_of
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.logs import LogCatalog, MeteringLogs
 from federation.server.billing.metering.statements import ChargeSelection, select_charges
 from federation.server.task.reader import TaskReader
 from intertie.base.interfaces import Clock
-from intertie.billing.charges.credits import cost_of
 from intertie.billing.charges.rater import decode_state
 from intertie.billing.charges.usage import GrantState
 from intertie.billing.metering.audit.reader import RecordReader

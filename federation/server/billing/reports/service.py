@@ -5,6 +5,8 @@ from calendar import timegm
 from collections.abc import AsyncIterator
 from decimal import Decimal
 
+from federation.domain.billing import focus
+from federation.domain.billing.usage_report import PAYBACK, SUM_COLUMNS
 from federation.domain.membership.registry import region_not_found
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.logs import LogCatalog
@@ -26,10 +28,9 @@ from intertie.api.metering.v1 import report_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import month_of
-from intertie.billing.reports import focus, settlement
+from intertie.billing.reports import settlement
 from intertie.billing.reports.homes import BY_HOME
 from intertie.billing.reports.table import Columns, Page, Row, columns_of
-from intertie.billing.reports.usage import PAYBACK, SUM_COLUMNS
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.spiffe import BILLING_READ_ROLES, Role
 from intertie.model import money

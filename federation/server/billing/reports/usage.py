@@ -4,13 +4,13 @@ from collections import defaultdict
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
+from federation.domain.billing.focus import Exporter
+from federation.domain.billing.usage_report import SUM_COLUMNS, Sums
 from intertie.base.values import changed
 from intertie.billing.charges.store import DAY_LABEL, ChargeStore
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
 from intertie.billing.pricing.invoice import Invoice
-from intertie.billing.reports.focus import Exporter
 from intertie.billing.reports.table import Row
-from intertie.billing.reports.usage import SUM_COLUMNS, Sums
 from intertie.model.days import day_of, month_after
 from intertie.model.names import NAME_LABEL
 

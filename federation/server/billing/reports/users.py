@@ -4,13 +4,13 @@ import asyncio
 from collections import defaultdict
 from collections.abc import AsyncIterator
 
+from federation.domain.billing.usage_report import SUM_COLUMNS, Sums
 from federation.server.billing.reports.usage import USAGE_KINDS, ReportScope
 from federation.server.region.overview import device_history
 from federation.server.task.files import RegionReader
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.pricing.charges import Charge
 from intertie.billing.reports.table import Row
-from intertie.billing.reports.usage import SUM_COLUMNS, Sums
 from intertie.model.days import day_of
 from intertie.model.meters import DEVICE_METER
 from intertie.model.names import USER_LABEL

@@ -3,8 +3,9 @@
 from collections.abc import Sequence
 
 from intertie.base.values import changed
-from intertie.model.service_routes import MODEL_ENDPOINT, ServiceRoute
+from intertie.model.service_routes import MODEL_ENDPOINT
 from intertie.model.spec import ServiceAffinity
+from serverlib.model.service_routes import ServiceRoute
 
 
 def endpoint_routes(routes: Sequence[ServiceRoute]) -> list[ServiceRoute]:

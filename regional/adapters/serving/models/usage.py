@@ -3,7 +3,8 @@
 from collections import Counter, defaultdict
 
 from intertie.base.interfaces import Clock
-from intertie.model.service_routes import KeyUsage, ServiceRoute
+from intertie.model.service_routes import KeyUsage
+from serverlib.model.service_routes import ServiceRoute
 
 _FIELDS = ("requests", "uncounted", "prompt_tokens", "completion_tokens")
 _MAX_WORKERS = 128

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
+from federation.server.billing.closing import close_period
+from federation.server.billing.credits import issue_credit_note, reverse_charges
 from federation.server.billing.feed.tables import FeedPosition, payer_feed
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.billing.charges import store as tables
-from intertie.billing.charges.closing import close_period
-from intertie.billing.charges.credits import issue_credit_note, reverse_charges
 from intertie.billing.pricing.charges import ChargeKind
 from intertie.billing.pricing.invoice import CreditBearer, CreditOrder
 from intertie.model.disputes import Dispute, DisputeState

@@ -12,12 +12,12 @@ import pytest
 
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.billing.metering.grant import Grant
-from intertie.billing.metering.records import Body
 from intertie.billing.pricing import skus
 from intertie.billing.pricing.prices import PriceList, Sku
 from intertie.errors import Reason
 from intertie.model.states import Outcome
 from intertie.model.task import Run
+from regional.domain.metering_records import Body
 from tests.support.billed_month import BILLING, BilledMonth, billed_month, last_month
 from tests.support.cli_harness import BackgroundLoop
 from tests.support.federation_harness import reason_of

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from typer.testing import Result
 
-from intertie.billing.metering import records
 from intertie.billing.metering.log.trust import parse_trust
+from regional.domain import metering_records
 from tests.support.cli_harness import CliHarness
 
 
@@ -16,7 +16,7 @@ from tests.support.cli_harness import CliHarness
 def metered(harness: CliHarness) -> CliHarness:
     """A federation in which one task has used 900 core milliseconds, in three records."""
     run = harness.wait_for_run(harness.submit("used"))
-    harness.log.append(records.heartbeat("eu", 1))
+    harness.log.append(metering_records.heartbeat("eu", 1))
     for interval in (1, 2, 3):
         harness.log.usage(run, quantity=300, interval=interval)
     harness.publish()
@@ -55,7 +55,7 @@ def test_pulled_log_verifies_offline(metered: CliHarness, tmp_path: Path) -> Non
 def test_second_pull_resumes_at_cursor(metered: CliHarness, tmp_path: Path) -> None:
     pull(metered, tmp_path)
     before = metered.log.cosigned
-    metered.log.append(records.heartbeat("eu", before + 100))
+    metered.log.append(metering_records.heartbeat("eu", before + 100))
     metered.publish()
     again = metered.json("bill", "metering", "pull", str(tmp_path), identity="billing/acme")
     assert again["logs"] == [{"origin": metered.log.origin, "size": before + 1, "pulled": 1}]
@@ -66,7 +66,7 @@ def test_pull_continues_partial_bundle(metered: CliHarness, tmp_path: Path) -> N
     for _ in range(2):
         first = len(metered.log.leaves)
         for n in range(first, first + 300):
-            metered.log.append(records.heartbeat("eu", n + 1000))
+            metered.log.append(metering_records.heartbeat("eu", n + 1000))
         metered.publish()
         pull(metered, tmp_path)
     assert verify(metered, tmp_path).exit_code == 0

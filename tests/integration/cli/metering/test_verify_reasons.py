@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
-from intertie.billing.metering import canonical, records
+from intertie.billing.metering import canonical
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.grant import Grant, sign_grants
@@ -22,6 +22,7 @@ from intertie.billing.metering.observation import RunObservation
 from intertie.cli.app import app
 from intertie.model.units import HOUR_MS
 from intertie.sdk.metering.directory import LogDirectory
+from regional.domain import metering_records
 
 ORIGIN = "fed.example/region/r1/metering"
 NOON = 1_796_036_400_000
@@ -51,11 +52,13 @@ class Log:
         )
     )
 
-    def body(self, interval: int = 1, quantity: int = 60_000, **changes: Any) -> records.Body:
+    def body(
+        self, interval: int = 1, quantity: int = 60_000, **changes: Any
+    ) -> metering_records.Body:
         start = changes.pop("start", NOON + interval * 60_000)
         boot = changes.pop("boot", 60_000)
         fields: dict[str, Any] = {"grant_sha256": self.grant.sha256, "task": "t-1", "payer": "p"}
-        key = records.MeteredRunKey(
+        key = metering_records.MeteredRunKey(
             region="r1",
             project="p",
             principal="u",
@@ -64,11 +67,11 @@ class Log:
             node="n",
             **(fields | changes),
         )
-        span = records.Span(start, start + 60_000, boot)
+        span = metering_records.Span(start, start + 60_000, boot)
         meter = "cpu.held_core_ms"
-        return records.usage(key, span, meter=meter, interval=interval, quantity=quantity)
+        return metering_records.usage(key, span, meter=meter, interval=interval, quantity=quantity)
 
-    def add(self, body: records.Body, **changes: Any) -> None:
+    def add(self, body: metering_records.Body, **changes: Any) -> None:
         fields = {"seq": len(self.leaves), "recorded_ms": NOON + HOUR_MS, "salt": "0" * 32}
         self.leaves.append(canonical.encode(dict(body) | fields | changes))
 
@@ -108,14 +111,17 @@ def verify(path: Path, policy: Path, *options: str) -> Result:
 
 def _adjustment(log: Log) -> None:
     log.add(log.body())
-    log.add(records.adjustment(log.leaves[0], n=1, quantity=-1, reason="r"), adjusts=_elsewhere())
+    log.add(
+        metering_records.adjustment(log.leaves[0], n=1, quantity=-1, reason="r"),
+        adjusts=_elsewhere(),
+    )
 
 
 def _elsewhere() -> dict[str, Any]:
     return {"seq": 0, "leaf_hash": "00" * 32}
 
 
-def _each(*bodies: Callable[[Log], records.Body]) -> Callable[[Log], None]:
+def _each(*bodies: Callable[[Log], metering_records.Body]) -> Callable[[Log], None]:
     def append(log: Log) -> None:
         for body in bodies:
             log.add(body(log))
@@ -123,7 +129,7 @@ def _each(*bodies: Callable[[Log], records.Body]) -> Callable[[Log], None]:
     return append
 
 
-def _usage(interval: int = 1, **changes: Any) -> Callable[[Log], records.Body]:
+def _usage(interval: int = 1, **changes: Any) -> Callable[[Log], metering_records.Body]:
     return lambda log: log.body(interval, **changes)
 
 
@@ -143,7 +149,7 @@ INVALID_RECORDS: dict[str, Callable[[Log], None]] = {
 @pytest.mark.parametrize("reason", sorted(INVALID_RECORDS))
 def test_verify_reports_reason_code_for_invalid_record(reason: str, tmp_path: Path) -> None:
     log = Log()
-    log.add(records.heartbeat("r1", 1))
+    log.add(metering_records.heartbeat("r1", 1))
     if reason in ("bad_adjustment", "seq_gap"):
         log.leaves.clear()
     INVALID_RECORDS[reason](log)

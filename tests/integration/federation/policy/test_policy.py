@@ -22,9 +22,9 @@ from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant
 from intertie.errors import Reason
 from intertie.formats.policy_file import load_policy
-from intertie.model.federation_session import Assign, PolicyUpdate
 from intertie.model.spec import DataItem, Residency
 from intertie.rules.residency import NO_POLICY, Policy, Zone
+from serverlib.model.federation_session import Assign, PolicyUpdate
 from tests.support.fakes.region_client import FakeRegion
 from tests.support.federation_harness import (
     FederationHarness,

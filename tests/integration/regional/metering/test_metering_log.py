@@ -9,10 +9,10 @@ import pytest
 from intertie.api.metering.v1.metering_service_pb2 import AddLogCheckpointResponse
 from intertie.api.regional.v1 import pool_service_pb2 as pool_pb
 from intertie.billing.metering.log.merkle import CompactRange
-from intertie.billing.metering.log.witness import SIZE_TYPE, TEXT_TYPE
 from intertie.billing.metering.records import parse_record
 from intertie.model.spec import TaskSpec
 from regional.app import Application
+from serverlib.metering.witness import SIZE_TYPE, TEXT_TYPE
 from serverlib.telemetry.metrics import ALARMS
 from tests.support.fakes.agent import FakeAgent
 from tests.support.regional_harness import RegionHarness, commit_loop_of, publisher_of

@@ -10,13 +10,14 @@ from intertie.base.interfaces import Put, ShardCommit, ShardHead
 from intertie.billing.metering import records
 from intertie.billing.metering.intervals import RunTime
 from intertie.billing.metering.log.merkle import CompactRange
-from intertie.billing.metering.records import Body, MeteredRunKey, Span
-from intertie.billing.metering.sequence import LogState
 from intertie.model.meters import DEVICE_METER
 from intertie.model.shards import METERING_LOG_SHARD
 from intertie.model.states import Outcome, Party
+from regional.domain import metering_records
+from regional.domain.metering_records import Body, MeteredRunKey, Span
 from regional.domain.rows import PENDING, SHARD, pending_key
 from regional.metering.lent import read_lent
+from regional.metering.sequence import LogState
 from regional.metering.sequencer import Sequencer
 from regional.metering.store import REJECTED, LogStore
 from serverlib.store.open import open_store
@@ -48,7 +49,11 @@ class Log:
 
     async def add_pending(self, *bodies: Body) -> None:
         puts = [
-            Put(PENDING, pending_key(body["rid"], self.log.federation), records.pending_bytes(body))
+            Put(
+                PENDING,
+                pending_key(body["rid"], self.log.federation),
+                metering_records.pending_bytes(body),
+            )
             for body in bodies
         ]
         await self.store.commit([ShardCommit(SHARD, self.heads[SHARD].epoch, 0, puts)])
@@ -90,7 +95,7 @@ def _usage(
         node="n1",
         grant_sha256="ab" * 32,
     )
-    return records.usage(
+    return metering_records.usage(
         key,
         Span(1_000, 2_000, 1_000),
         meter=meter,
@@ -181,7 +186,7 @@ async def test_spans_survive_a_restart_until_the_run_ends(log: Log) -> None:
             for name in ("region", "project", "payer", "principal", "task", "run", "rank", "node")
         }
     )
-    end = records.run_end(
+    end = metering_records.run_end(
         key,
         Span(1_000, 2_000, 1_000),
         outcome=Outcome.SUCCEEDED,

@@ -6,11 +6,11 @@ I7 says the same of residency. Trust is what its manager last set, even if a res
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from intertie.model.copies import CopyRequest
 from intertie.model.names import project_of
 from intertie.model.project import Project
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
+from serverlib.model.copies import CopyRequest
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, FilesChanged, MessageSent
 from tests.simulator.services.messages import VerifiedAssignment

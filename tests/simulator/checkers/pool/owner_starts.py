@@ -8,12 +8,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from intertie.model.agent_session import AgentWelcome, StopRun
 from intertie.model.pool import NodeCapability
 from intertie.model.reservations import NodeReservation
 from regional.domain.health.store import Quarantined
 from regional.domain.nodes.removal import Removed
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import AgentWelcome, StopRun
 from tests.simulator.checkers.base import Checker
 from tests.simulator.checkers.pool.region_faults import RegionFaults
 from tests.simulator.engine.history import Committed, FaultEvent, MessageSent, NodeJoined

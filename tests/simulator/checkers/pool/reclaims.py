@@ -9,10 +9,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from intertie.model.agent_session import AgentWelcome, ScheduleStop
 from intertie.model.lending import Reclaim, ReclaimState
 from intertie.model.token import Token
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import AgentWelcome, ScheduleStop
 from tests.simulator.checkers.base import Checker
 from tests.simulator.checkers.pool.region_faults import RegionFaults
 from tests.simulator.engine.history import (

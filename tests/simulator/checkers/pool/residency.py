@@ -7,11 +7,11 @@ refers to the task's data and checkpoint. Other regions must not be asked to cop
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from intertie.model.agent_session import PrepareRun, StartRun
-from intertie.model.copies import CopyRequest
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.task import Task
 from intertie.rules.residency.paths import check_path_bounds
+from serverlib.model.agent_session import PrepareRun, StartRun
+from serverlib.model.copies import CopyRequest
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, MessageSent, NodeJoined, ProcessEvent
 from tests.simulator.services.messages import VerifiedAssignment

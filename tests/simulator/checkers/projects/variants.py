@@ -6,10 +6,10 @@ Only the variant that wrote a checkpoint resumes from it, unless the task declar
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from intertie.model.agent_session import StartRun
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import Gang, TaskSpec, Variant
 from intertie.model.token import Epoch
+from serverlib.model.agent_session import StartRun
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import MessageSent, NodeJoined
 from tests.simulator.services.messages import VerifiedAssignment

@@ -8,12 +8,12 @@ the region committed one for an earlier placement. A task allows a restart with
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from intertie.model.agent_session import StartRun
-from intertie.model.federation_session import PreparationRequest
 from intertie.model.spec import IfUnavailable, TaskSpec
 from intertie.model.task import Task, TaskEvent
 from intertie.model.token import Epoch, Token
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import StartRun
+from serverlib.model.federation_session import PreparationRequest
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, MessageSent, ProcessEvent, StoreRestored
 

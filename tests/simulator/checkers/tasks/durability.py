@@ -3,7 +3,12 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from intertie.model.agent_session import (
+from intertie.model.run_update import RunUpdate
+from intertie.model.states import RunState
+from intertie.model.task import Task
+from intertie.model.token import Epoch
+from regional.domain.runs.run import RegionRank, key_of
+from serverlib.model.agent_session import (
     AckRun,
     AckUsage,
     AgentRunUpdate,
@@ -11,11 +16,7 @@ from intertie.model.agent_session import (
     StartRun,
     UsageSample,
 )
-from intertie.model.federation_session import AssignAck, LeaseGrant, RunClosed, RunUpdate
-from intertie.model.states import RunState
-from intertie.model.task import Task
-from intertie.model.token import Epoch
-from regional.domain.runs.run import RegionRank, key_of
+from serverlib.model.federation_session import AssignAck, LeaseGrant, RunClosed
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, MessageSent, StoreRestored
 from tests.simulator.services.messages import VerifiedAssignment

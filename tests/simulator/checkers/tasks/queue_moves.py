@@ -10,11 +10,11 @@ from itertools import takewhile
 from typing import Any
 
 from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH
-from intertie.model.federation_session import CancelRun
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.task import Task
 from intertie.model.token import Epoch
+from serverlib.model.federation_session import CancelRun
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, FaultEvent, MessageSent, StoreRestored
 

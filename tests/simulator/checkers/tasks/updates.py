@@ -3,10 +3,10 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from intertie.model.agent_session import AgentRunUpdate
-from intertie.model.evidence import Evidence
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
+from serverlib.model.agent_session import AgentRunUpdate
+from serverlib.model.evidence import Evidence
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, FaultEvent, MessageSent, StoreRestored
 

@@ -17,8 +17,6 @@ from federation.domain.events import (
 from federation.domain.rows import CATALOG, DONE, INDEX
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.copies import CopyStatus, ReleaseCopy
-from intertie.model.federation_session import InventoryRequest, RunInventory
 from intertie.model.project import TRUST_ALL, ProjectTrust
 from intertie.model.snapshot_choice import check_resume_source, with_selected
 from intertie.model.spec import CheckpointSpec, Placement, Residency
@@ -27,6 +25,8 @@ from intertie.model.stored_items import ItemKind, StoredItem
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
 from intertie.rules.residency.policy import Policy, TransferRule
+from serverlib.model.copies import CopyStatus, ReleaseCopy
+from serverlib.model.federation_session import InventoryRequest, RunInventory
 from serverlib.runtime.effects import Tick, Write
 from tests.support.catalog import read_catalog
 from tests.support.federation import all_of, make_spec, messages, present

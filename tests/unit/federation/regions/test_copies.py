@@ -14,8 +14,6 @@ from federation.domain.events import (
     DeleteTasks,
     SetProjectHome,
 )
-from intertie.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
-from intertie.model.federation_session import DeleteData
 from intertie.model.pool import LendingTerms
 from intertie.model.spec import (
     CheckpointSpec,
@@ -29,6 +27,8 @@ from intertie.model.states import FailureClass, Outcome, RegionState, RunState, 
 from intertie.model.stored_items import ItemKind
 from intertie.model.task import CheckpointRef, OutputTree, Plan, Task
 from intertie.model.token import Token
+from serverlib.model.copies import COPY_MISSING, CopyRequest, CopyStatus, ReleaseCopy
+from serverlib.model.federation_session import DeleteData
 from serverlib.runtime.effects import Fail, Tick
 from tests.support.federation import (
     PROJECT,

@@ -7,9 +7,9 @@ import pytest
 from federation.domain.events import CancelDrain, ChangeRegion, CreateDrain
 from federation.domain.regions.drains import RegionDrain, RegionDrainState
 from intertie.errors import Reason
-from intertie.model.federation_session import CancelRun
 from intertie.model.spec import CheckpointSpec
 from intertie.model.states import OnDisconnect, Outcome, RegionState, RunState, TaskState
+from serverlib.model.federation_session import CancelRun
 from serverlib.runtime.effects import Fail
 from tests.support.federation import CoreHarness, make_spec, messages, one, reply
 

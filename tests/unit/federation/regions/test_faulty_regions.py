@@ -9,16 +9,8 @@ from federation.domain.effects import SendAssignment
 from federation.server.region.validation import MAX_RESYNC_RUNS, check_message
 from intertie.base.values import changed
 from intertie.errors import PeerError
-from intertie.model.federation_session import (
-    Offer,
-    OfferRelease,
-    OfferRequest,
-    RegionHello,
-    ResyncPage,
-    RunClosed,
-    RunUpdate,
-)
 from intertie.model.pool import LendingTerms, NodeClass, Summary
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Residency
 from intertie.model.states import OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.task import CheckpointRef, Snapshot
@@ -26,6 +18,14 @@ from intertie.model.token import Epoch, Token
 from intertie.transport.versions import PROTOCOL_MAX
 from intertie.wire.tasks import task_to_pb
 from regional.adapters.resync import PAGE_ROWS
+from serverlib.model.federation_session import (
+    Offer,
+    OfferRelease,
+    OfferRequest,
+    RegionHello,
+    ResyncPage,
+    RunClosed,
+)
 from tests.support.federation import (
     CoreHarness,
     all_of,

@@ -9,7 +9,6 @@ import pytest
 from federation.domain.events import PlanTask
 from federation.server.region.validation import check_message
 from intertie.base.values import changed
-from intertie.model.federation_session import OfferRequest
 from intertie.model.forecast import Pressure
 from intertie.model.pool import LendingTerms, Location, NodeClass, NodesAt, Summary
 from intertie.model.spec import Accelerators, Estimate, Gang, Resources, TaskSpec, Topology
@@ -17,6 +16,7 @@ from intertie.model.tags import TAGS
 from intertie.model.task import Plan
 from intertie.model.validate import validate, with_defaults
 from intertie.wire.tasks import plan_to_pb, task_to_pb
+from serverlib.model.federation_session import OfferRequest
 from serverlib.wire.federation_session import region_message_from_pb, region_message_to_pb
 from tests.support.dishonest_region import HOSTILE
 from tests.support.federation import CoreHarness, make_gpu_class, make_spec, messages, reply

@@ -3,11 +3,11 @@
 import pytest
 
 from federation.domain.events import DataOffered, OfferState, SetProjectHome
-from intertie.model.copies import CopyRequest, ReleaseCopy
 from intertie.model.pool import LendingTerms
 from intertie.model.spec import CheckpointSpec, Placement
 from intertie.model.states import FailureClass, Outcome
 from intertie.model.stored_items import ItemKind
+from serverlib.model.copies import CopyRequest, ReleaseCopy
 from serverlib.runtime.effects import Reply
 from tests.support.federation import PROJECT, messages, present
 from tests.unit.federation.regions.test_copies import Scene

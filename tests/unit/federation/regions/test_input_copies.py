@@ -4,11 +4,11 @@ from typing import Any
 
 from federation.domain.events import DeleteTasks, PurgeTasks
 from intertie.base.values import changed
-from intertie.model.copies import COPY_MISSING, ReleaseCopy
-from intertie.model.federation_session import DeleteData
 from intertie.model.spec import CheckpointSpec, DataItem, Residency
 from intertie.model.states import FailureClass, Outcome
 from intertie.model.task import Task
+from serverlib.model.copies import COPY_MISSING, ReleaseCopy
+from serverlib.model.federation_session import DeleteData
 from tests.support.federation import make_spec, messages, present
 from tests.unit.federation.regions.test_copies import OUTPUT, Scene
 

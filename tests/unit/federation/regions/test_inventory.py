@@ -1,17 +1,17 @@
 """Inventory reconciliation repairs lost messages in both directions."""
 
 from federation.domain.effects import ReadGrant, SendAssignment
-from intertie.model.federation_session import (
+from intertie.model.names import TaskName
+from intertie.model.states import Outcome, RunState, TaskState
+from intertie.model.task import Task
+from intertie.model.token import Epoch, Token
+from serverlib.model.federation_session import (
     CancelRun,
     InventoryEntry,
     InventoryRequest,
     RunClosed,
     RunInventory,
 )
-from intertie.model.names import TaskName
-from intertie.model.states import Outcome, RunState, TaskState
-from intertie.model.task import Task
-from intertie.model.token import Epoch, Token
 from serverlib.runtime.effects import Write
 from tests.support.federation import CoreHarness, all_of, messages, present
 

@@ -8,7 +8,7 @@ from federation.domain.deletions import SECRET
 from federation.domain.events import ChangeSecrets, DataLost, DeleteTasks
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.federation_session import DeleteData, RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.secrets import Secret, StoredSecret
 from intertie.model.snapshot_choice import with_selected
 from intertie.model.spec import CheckpointSpec, PayloadRef, Placement, Residency
@@ -16,6 +16,7 @@ from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState,
 from intertie.model.stored_items import ItemKind
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
+from serverlib.model.federation_session import DeleteData
 from serverlib.runtime.effects import Fail
 from tests.support.federation import make_spec, messages, one, present
 from tests.unit.federation.regions.test_copies import OUTPUT, Scene

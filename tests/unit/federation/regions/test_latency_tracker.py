@@ -9,8 +9,8 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
-from intertie.model.federation_session import BandwidthReport, RegionHello, RoundTrip, RttReport
 from intertie.transport.versions import PROTOCOL_MAX
+from serverlib.model.federation_session import BandwidthReport, RegionHello, RoundTrip, RttReport
 from tests.support.clock import FakeClock
 
 KEEP_MS = 120_000

@@ -6,10 +6,10 @@ from federation.domain.effects import Send
 from federation.domain.membership.registry import RegionRecord
 from federation.domain.rows import REGION
 from intertie.base.values import changed
-from intertie.model.federation_session import InventoryEntry, LeaseGrant
 from intertie.model.states import OnDisconnect, RunState, TaskState
 from intertie.model.task import Task
 from intertie.model.token import Token
+from serverlib.model.federation_session import InventoryEntry, LeaseGrant
 from serverlib.runtime.effects import CheckOwnership, Write
 from tests.support.federation import CoreHarness, all_of, make_spec
 

@@ -6,8 +6,9 @@ import pytest
 
 from devcluster.plan import read_plan
 from federation.domain.membership.locations import find_conflicts
+from federation.domain.membership.rtt_matrix import Matrix
 from intertie.model.position import Position
-from intertie.rules.latency import Matrix, Stats
+from intertie.rules.latency.stats import Stats
 
 EXAMPLES = Path(__file__).parents[4] / "examples"
 ON_THE_EQUATOR = {name: (0.0, 30.0 * number) for number, name in enumerate("abcde")}

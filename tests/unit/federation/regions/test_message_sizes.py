@@ -5,7 +5,7 @@ import pytest
 from federation.server.region.validation import check_hello, check_message
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import RunState
 from intertie.model.token import Epoch, Token
 from intertie.model.validate.limits import MAX_GANG

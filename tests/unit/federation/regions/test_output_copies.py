@@ -6,11 +6,11 @@ import pytest
 
 from federation.domain.events import DeleteTasks
 from intertie.base.values import changed
-from intertie.model.copies import COPY_MISSING, CopyStatus, ReleaseCopy
-from intertie.model.federation_session import DeleteData
 from intertie.model.spec import CheckpointSpec, Placement, Residency
 from intertie.model.states import Outcome
 from intertie.model.task import OutputTree
+from serverlib.model.copies import COPY_MISSING, CopyStatus, ReleaseCopy
+from serverlib.model.federation_session import DeleteData
 from tests.support.federation import make_spec, messages, present
 from tests.unit.federation.regions.test_copies import OUTPUT, Scene
 from tests.unit.federation.regions.test_input_copies import add_reader

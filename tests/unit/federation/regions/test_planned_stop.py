@@ -2,8 +2,8 @@
 
 from federation.domain.events import PlannedStop
 from federation.domain.membership.registry import RegionRecord
-from intertie.model.federation_session import LeaseGrant
 from intertie.model.states import OnDisconnect, TaskState
+from serverlib.model.federation_session import LeaseGrant
 from serverlib.runtime.effects import Reply
 from tests.support.federation import CoreHarness, make_spec, messages, one
 

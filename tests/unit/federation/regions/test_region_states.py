@@ -6,8 +6,8 @@ from federation.domain.effects import CloseSession
 from federation.domain.events import AdmitRegion, ChangeRegion, CreateDrain
 from federation.domain.membership.registry import RegionRecord
 from intertie.errors import Reason
-from intertie.model.federation_session import OfferRequest
 from intertie.model.states import RegionState, RunState, TaskState
+from serverlib.model.federation_session import OfferRequest
 from serverlib.runtime.effects import Fail, Reply
 from tests.support.federation import CoreHarness, all_of, messages, one, present, reply
 

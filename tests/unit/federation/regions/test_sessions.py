@@ -8,7 +8,7 @@ from federation.domain.effects import Send, SendAssignment
 from federation.server.region.sessions import RegionSession, RegionSessions
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
-from intertie.model.federation_session import (
+from serverlib.model.federation_session import (
     FederationHello,
     InventoryRequest,
     LeaseGrant,

@@ -2,9 +2,9 @@
 
 import pytest
 
-from intertie.model.federation_session import CancelRun, InventoryEntry, LeaseGrant
 from intertie.model.states import OnDisconnect, Outcome, RunState, TaskState
 from intertie.model.token import Token
+from serverlib.model.federation_session import CancelRun, InventoryEntry, LeaseGrant
 from serverlib.runtime.effects import Write
 from tests.support.federation import CoreHarness, all_of, make_spec, messages
 

@@ -12,14 +12,14 @@ from federation.domain.restore.generation import (
 )
 from intertie.base.values import changed
 from intertie.errors import Reason
-from intertie.model.federation_session import (
+from intertie.model.states import Outcome, TaskState
+from serverlib.model.federation_session import (
     FederationHello,
     HighWater,
     LeaseGrant,
     RegionHello,
     ResyncPage,
 )
-from intertie.model.states import Outcome, TaskState
 from serverlib.runtime.effects import CheckOwnership, Fail, Reply, Write
 from tests.support.federation import CoreHarness, all_of, messages, one
 

@@ -11,11 +11,11 @@ from federation.domain.restore.generation import (
 )
 from intertie.errors import Reason
 from intertie.model.codes import HoldCode
-from intertie.model.copies import CopyRequest
-from intertie.model.federation_session import CancelRun, LeaseGrant, ResyncPage
 from intertie.model.restore import CONFIRM_COMMAND, RestorePause
 from intertie.model.spec import CheckpointSpec
 from intertie.model.states import TaskState
+from serverlib.model.copies import CopyRequest
+from serverlib.model.federation_session import CancelRun, LeaseGrant, ResyncPage
 from serverlib.runtime.effects import Fail
 from tests.support.federation import CoreHarness, messages, one, present
 from tests.unit.federation.regions.test_copies import Scene

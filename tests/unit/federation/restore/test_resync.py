@@ -12,7 +12,11 @@ from federation.server.region.validation import is_granted
 from intertie.base.values import changed
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.grant import grant_sha256, sign_grants
-from intertie.model.federation_session import (
+from intertie.model.run_update import RunUpdate
+from intertie.model.spec import RunSpec, TaskSpec, Tolerance
+from intertie.model.states import OnDisconnect, Outcome, Party, RegionState, RunState, TaskState
+from intertie.model.token import Token
+from serverlib.model.federation_session import (
     CancelRun,
     InventoryRequest,
     ResyncDone,
@@ -20,11 +24,7 @@ from intertie.model.federation_session import (
     ResyncRequest,
     ResyncRun,
     RunInventory,
-    RunUpdate,
 )
-from intertie.model.spec import RunSpec, TaskSpec, Tolerance
-from intertie.model.states import OnDisconnect, Outcome, Party, RegionState, RunState, TaskState
-from intertie.model.token import Token
 from tests.support.federation import CoreHarness, all_of, messages, present
 
 

@@ -8,10 +8,10 @@ from federation.domain.events import PlanTask
 from federation.domain.routing.checkpoint_limits import checkpoint_warnings
 from intertie.base.values import changed
 from intertie.model.checkpoint_rates import CheckpointRates
-from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import CheckpointSpec, Gang, Placement, Resources
 from intertie.model.states import Outcome
 from intertie.model.task import CheckpointRef, Plan
+from serverlib.model.federation_session import OfferRequest
 from tests.support.federation import CoreHarness, make_spec, messages, reply
 
 GIB, TIB = 1 << 30, 1 << 40

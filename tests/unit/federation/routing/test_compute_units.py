@@ -10,13 +10,13 @@ from federation.domain.effects import SendAssignment
 from federation.domain.events import PlanTask
 from intertie.billing.metering.grant import parse_grant
 from intertie.billing.pricing.prices import PriceList
-from intertie.model.federation_session import OfferRequest
 from intertie.model.money import Money
 from intertie.model.pool import NodeClass
 from intertie.model.spec import Accelerators, Estimate, Resources, TaskSpec
 from intertie.model.task import Plan
 from intertie.rules.capability.devices import find_data_sheet
-from intertie.rules.capability.performance import relative_speed
+from serverlib.model.federation_session import OfferRequest
+from serverlib.rules.capability.performance import relative_speed
 from tests.support.datasets import data_file
 from tests.support.federation import (
     CoreHarness,

@@ -11,7 +11,6 @@ from intertie.billing.metering.grant import parse_grant
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import CallerError
 from intertie.formats.specfile import spec_from_dict
-from intertie.model.federation_session import OfferRequest
 from intertie.model.lending import UNLIMITED, Lending, ProjectCap, Quantity
 from intertie.model.money import Money
 from intertie.model.pool import Location, NodeCapability, NodeClass, NodesAt, ResourceRequest
@@ -20,10 +19,11 @@ from intertie.model.spec import BuildSpec, TaskSpec
 from intertie.model.task import Plan
 from intertie.model.units import GIB
 from intertie.model.validate.requests import resource_requests
-from intertie.rules.capability.simulated import simulated_devices
 from regional.domain.placement.resources import Claim, Hardware, NodeResources
 from regional.domain.pool.classes import NodeClasses
 from regional.domain.terms.lending_rules import with_lent_ratios
+from serverlib.model.federation_session import OfferRequest
+from serverlib.rules.capability.simulated import simulated_devices
 from tests.support.federation import CoreHarness, messages, present, reply
 
 LARGE = ("H100:8", 192, 2_000)

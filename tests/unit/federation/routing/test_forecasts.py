@@ -4,9 +4,9 @@ import math
 
 import pytest
 
-from intertie.model.federation_session import OfferRequest
 from intertie.model.forecast import Pressure
 from intertie.model.spec import Accelerators, Resources, TaskSpec
+from serverlib.model.federation_session import OfferRequest
 from tests.support.federation import CoreHarness, make_gpu_class, make_spec, messages
 
 GPU = make_spec(resources=Resources(accelerators=Accelerators(count=1)))

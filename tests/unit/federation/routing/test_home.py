@@ -10,7 +10,6 @@ from federation.domain.events import SetProjectHome
 from intertie.base.values import changed
 from intertie.cli.workspaces import _changes_of
 from intertie.model.features import declared_features
-from intertie.model.federation_session import OfferRequest
 from intertie.model.pool import LendingLimit, LendingTerms
 from intertie.model.spec import CheckpointSpec, Kind, Placement, RunSpec, TaskSpec
 from intertie.model.states import Outcome, Party, TaskState
@@ -18,6 +17,7 @@ from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
 from intertie.model.units import HOUR_MS
 from intertie.model.validate.defaults import with_defaults
+from serverlib.model.federation_session import OfferRequest
 from tests.support.federation import (
     PROJECT,
     CoreHarness,

@@ -7,10 +7,10 @@ from federation.domain.routing.history import HistoryRecord
 from federation.domain.routing.scheduling_class import ASSUMED_WORK_MS
 from federation.domain.timing import Timing
 from intertie.base.values import changed
-from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import DataItem, Estimate, Kind, Placement
 from intertie.model.states import FailureClass, Outcome, TaskState
 from intertie.model.task import Plan
+from serverlib.model.federation_session import OfferRequest
 from tests.support.federation import CoreHarness, make_spec, messages, reply
 
 HOUR_MS = 3_600_000

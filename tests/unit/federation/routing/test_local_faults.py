@@ -12,7 +12,6 @@ from federation.domain.routing.router import Router
 from federation.domain.routing.scheduling_class import SchedulingClasses
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
-from intertie.model.federation_session import OfferRequest
 from intertie.model.money import Money
 from intertie.model.spec import (
     Accelerators,
@@ -26,6 +25,7 @@ from intertie.model.spec import (
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
 from intertie.model.units import DAY_MS, HOUR_MS
 from intertie.rules.residency.cache_keys import cache_keys
+from serverlib.model.federation_session import OfferRequest
 from serverlib.runtime.effects import Fail
 from tests.support.federation import (
     PROJECT,

@@ -11,11 +11,11 @@ from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.formats.tariff_file import parse_tariff
-from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import Estimate, Objective, TaskSpec, Tolerance
 from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Plan
 from intertie.model.units import HOUR_MS
+from serverlib.model.federation_session import OfferRequest
 from tests.support.federation import CoreHarness, all_of, make_spec, messages, present, reply
 
 CHEAP_LATER: dict[str, Any] = {"rates": [{"meter": "cpu", "price": {"peak": 2, "low": 1}}]}

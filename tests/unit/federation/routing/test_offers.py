@@ -3,9 +3,9 @@
 import pytest
 
 from federation.domain.effects import SendAssignment
-from intertie.model.federation_session import OfferRelease, OfferRequest
 from intertie.model.spec import Residency, Resources
 from intertie.model.states import Outcome, TaskState, WaitReason
+from serverlib.model.federation_session import OfferRelease, OfferRequest
 from tests.support.federation import CoreHarness, all_of, make_spec, messages, present
 
 

@@ -6,10 +6,10 @@ import pytest
 
 from federation.domain.events import PlanTask
 from federation.domain.tasks.link_controller import REVIEW_S
-from intertie.model.federation_session import CancelRun, OfferRequest
 from intertie.model.spec import DataItem, Kind, Link, PayloadRef, TaskSpec
 from intertie.model.states import RunState, TaskState
 from intertie.model.task import Plan, Task
+from serverlib.model.federation_session import CancelRun, OfferRequest
 from serverlib.runtime.effects import Fail
 from tests.support.federation import (
     CoreHarness,

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from federation.domain.events import PublishTariff
+from federation.domain.routing.price_comparison import large_change
 from federation.domain.routing.prices import NO_PRICES
 from intertie.base.values import changed
-from intertie.billing.pricing.comparison import large_change
 from intertie.billing.pricing.prices import PriceList, SignedPrices
 from intertie.cli.tasks.plan_view import print_price
 from intertie.formats.specfile import spec_from_dict

@@ -16,7 +16,6 @@ from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
-from intertie.model.federation_session import RegionHello
 from intertie.model.money import Money
 from intertie.model.pool import NodeClass, Summary
 from intertie.model.spec import (
@@ -38,6 +37,7 @@ from intertie.model.spec import (
     When,
 )
 from intertie.model.states import RegionState
+from serverlib.model.federation_session import RegionHello
 from tests.support import reference_router
 from tests.support.properties import examples
 from tests.support.routers import unrestricted_router

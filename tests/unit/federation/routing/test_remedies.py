@@ -8,7 +8,6 @@ from federation.domain.events import ChangeRegion, PlanTask, PolicyChanged
 from federation.domain.membership.what_if import WhatIf
 from federation.domain.routing.prices import Prices
 from intertie.billing.pricing.prices import PriceList
-from intertie.model.federation_session import OfferRequest
 from intertie.model.money import Money
 from intertie.model.pool import LendingTerms
 from intertie.model.spec import (
@@ -23,6 +22,7 @@ from intertie.model.spec import (
 from intertie.model.states import RegionState, WaitReason
 from intertie.model.task import Plan
 from intertie.rules.residency import Policy, Zone
+from serverlib.model.federation_session import OfferRequest
 from tests.support.federation import CoreHarness, make_spec, messages, present, reply
 
 DOWN = WhatIf(regions_down=frozenset({"eu"}))

@@ -4,8 +4,8 @@ import pytest
 
 from federation.domain.effects import SendAssignment
 from intertie.base.values import changed
-from intertie.model.federation_session import OfferRequest
 from intertie.model.pool import LendingTerms, UnavailableNodes
+from serverlib.model.federation_session import OfferRequest
 from tests.support.federation import (
     PROJECT,
     TIMING,

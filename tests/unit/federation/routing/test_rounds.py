@@ -14,7 +14,6 @@ from federation.domain.routing.prices import Prices
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.decision import Decision
-from intertie.model.federation_session import OfferRequest
 from intertie.model.lending import WhatIfReclaim
 from intertie.model.money import Money
 from intertie.model.pool import LendingTerms
@@ -36,6 +35,7 @@ from intertie.model.spec import (
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import Plan, Run
 from intertie.model.token import Epoch, Token
+from serverlib.model.federation_session import OfferRequest
 from serverlib.runtime.effects import Fail, Reply, Write
 from tests.support.federation import (
     CoreHarness,

@@ -7,7 +7,6 @@ import pytest
 
 from federation.domain.events import PlanTask
 from federation.domain.routing.sampling import sample
-from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import (
     Accelerators,
     Placement,
@@ -19,6 +18,7 @@ from intertie.model.spec import (
 )
 from intertie.model.states import OnDisconnect, TaskState, WaitReason
 from intertie.model.task import Plan, Verdict
+from serverlib.model.federation_session import OfferRequest
 from tests.support.federation import CoreHarness, make_node_class, make_spec, messages, reply
 
 

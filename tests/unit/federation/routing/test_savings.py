@@ -13,7 +13,6 @@ from federation.domain.routing.score import assumed_offer
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.formats.specfile import spec_from_dict
-from intertie.model.federation_session import CancelRun, OfferRequest
 from intertie.model.grid import GridData, GridPoint
 from intertie.model.meters import EGRESS_METER
 from intertie.model.money import Money
@@ -21,6 +20,7 @@ from intertie.model.spec import Kind
 from intertie.model.states import Outcome, Party, RunState, WaitReason
 from intertie.model.task import CheckpointRef, Task, Wait
 from intertie.model.token import Token
+from serverlib.model.federation_session import CancelRun, OfferRequest
 from tests.support.federation import CoreHarness, all_of, make_node_class, messages
 
 PLACES = {"east": "CN/CN-JS", "west": "CN/CN-GZ"}

@@ -12,7 +12,6 @@ from federation.domain.timing import Timing
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import IntertieError
-from intertie.model.federation_session import CancelRun, OfferRequest
 from intertie.model.money import Money
 from intertie.model.pool import LendingTerms
 from intertie.model.spec import (
@@ -29,6 +28,7 @@ from intertie.model.states import Outcome, Party, RunState, TaskState
 from intertie.model.task import Plan
 from intertie.model.units import HOUR_MS, MINUTE_MS
 from intertie.model.validate import validate
+from serverlib.model.federation_session import CancelRun, OfferRequest
 from tests.support.federation import (
     PROJECT,
     CoreHarness,

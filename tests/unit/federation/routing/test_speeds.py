@@ -17,7 +17,7 @@ from intertie.model.pool import NodeClass
 from intertie.model.spec import Accelerators, Estimate, Placement, Resources, TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.model.units import HOUR_MS
-from intertie.rules.capability.performance import model_of
+from serverlib.rules.capability.performance import model_of
 from tests.support.datasets import data_file
 from tests.support.federation import PROJECT, CoreHarness, make_node_class, make_spec, present
 

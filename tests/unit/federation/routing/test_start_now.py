@@ -9,7 +9,6 @@ from federation.domain.routing.prices import Prices
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.decision import Decision
-from intertie.model.federation_session import CancelRun, OfferRequest
 from intertie.model.meters import DEVICE_METER
 from intertie.model.money import Money
 from intertie.model.run_conditions import ProgressStep, StagingProgress
@@ -28,6 +27,7 @@ from intertie.model.states import FailureClass, Outcome, Party, RunState, TaskSt
 from intertie.model.task import CheckpointRef, Run, Task, Wait
 from intertie.model.token import Epoch, Token
 from intertie.model.units import HOUR_MS, MINUTE_MS
+from serverlib.model.federation_session import CancelRun, OfferRequest
 from serverlib.runtime.effects import Fail
 from tests.support.federation import CoreHarness, make_gpu_class, messages, one, present
 from tests.unit.federation.routing.test_score import (

@@ -9,12 +9,12 @@ from federation.domain.events import PlanTask, SetProject
 from intertie.billing.metering.grant import parse_grant
 from intertie.billing.pricing.prices import PriceList
 from intertie.formats.specfile import spec_from_dict
-from intertie.model.federation_session import OfferRequest
 from intertie.model.money import Money
 from intertie.model.pool import LendingTerms
 from intertie.model.project import ProjectSettings, Quotas
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Plan
+from serverlib.model.federation_session import OfferRequest
 from serverlib.runtime.effects import Reply
 from tests.support.federation import (
     PROJECT,

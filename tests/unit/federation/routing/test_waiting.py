@@ -9,11 +9,11 @@ from federation.domain.effects import SendAssignment
 from federation.domain.offers.rounds import MAX_OUTSTANDING_OFFERS
 from federation.domain.offers.waiting.budget import BURST_ROUNDS
 from intertie.base.values import changed
-from intertie.model.federation_session import OfferRequest
 from intertie.model.spec import Accelerators, Placement, Resources, RunSpec, TaskSpec
 from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Task
 from intertie.model.units import MINUTE_MS
+from serverlib.model.federation_session import OfferRequest
 from tests.support.federation import (
     TIMING,
     CoreHarness,

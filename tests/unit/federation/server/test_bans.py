@@ -4,8 +4,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from federation.server.region.bans import BanPublisher
-from intertie.identity.bans import ETCD, Bans
-from intertie.model.federation_session import BanList
+from serverlib.identity.bans import ETCD, Bans
+from serverlib.model.federation_session import BanList
 
 
 class FakeSession:

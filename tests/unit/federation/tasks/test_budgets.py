@@ -7,7 +7,6 @@ from federation.domain.events import RetryTask
 from intertie.billing.metering.grant import parse_grant
 from intertie.billing.metering.observation import RunObservation
 from intertie.billing.pricing.prices import PriceList
-from intertie.model.federation_session import GrantRenewal, GrantRequest, InventoryEntry
 from intertie.model.money import Money
 from intertie.model.retry import RetryLimits
 from intertie.model.spec import Budget, Estimate, RunSpec
@@ -19,6 +18,7 @@ from intertie.model.states import (
     WaitReason,
 )
 from intertie.model.task import Run, Task
+from serverlib.model.federation_session import GrantRenewal, GrantRequest, InventoryEntry
 from tests.support.federation import CoreHarness, make_spec, messages, present, reply
 
 DAY_MS = 86_400_000

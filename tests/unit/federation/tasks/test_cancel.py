@@ -1,10 +1,10 @@
 """Cancelling a task in each state."""
 
 from intertie.errors import Reason
-from intertie.model.federation_session import CancelRun, OfferRelease, OfferRequest
 from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import Task
+from serverlib.model.federation_session import CancelRun, OfferRelease, OfferRequest
 from serverlib.runtime.effects import Erase, Fail, Reply, Reserve, Write
 from tests.support.federation import CoreHarness, all_of, make_spec, messages, one, present, reply
 

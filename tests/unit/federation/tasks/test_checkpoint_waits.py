@@ -7,7 +7,6 @@ import pytest
 from federation.domain.effects import SendAssignment
 from federation.domain.task_state.lifecycle import MAX_RUNS
 from intertie.base.values import changed
-from intertie.model.federation_session import CancelRun
 from intertie.model.spec import CheckpointSpec, IfUnavailable
 from intertie.model.states import (
     FailureClass,
@@ -19,6 +18,7 @@ from intertie.model.states import (
 )
 from intertie.model.task import CheckpointRef, Snapshot, Task, Wait
 from intertie.model.token import Token
+from serverlib.model.federation_session import CancelRun
 from tests.support.federation import CoreHarness, make_spec, messages, present
 
 RESTART = CheckpointSpec(if_unavailable=IfUnavailable.RESTART)

@@ -12,13 +12,13 @@ from intertie.billing.pricing.packages import Draw, HourlyCost, cover
 from intertie.billing.pricing.prices import PriceList
 from intertie.errors import Reason
 from intertie.model.account import COMPUTE_UNITS, AccountSettings, Package, Spending
-from intertie.model.federation_session import GrantRenewal, GrantRequest
 from intertie.model.money import NANOS, Money
 from intertie.model.project import ProjectSettings
 from intertie.model.spec import Accelerators, Placement, Resources
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import Task
 from intertie.model.units import HOUR_MS
+from serverlib.model.federation_session import GrantRenewal, GrantRequest
 from serverlib.runtime.effects import Fail
 from tests.support.federation import (
     PROJECT,

@@ -5,11 +5,11 @@ import pytest
 from federation.domain.effects import SendAssignment
 from intertie.billing.metering.grant import grant_sha256, parse_grant
 from intertie.errors import Reason
-from intertie.model.federation_session import CancelRun, RunClosed
 from intertie.model.spec import Residency
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState, WaitReason
 from intertie.model.task import CheckpointRef, Task
 from intertie.model.token import Token
+from serverlib.model.federation_session import CancelRun, RunClosed
 from serverlib.runtime.effects import Erase, Fail, Record, Reply, Reserve, Write
 from tests.support.federation import (
     CoreHarness,

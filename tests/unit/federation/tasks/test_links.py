@@ -11,12 +11,12 @@ from federation.domain.routing.score import assumed_offer
 from federation.domain.tasks.link_controller import END_GRACE_S, MAX_ABSENCE_S, REVIEW_S
 from intertie.billing.metering.intervals import split_run_time
 from intertie.errors import CallerError
-from intertie.model.federation_session import CancelRun
 from intertie.model.links import ended_with_target
 from intertie.model.spec import Gang, Link, Placement, Residency, TaskSpec
 from intertie.model.states import FailureClass, Outcome, Party, RunState, TaskState, WaitReason
 from intertie.model.task import Task
 from intertie.model.validate import validate
+from serverlib.model.federation_session import CancelRun
 from tests.support.federation import (
     PROJECT,
     CoreHarness,

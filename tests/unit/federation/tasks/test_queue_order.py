@@ -13,11 +13,11 @@ from federation.domain.routing.history import HistoryRecord, counts_against
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.decision import Decision
-from intertie.model.federation_session import CancelRun, OfferRequest
 from intertie.model.project import ProjectSettings
 from intertie.model.spec import Estimate, Kind, Priority, Resources, TaskSpec, Tolerance
 from intertie.model.states import Outcome, Party, RunState, TaskState, WaitReason
 from intertie.model.task import Task, Wait
+from serverlib.model.federation_session import CancelRun, OfferRequest
 from serverlib.runtime.effects import Fail, Write
 from tests.support.federation import CoreHarness, all_of, make_spec, messages, one, present
 

@@ -9,6 +9,7 @@ import pytest
 
 from federation.adapters.prices import register_prices
 from federation.config import Config
+from federation.domain.billing.ceiling import PriceCeiling
 from federation.domain.billing.price_changes import HOLD_MS
 from federation.domain.effects import SendAssignment
 from federation.domain.events import PublishTariff
@@ -18,7 +19,6 @@ from intertie.api.metering.v1.metering_service_pb2 import PublishTariffRequest
 from intertie.base.interfaces import NS_PER_MS
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.grant import parse_grant
-from intertie.billing.pricing.ceiling import PriceCeiling
 from intertie.billing.pricing.prices import PriceList, SignedPrices
 from intertie.errors import IntertieError
 from intertie.formats.tariff_file import parse_tariff

@@ -10,17 +10,18 @@ from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant, resources_of
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.failure import Diagnosis, EvidenceSource, Failure
-from intertie.model.federation_session import OfferRequest, RunUpdate
 from intertie.model.money import Money
 from intertie.model.pool import NodeClass
 from intertie.model.retry import RetryLimits
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Accelerators, Budget, Resources, RunSpec, TaskSpec, Variant, When
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
 from intertie.model.task import CheckpointRef, Task
 from intertie.model.token import Token
 from intertie.model.validate import resource_requests
-from intertie.rules.failure.recovery import FREE_ATTEMPTS_PER_NODE
 from intertie.wire.canonical import spec_sha256
+from serverlib.model.federation_session import OfferRequest
+from serverlib.rules.failure.recovery import FREE_ATTEMPTS_PER_NODE
 from tests.support.federation import CoreHarness, make_node_class, make_spec, messages, present
 
 GIB = 1 << 30

@@ -3,10 +3,10 @@
 import pytest
 
 from intertie.errors import Reason
-from intertie.model.federation_session import CancelRun, PreparationRequest
 from intertie.model.members import MemberRole
 from intertie.model.spec import Kind, WorkspaceSpec
 from intertie.model.states import FailureClass, Outcome, RunState, TaskState
+from serverlib.model.federation_session import CancelRun, PreparationRequest
 from serverlib.runtime.effects import Fail
 from tests.support.federation import PROJECT, CoreHarness, make_spec, messages, one
 

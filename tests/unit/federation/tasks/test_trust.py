@@ -9,8 +9,6 @@ from federation.domain.effects import SendAssignment
 from federation.domain.events import ChangeRegion, SetProjectTrust, Subscribe
 from federation.domain.notifications.outbox import SUBSCRIPTION, Subscription
 from intertie.errors import IntertieError, Reason
-from intertie.model.copies import CopyRequest, CopyStatus, ReleaseCopy
-from intertie.model.federation_session import CancelRun, OfferRequest, StopPreparation
 from intertie.model.project import ProjectTrust
 from intertie.model.spec import (
     CheckpointSpec,
@@ -26,6 +24,8 @@ from intertie.model.task import CheckpointRef, Task
 from intertie.model.token import Token
 from intertie.rules.residency import EMPTY_POLICY
 from intertie.rules.residency.trust import with_project_residency
+from serverlib.model.copies import CopyRequest, CopyStatus, ReleaseCopy
+from serverlib.model.federation_session import CancelRun, OfferRequest, StopPreparation
 from serverlib.runtime.effects import Fail
 from tests.support.federation import (
     PROJECT,

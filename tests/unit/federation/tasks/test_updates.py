@@ -10,13 +10,6 @@ from federation.domain.events import UpdateTask
 from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant
 from intertie.billing.pricing.prices import PriceRule
-from intertie.model.federation_session import (
-    CancelRun,
-    ChangeRun,
-    GrantRenewal,
-    GrantRequest,
-    InventoryEntry,
-)
 from intertie.model.money import Money
 from intertie.model.spec import (
     Accelerators,
@@ -32,6 +25,13 @@ from intertie.model.task import Task
 from intertie.model.task_updates import TaskUpdate, UpdateSettings
 from intertie.model.units import HOUR_MS, MINUTE_MS
 from intertie.wire.canonical import spec_sha256
+from serverlib.model.federation_session import (
+    CancelRun,
+    ChangeRun,
+    GrantRenewal,
+    GrantRequest,
+    InventoryEntry,
+)
 from serverlib.runtime.effects import Fail
 from tests.support.federation import (
     CoreHarness,

@@ -3,7 +3,6 @@
 import pytest
 
 from federation.domain.events import ChangeRegion, FenceRun
-from intertie.model.federation_session import InventoryEntry
 from intertie.model.retry import RetryLimits
 from intertie.model.spec import Accelerators, Resources
 from intertie.model.states import (
@@ -15,6 +14,7 @@ from intertie.model.states import (
     WaitReason,
 )
 from intertie.model.task import CheckpointRef, Task, Wait
+from serverlib.model.federation_session import InventoryEntry
 from serverlib.runtime.effects import Fail, Tick
 from tests.support.federation import PROJECT, CoreHarness, make_gpu_class, make_spec, one, present
 from tests.unit.federation.tasks.test_budgets import observed, prices, total

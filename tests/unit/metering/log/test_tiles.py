@@ -9,13 +9,11 @@ from hypothesis import strategies as st
 from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log import merkle
 from intertie.billing.metering.log.merkle import CompactRange, leaf_hash
-from intertie.billing.metering.log.tiles import (
-    Tile,
+from intertie.billing.metering.log.tiles import Tile, encode_bundle, parse_bundle
+from serverlib.metering.tiles import (
     TileWrite,
     TreeEdge,
-    encode_bundle,
     load_edge,
-    parse_bundle,
     stored_nodes,
     tiles_after_append,
 )

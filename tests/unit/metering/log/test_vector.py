@@ -7,19 +7,15 @@ from typing import Any
 import pytest
 
 from intertie.billing.metering import canonical
-from intertie.billing.metering.log import checkpoint, merkle, note, witness
+from intertie.billing.metering.log import checkpoint, merkle, note
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import CompactRange
 from intertie.billing.metering.log.note import Note, Signer
 from intertie.billing.metering.log.receipt import Receipt, check_receipt
-from intertie.billing.metering.log.tiles import (
-    Tile,
-    TreeEdge,
-    encode_bundle,
-    parse_bundle,
-    tiles_after_append,
-)
+from intertie.billing.metering.log.tiles import Tile, encode_bundle, parse_bundle
 from intertie.billing.metering.log.trust import Trust, open_checkpoint
+from serverlib.metering import witness
+from serverlib.metering.tiles import TreeEdge, tiles_after_append
 from tests.support.metering import nodes_of, parse_path
 
 TIME_S = 1_796_040_000

@@ -10,7 +10,8 @@ from intertie.billing.metering.log import checkpoint, merkle, note
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import EMPTY_ROOT, CompactRange
 from intertie.billing.metering.log.note import Note, Signer
-from intertie.billing.metering.log.witness import (
+from intertie.errors import IntertieError, Reason
+from serverlib.metering.witness import (
     SIZE_TYPE,
     WitnessDecision,
     WitnessState,
@@ -19,7 +20,6 @@ from intertie.billing.metering.log.witness import (
     decide,
     parse_request,
 )
-from intertie.errors import IntertieError, Reason
 from tests.support.metering import nodes_of
 
 ORIGIN = "fed.example/region/r1/metering"

@@ -10,13 +10,13 @@ from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.base.clock import SystemClock
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
-from intertie.model.agent_session import AgentByteChunk, AgentHello, AgentRead
 from intertie.model.pool import NodeCapability
 from intertie.model.site_network import SiteNetwork
 from intertie.transport.versions import PROTOCOL_MAX
 from regional.domain.events import NodeConnected, NodeDisconnected
 from regional.server.agent.session_service import AgentSessionServicer
 from regional.server.agent.sessions import AgentSessions
+from serverlib.model.agent_session import AgentByteChunk, AgentHello, AgentRead
 from serverlib.rpc.call import set_caller
 from serverlib.wire.agent import agent_message_to_pb
 from serverlib.wire.tokens import Tokens

@@ -1,10 +1,11 @@
 """Coalescing of the run updates in one commit."""
 
-from intertie.model.federation_session import AssignAck, RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Epoch, Token
 from regional.adapters.coalesce import coalesce_run_updates
 from regional.domain.effects import ToFederation
+from serverlib.model.federation_session import AssignAck
 
 EPOCH = Epoch(1, 1)
 

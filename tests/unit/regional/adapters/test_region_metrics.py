@@ -5,10 +5,10 @@ from types import SimpleNamespace
 from typing import Any
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
 from intertie.model.lending import Quantity
 from regional.adapters.metrics import RegionMetrics
 from regional.domain.events import CreateReclaim
+from serverlib.model.agent_session import StartRun
 from serverlib.telemetry.registry import Metrics
 from tests.support.regional import CAPABILITY, Region, gpu_spec, gpus, new_region, sent, task_name
 

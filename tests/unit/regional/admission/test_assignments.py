@@ -4,17 +4,7 @@ import pytest
 
 from intertie.base.interfaces import Now
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import (
-    AssignAck,
-    Assignment,
-    CancelRun,
-    InventoryRequest,
-    RunClosed,
-    RunInventory,
-    RunUpdate,
-)
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Residency, TaskSpec
 from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Epoch
@@ -24,6 +14,16 @@ from regional.domain.events import (
     FederationConnected,
     FederationDisconnected,
     RegionEvent,
+)
+from serverlib.model.agent_session import StartRun, StopRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import (
+    AssignAck,
+    Assignment,
+    CancelRun,
+    InventoryRequest,
+    RunClosed,
+    RunInventory,
 )
 from serverlib.runtime.effects import Write
 from tests.support.regional import (

@@ -4,12 +4,12 @@ from itertools import count
 from typing import Any
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun, StopRun
-from intertie.model.federation_session import AssignAck, CancelRun
 from intertie.model.lending import Lending, Quantity
 from intertie.model.pool import Summary
 from intertie.model.spec import CheckpointSpec, TaskSpec, Tolerance
 from regional.domain.events import CreateReclaim, EvictRun, SetLending
+from serverlib.model.agent_session import StartRun, StopRun
+from serverlib.model.federation_session import AssignAck, CancelRun
 from serverlib.runtime.effects import Tick
 from tests.support.regional import (
     Region,

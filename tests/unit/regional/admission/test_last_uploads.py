@@ -5,13 +5,13 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AckRun, AgentRunUpdate, CheckpointOffer, StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import CancelRun, PreparationRequest
 from intertie.model.lending import Quantity
 from intertie.model.spec import Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
 from regional.domain.events import CreateReclaim, EvictRun, RemoveNode, ReturnReclaim
+from serverlib.model.agent_session import AckRun, AgentRunUpdate, CheckpointOffer, StartRun, StopRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import CancelRun, PreparationRequest
 from serverlib.runtime.effects import Tick
 from tests.support.regional import CAPABILITY, Region, present, sent
 

@@ -13,18 +13,19 @@ from intertie.base.values import changed
 from intertie.cli.pools.lending import LENDING as LENDING_VIEW
 from intertie.errors import Reason
 from intertie.formats.lending_file import load_lending
-from intertie.model.agent_session import AgentRunUpdate, StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import AssignAck, CancelRun, Offer, OfferRequest, RunUpdate
 from intertie.model.lending import Hours, Lending, ProjectCap, Quantity, Reclaim, ReclaimState
 from intertie.model.pool import NodeCapability, ResourceRequest, Summary
 from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Accelerators, Residency, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.sdk.resources import LENDING
 from regional.domain.events import CreateNative, CreateReclaim, ReturnReclaim, SetLending
 from regional.domain.terms import lending_rules
 from regional.domain.terms.lending_rules import Guest
+from serverlib.model.agent_session import AgentRunUpdate, StartRun, StopRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import AssignAck, CancelRun, Offer, OfferRequest
 from serverlib.runtime.effects import Fail, Reply, Tick
 from tests.support.regional import (
     Region,

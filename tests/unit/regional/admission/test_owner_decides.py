@@ -8,14 +8,14 @@ import yaml
 
 from intertie.base.values import changed
 from intertie.formats.lending_file import lending_fields, load_lending
-from intertie.model.agent_session import AckRun, AgentRunUpdate, StartRun, StopRun
-from intertie.model.evidence import Evidence
 from intertie.model.lending import UNLIMITED, Hours, Lending, ProjectCap, Quantity
 from intertie.model.names import project_of
 from intertie.model.run_conditions import ConditionKind, RunCondition
 from intertie.model.states import Outcome, RunState
 from regional.domain.events import CreateNative
 from regional.domain.execution.lingering import UPLOAD_GRACE_MS
+from serverlib.model.agent_session import AckRun, AgentRunUpdate, StartRun, StopRun
+from serverlib.model.evidence import Evidence
 from serverlib.runtime.effects import Tick
 from tests.support.regional import Region, gpus, sent
 from tests.unit.regional.admission.test_lending import GIB, HOUR, NODE, guests, lend, reclaim, task

@@ -2,11 +2,11 @@
 
 import pytest
 
-from intertie.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun, StartRun
-from intertie.model.federation_session import PreparationEnded, StopPreparation
 from intertie.model.spec import PythonSpec, Resources, RunSpec, TaskSpec
 from intertie.model.units import HOUR_MS
 from regional.domain.moves import preparations
+from serverlib.model.agent_session import CancelPreparation, PreparationUpdate, PrepareRun, StartRun
+from serverlib.model.federation_session import PreparationEnded, StopPreparation
 from tests.support.regional import Region, sent, task_name
 
 SPEC = TaskSpec(

@@ -1,10 +1,10 @@
 """A repeated assignment that now fails verification gets its original answer."""
 
-from intertie.model.agent_session import StartRun
-from intertie.model.federation_session import AssignAck, Assignment
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.token import Epoch
 from regional.domain.events import AssignRefused
+from serverlib.model.agent_session import StartRun
+from serverlib.model.federation_session import AssignAck, Assignment
 from tests.support.regional import (
     Region,
     sent,

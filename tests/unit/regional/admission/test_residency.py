@@ -6,9 +6,8 @@ import pytest
 
 from intertie.base.codec import decoder, encode
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun, StopRun
-from intertie.model.federation_session import AssignAck, Offer, OfferRequest, RunUpdate
 from intertie.model.pool import ResourceRequest
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import DataItem, Residency, TaskSpec
 from intertie.model.states import Outcome
 from intertie.rules.residency import NO_POLICY, OnDeny, Policy, TransferRule, Zone
@@ -16,6 +15,8 @@ from intertie.rules.residency.parser import decode_policy
 from regional.domain.events import CreateNative, PolicyReceived
 from regional.domain.lending.residency import KnownPolicy
 from regional.domain.rows import POLICY, SINGLETON_KEY
+from serverlib.model.agent_session import StartRun, StopRun
+from serverlib.model.federation_session import AssignAck, Offer, OfferRequest
 from tests.support.regional import (
     Region,
     sent,

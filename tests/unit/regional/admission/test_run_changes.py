@@ -5,14 +5,15 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import SetTimeLimit, StartRun, StopRun, TimeLimitSet
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import ChangeRun, RunUpdate
 from intertie.model.lending import Hours, Lending
 from intertie.model.queueing import QueueInfo
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Gang, Priority, Tolerance
 from intertie.model.token import Epoch
 from regional.domain.events import SetLending
+from serverlib.model.agent_session import SetTimeLimit, StartRun, StopRun, TimeLimitSet
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import ChangeRun
 from serverlib.runtime.effects import Tick
 from tests.support.regional import START_MS, Region, sent
 from tests.unit.regional.scheduler.test_queueing import DAY, HOUR, MINUTE, NODE, job, start

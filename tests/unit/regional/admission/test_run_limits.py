@@ -7,14 +7,15 @@ import pytest
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.formats.lending_file import load_lending
-from intertie.model.agent_session import SetTimeLimit, StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import AssignAck, RunUpdate
 from intertie.model.lending import Lending
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import CheckpointSpec, Gang, Kind, ServiceSpec, WorkspaceSpec
 from intertie.model.states import Outcome
 from regional.domain.jobs.job import job_of
 from regional.domain.jobs.pilots import pilot_time_ms
+from serverlib.model.agent_session import SetTimeLimit, StartRun, StopRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import AssignAck
 from tests.support.regional import TIMING, Region, sent
 from tests.unit.regional.admission.test_run_changes import answer, change
 from tests.unit.regional.scheduler.test_queueing import (

@@ -19,8 +19,6 @@ from intertie.base.codec import encode_body
 from intertie.base.values import changed
 from intertie.billing.metering.grant import sign_grants
 from intertie.errors import IntertieError
-from intertie.model import federation_session as session
-from intertie.model.agent_session import StartRun
 from intertie.model.meters import METERS
 from intertie.model.partners import Partner
 from intertie.model.queueing import QueueInfo
@@ -40,6 +38,8 @@ from regional.adapters.assignments import AssignmentVerifier
 from regional.adapters.edge.translator import Translator
 from regional.domain.effects import ToFederation, ToNode
 from regional.domain.events import AddPartner, FederationConnected, FederationMessage, RenewalSent
+from serverlib.model import federation_session as session
+from serverlib.model.agent_session import StartRun
 from serverlib.runtime.effects import Tick
 from serverlib.wire.agent import scheduler_message_to_pb
 from serverlib.wire.federation_session import (

@@ -2,10 +2,10 @@
 
 import pytest
 
-from intertie.model.agent_session import StartRun
 from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.states import Outcome
 from regional.domain.events import AcknowledgeCircuitBreaker
+from serverlib.model.agent_session import StartRun
 from serverlib.runtime.effects import Fail, Tick
 from tests.support.regional import Region, move_spec, sent
 

@@ -13,17 +13,7 @@ from intertie.base.values import changed, fields
 from intertie.errors import IntertieError
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
-from intertie.model.agent_session import (
-    AgentHello,
-    AgentRunUpdate,
-    CheckpointOffer,
-    CheckpointVerdict,
-    Heartbeat,
-    StartRun,
-    UsageSample,
-)
 from intertie.model.failure import Diagnosis, EvidenceSource
-from intertie.model.federation_session import RegionHello
 from intertie.model.health import DeviceError, DeviceReport
 from intertie.model.pool import NodeCapability, Performance, Summary
 from intertie.model.run_conditions import ConditionKind, RunCondition
@@ -37,6 +27,16 @@ from regional.domain.jobs.job import occupied_rate
 from regional.domain.runs.usage import MAX_SKEW_MS
 from regional.server.agent import validation
 from regional.server.pool.messages import node_to_pb, run_to_pb
+from serverlib.model.agent_session import (
+    AgentHello,
+    AgentRunUpdate,
+    CheckpointOffer,
+    CheckpointVerdict,
+    Heartbeat,
+    StartRun,
+    UsageSample,
+)
+from serverlib.model.federation_session import RegionHello
 from serverlib.runtime.effects import Tick
 from serverlib.wire.agent import agent_message_from_pb, agent_message_to_pb, scheduler_message_to_pb
 from serverlib.wire.counts import check_value_count

@@ -3,14 +3,14 @@
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.circuit_breaker import CircuitBreakerChanged
-from intertie.model.evidence import Evidence
-from intertie.model.pilots import PilotStatus
 from intertie.model.spec import CheckpointSpec, Gang, TaskSpec
 from intertie.model.states import Outcome, RunState
 from regional.domain.effects import RejectNode
 from regional.domain.events import CreateNative, QuarantineNode
+from serverlib.model.agent_session import StartRun, StopRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.pilots import PilotStatus
 from serverlib.runtime.effects import Tick
 from tests.support.regional import Region, sent, task_name
 

@@ -2,8 +2,8 @@
 
 from intertie.base.values import changed
 from intertie.formats.specfile import spec_from_dict
-from intertie.model.agent_session import StartRun
 from intertie.model.features import declared_features
+from serverlib.model.agent_session import StartRun
 from tests.support.features import as_new_features
 from tests.support.regional import CAPABILITY, new_region, sent
 

@@ -7,11 +7,11 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.formats.run_status import format_status
-from intertie.model.agent_session import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import CancelRun, Offer, OfferRequest
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
+from serverlib.model.agent_session import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import CancelRun, Offer, OfferRequest
 from serverlib.runtime.effects import Tick
 from tests.support.regional import CAPABILITY, Region, gpu_spec, gpus, move_spec, sent
 

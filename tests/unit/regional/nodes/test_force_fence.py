@@ -6,13 +6,13 @@ import pytest
 
 from intertie.base.codec import decoder, encode
 from intertie.errors import Reason
-from intertie.model.agent_session import StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from regional.domain.events import CreateNative, EvictRun, FenceRun
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import StartRun, StopRun
+from serverlib.model.evidence import Evidence
 from serverlib.runtime.effects import Fail, Reply
 from tests.support.regional import (
     Region,

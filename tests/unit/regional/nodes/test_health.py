@@ -7,10 +7,7 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import Heartbeat, StartRun, StopRun
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
-from intertie.model.federation_session import RunUpdate
 from intertie.model.health import (
     CheckDevices,
     DeviceError,
@@ -18,6 +15,7 @@ from intertie.model.health import (
     HealthState,
 )
 from intertie.model.pool import Summary
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Gang, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.telemetry import DeviceTelemetry, DiskProblem, NodeTelemetry
@@ -26,6 +24,8 @@ from regional.domain.effects import Alarm
 from regional.domain.events import QuarantineNode, ReleaseNode, RemoveNode
 from regional.domain.health.store import Quarantined
 from regional.domain.rows import QUARANTINED
+from serverlib.model.agent_session import Heartbeat, StartRun, StopRun
+from serverlib.model.evidence import Evidence
 from serverlib.runtime.effects import Fail, Tick
 from tests.support.configs import region_site
 from tests.support.regional import (

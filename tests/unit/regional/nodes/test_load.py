@@ -7,8 +7,6 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.model.agent_session import Heartbeat, StartRun, StopRun
-from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.pool import NodeCapability, Performance
 from intertie.model.spec import Accelerators, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome
@@ -16,6 +14,8 @@ from intertie.model.telemetry import DeviceTelemetry, NodeTelemetry
 from intertie.model.validate import resource_requests
 from regional.domain.events import CreateNative
 from regional.server.agent.validation import check_telemetry
+from serverlib.model.agent_session import Heartbeat, StartRun, StopRun
+from serverlib.model.federation_session import Offer, OfferRequest
 from tests.support.regional import CAPABILITY, Region, gpu_spec, gpus, new_region, sent, task_name
 
 GIB = 1 << 30

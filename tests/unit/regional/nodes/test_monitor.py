@@ -2,10 +2,10 @@
 
 import pytest
 
-from intertie.model.agent_session import StartRun
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import WaitReason
+from serverlib.model.agent_session import StartRun
 from serverlib.runtime.effects import Tick
 from tests.support.regional import Region, move_spec, present, sent
 

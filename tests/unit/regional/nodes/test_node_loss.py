@@ -6,15 +6,16 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import CancelRun, LeaseGrant, RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.states import Outcome, Party, Reachability, RunState
 from regional.domain.effects import RejectNode
 from regional.domain.events import RenewalSent
 from regional.domain.pool.leases import LeaseDuration
 from regional.domain.rows import LEASED
+from serverlib.model.agent_session import AckRun, AgentLease, AgentRunUpdate, StartRun, StopRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import CancelRun, LeaseGrant
 from serverlib.runtime.effects import Tick
 from tests.support.regional import (
     Region,

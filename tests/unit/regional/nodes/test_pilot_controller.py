@@ -6,10 +6,7 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
-from intertie.model.federation_session import Offer, OfferRequest
 from intertie.model.lending import Lending
-from intertie.model.pilots import PilotStatus
 from intertie.model.pool import Location, Summary
 from intertie.model.spec import DataItem, Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome
@@ -26,6 +23,9 @@ from regional.domain.provider_observation import (
 from regional.domain.provisioning import provider
 from regional.domain.provisioning.record import FIRST_EXCLUSION_MS
 from regional.provider_config import CommandSection
+from serverlib.model.agent_session import StartRun
+from serverlib.model.federation_session import Offer, OfferRequest
+from serverlib.model.pilots import PilotStatus
 from serverlib.runtime.effects import Reply, Tick
 from tests.support.regional import (
     CAPABILITY,

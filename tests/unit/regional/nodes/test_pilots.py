@@ -3,14 +3,14 @@
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentWelcome, CheckpointOffer, StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.pilots import PilotRecord, PilotStatus
 from intertie.model.spec import CheckpointSpec, DataItem, Estimate, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from regional.domain.effects import RejectNode
 from regional.domain.events import CreateNative
 from regional.domain.nodes.pilots import RETENTION_MS
+from serverlib.model.agent_session import AgentWelcome, CheckpointOffer, StartRun, StopRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.pilots import PilotRecord, PilotStatus
 from serverlib.runtime.effects import Tick
 from tests.support.regional import CAPABILITY, Region, sent, task_name
 

@@ -7,13 +7,13 @@ import pytest
 
 from intertie.base.codec import decoder, encode
 from intertie.errors import Reason
-from intertie.model.agent_session import AckRun, AgentLease, AgentWelcome, StartRun, StopRun
-from intertie.model.evidence import Evidence
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState
 from regional.domain.events import RemoveNode
 from regional.domain.nodes.removal import Removed
+from serverlib.model.agent_session import AckRun, AgentLease, AgentWelcome, StartRun, StopRun
+from serverlib.model.evidence import Evidence
 from serverlib.runtime.effects import Fail, Reply, Tick
 from tests.support.regional import (
     Region,

@@ -6,9 +6,6 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.errors import Reason
-from intertie.model.agent_session import StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import AssignAck, Offer, OfferRequest
 from intertie.model.lending import Lending, ProjectCap, Quantity
 from intertie.model.pool import ResourceRequest, Summary
 from intertie.model.queueing import QueueInfo
@@ -36,6 +33,9 @@ from regional.domain.events import (
     QuarantineNode,
     SetLending,
 )
+from serverlib.model.agent_session import StartRun, StopRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import AssignAck, Offer, OfferRequest
 from serverlib.runtime.effects import Fail, Tick
 from tests.support.regional import CAPABILITY, Region, gpus, present, sent
 

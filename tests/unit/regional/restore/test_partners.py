@@ -6,10 +6,9 @@ from typing import Any, cast
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AckRun, AckUsage, StartRun, StopRun
-from intertie.model.federation_session import LastSeenRun, LeaseGrant, ResyncDone, RunUpdate
 from intertie.model.lending import Lending
 from intertie.model.partners import Partner
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from intertie.model.token import Epoch, Token
@@ -27,6 +26,8 @@ from regional.domain.events import (
     SetLending,
 )
 from regional.domain.rows import RESTORED
+from serverlib.model.agent_session import AckRun, AckUsage, StartRun, StopRun
+from serverlib.model.federation_session import LastSeenRun, LeaseGrant, ResyncDone
 from serverlib.runtime.effects import Fail, Tick
 from tests.support.regional import CAPABILITY, TIMING, Backup, Region, sent, task_name
 

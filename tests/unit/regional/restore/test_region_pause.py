@@ -3,11 +3,11 @@
 import pytest
 
 from intertie.errors import Reason
-from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.restore import CONFIRM_COMMAND, RestorePause
 from intertie.model.spec import TaskSpec
 from intertie.model.states import RunState
 from regional.domain.events import ConfirmRegionRestore, RestoreDetected
+from serverlib.model.agent_session import StartRun, StopRun
 from serverlib.runtime.effects import Fail
 from tests.support.regional import Backup, Region, present, sent
 from tests.unit.regional.nodes.test_reservations import _offer, _reserve

@@ -5,15 +5,16 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AckRun, AckUsage, StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import CancelRun, RunClosed, RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome, RunState
 from regional.domain.effects import ReconnectNodes, RejectNode
 from regional.domain.events import CreateNative, NoFederation, RestoreDetected
 from regional.domain.rows import RESTORED, SINGLETON_KEY
 from regional.domain.runs.restore_status import RestoreMarker
+from serverlib.model.agent_session import AckRun, AckUsage, StartRun, StopRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import CancelRun, RunClosed
 from tests.support.regional import (
     Backup,
     Region,

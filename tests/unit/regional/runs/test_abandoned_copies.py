@@ -5,14 +5,15 @@ import pytest
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.skus import credits_of
-from intertie.model.agent_session import AgentRunUpdate, StartRun, StopRun
-from intertie.model.federation_session import CancelRun, RunClosed, RunUpdate
 from intertie.model.meters import DEVICE_METER
 from intertie.model.money import Money
 from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import BuildSpec, Tolerance
 from intertie.model.states import RunState
 from intertie.model.token import Epoch
+from serverlib.model.agent_session import AgentRunUpdate, StartRun, StopRun
+from serverlib.model.federation_session import CancelRun, RunClosed
 from tests.support.regional import CAPABILITY, Region, gpu_spec, gpus, sent
 from tests.unit.billing.test_tariffs import GRANT
 from tests.unit.regional.runs.test_driver_mismatch import region_with

@@ -3,12 +3,12 @@
 import pytest
 
 from edge_agent.domain.events import RunKey, Staged, StagingFailed, StartProcess
-from intertie.model.agent_session import LaunchRun, StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import RunUpdate
 from intertie.model.run_conditions import ConditionKind
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import RunState
+from serverlib.model.agent_session import LaunchRun, StartRun, StopRun
+from serverlib.model.evidence import Evidence
 from tests.support.edge_agent import CoreHarness
 from tests.support.regional import Region, sent
 from tests.unit.regional.runs.test_overhead import wait

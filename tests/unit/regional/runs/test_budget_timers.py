@@ -3,9 +3,9 @@
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun, StopRun
-from intertie.model.federation_session import GrantRenewal, GrantRequest
 from intertie.model.spec import CheckpointSpec, TaskSpec
+from serverlib.model.agent_session import StartRun, StopRun
+from serverlib.model.federation_session import GrantRenewal, GrantRequest
 from serverlib.runtime.effects import Tick
 from tests.support.regional import Region, sent
 

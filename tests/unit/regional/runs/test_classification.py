@@ -3,12 +3,12 @@
 import pytest
 
 from edge_agent.domain.run import End
-from intertie.model.agent_session import AgentRunUpdate
-from intertie.model.evidence import Evidence
 from intertie.model.states import FailureClass, Outcome, Party, RunState
 from intertie.model.token import Epoch, Token
 from regional.domain.runs.classify import classify
 from regional.domain.runs.run import StopIntent
+from serverlib.model.agent_session import AgentRunUpdate
+from serverlib.model.evidence import Evidence
 
 F, U = FailureClass, Outcome
 STOP = StopIntent(outcome=Outcome.EVICTED, reason="power", cause=Party.OWNER)

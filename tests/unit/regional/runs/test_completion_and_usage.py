@@ -7,10 +7,19 @@ import pytest
 from edge_agent.drivers.translate import start_evidence
 from edge_agent.supervisor.report import StartFailure
 from intertie.base.values import changed
-from intertie.billing.metering import records
 from intertie.billing.metering.observation import with_tolerance
 from intertie.errors import IntertieError, Reason
-from intertie.model.agent_session import (
+from intertie.model.failure import Diagnosis, EvidenceSource
+from intertie.model.run_update import RunUpdate
+from intertie.model.spec import TaskSpec
+from intertie.model.states import FailureClass, Outcome, Party, RunState
+from intertie.model.task import CheckpointOrigin, CheckpointRef, KeepSnapshots, Snapshot
+from intertie.model.token import Epoch, Token
+from regional.domain import metering_records
+from regional.domain.effects import UsagePending
+from regional.domain.events import AdjustUsage, CreateNative, EvictRun, ImportEnded
+from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import (
     AckRun,
     AckUsage,
     AgentRunUpdate,
@@ -18,16 +27,8 @@ from intertie.model.agent_session import (
     StartRun,
     StopRun,
 )
-from intertie.model.evidence import Evidence
-from intertie.model.failure import Diagnosis, EvidenceSource
-from intertie.model.federation_session import CancelRun, RunUpdate
-from intertie.model.spec import TaskSpec
-from intertie.model.states import FailureClass, Outcome, Party, RunState
-from intertie.model.task import CheckpointOrigin, CheckpointRef, KeepSnapshots, Snapshot
-from intertie.model.token import Epoch, Token
-from regional.domain.effects import UsagePending
-from regional.domain.events import AdjustUsage, CreateNative, EvictRun, ImportEnded
-from regional.domain.runs.run import RegionRank
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import CancelRun
 from serverlib.runtime.effects import Fail, Reply
 from serverlib.scheduling.blame import repeated_signature
 from tests.support.regional import (
@@ -363,7 +364,7 @@ def adjust(
     region: Region, body: dict[str, Any], quantity: int, closed: RegionRank | None = None
 ) -> tuple[object, IntertieError | None]:
     """Adjust a usage record. Return the new record ID, or the error."""
-    leaf = records.seal(body, seq=17, recorded_ms=1, salt="0" * 32)
+    leaf = metering_records.seal(body, seq=17, recorded_ms=1, salt="0" * 32)
     n = 1 + len(region.records("adjustment"))
     event = AdjustUsage(
         correlation_id=3,

@@ -8,13 +8,11 @@ import pytest
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.formats.run_status import format_status
-from intertie.model.agent_session import AgentRunUpdate, StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
-from intertie.model.federation_session import RunUpdate
 from intertie.model.gateway import WITHHELD
 from intertie.model.report_limits import within_limits
 from intertie.model.run_conditions import ConditionKind, ProgressStep, RunCondition, StagingProgress
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Gang, PayloadRef, Resources, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, RunState
 from regional.domain.events import LinkChanged
@@ -22,6 +20,8 @@ from regional.domain.runs.gangs import build_update
 from regional.domain.runs.redaction import redacted_update
 from regional.domain.runs.run import RegionRank
 from regional.server.agent.validation import check_message
+from serverlib.model.agent_session import AgentRunUpdate, StartRun
+from serverlib.model.evidence import Evidence
 from serverlib.wire.agent import agent_message_from_pb, agent_message_to_pb
 from tests.support.regional import new_region, sent
 

@@ -3,14 +3,15 @@
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import AssignAck, RunUpdate
 from intertie.model.inputs import FEDERATION
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import DataItem, FileRef, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome
 from intertie.rules.residency import Policy, TransferRule
 from regional.domain.events import PolicyReceived
+from serverlib.model.agent_session import StartRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import AssignAck
 from serverlib.runtime.effects import Tick
 from tests.support.regional import (
     Region,

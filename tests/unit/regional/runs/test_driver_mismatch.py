@@ -5,15 +5,15 @@ import pytest
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.skus import credits_of
-from intertie.model.agent_session import StartRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import RunUpdate
 from intertie.model.meters import DEVICE_METER
 from intertie.model.money import Money
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Gang
 from intertie.model.states import FailureClass
 from intertie.model.token import Epoch
-from intertie.rules.failure.recovery import with_runtime
+from serverlib.model.agent_session import StartRun
+from serverlib.model.evidence import Evidence
+from serverlib.rules.failure.recovery import with_runtime
 from tests.support.regional import CAPABILITY, Region, gpu_spec, gpus, new_region, sent
 from tests.unit.billing.test_tariffs import GRANT
 from tests.unit.regional.runs.test_free_time import credited_ms

@@ -4,13 +4,13 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.formats.run_status import format_status
-from intertie.model.agent_session import AckRun, AgentRunUpdate, StartRun, StopRun
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, RunState
 from regional.domain.execution.first_cause import HOLD_MS
+from serverlib.model.agent_session import AckRun, AgentRunUpdate, StartRun, StopRun
+from serverlib.model.evidence import Evidence
 from tests.support.regional import Region, new_region, sent
 
 F = FailureClass

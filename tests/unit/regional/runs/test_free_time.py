@@ -5,9 +5,6 @@ import pytest
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.skus import credits_of
-from intertie.model.agent_session import StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import CancelRun, GrantRenewal, GrantRequest
 from intertie.model.meters import DEVICE_METER
 from intertie.model.money import Money
 from intertie.model.spec import (
@@ -21,6 +18,9 @@ from intertie.model.spec import (
 )
 from intertie.model.states import Outcome
 from intertie.model.units import HOUR_MS
+from serverlib.model.agent_session import StartRun, StopRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import CancelRun, GrantRenewal, GrantRequest
 from serverlib.runtime.effects import Tick
 from tests.support.regional import Region, move_spec, sent
 from tests.unit.billing.test_tariffs import GRANT

@@ -1,11 +1,11 @@
 """All ranks and placements of a run use the digest that its first node resolved."""
 
-from intertie.model.agent_session import AgentRunUpdate, StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import RunUpdate
 from intertie.model.images import inherited_digest
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec, Variant, When
 from intertie.model.states import FailureClass, RunState
+from serverlib.model.agent_session import AgentRunUpdate, StartRun, StopRun
+from serverlib.model.evidence import Evidence
 from tests.support.regional import Region, sent
 
 FIRST, OTHER = (f"sha256:{digit * 64}" for digit in "12")

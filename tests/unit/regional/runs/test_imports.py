@@ -3,10 +3,8 @@
 import pytest
 
 from intertie.formats.run_status import format_amount
-from intertie.model.agent_session import AgentRunUpdate, StartRun, StopRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import RunUpdate
 from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Gang, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointOrigin, CheckpointRef
@@ -14,6 +12,8 @@ from intertie.model.token import Epoch, Token
 from regional.domain.effects import ImportCheckpoint
 from regional.domain.events import ImportEnded, ImportProgressed
 from regional.domain.runs.run import key_of
+from serverlib.model.agent_session import AgentRunUpdate, StartRun, StopRun
+from serverlib.model.evidence import Evidence
 from serverlib.runtime.effects import Tick
 from tests.support.regional import TIMING, Region, new_region, present, sent, task_name
 from tests.unit.regional.runs import test_overhead as overhead

@@ -4,15 +4,15 @@ import pytest
 
 from intertie.base.values import changed
 from intertie.errors import PeerError
-from intertie.model.agent_session import AgentRunUpdate
-from intertie.model.federation_session import RunUpdate
 from intertie.model.report_limits import within_limits
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import Outcome, RunState
 from intertie.model.task import OutputTree, StoredFile
 from intertie.model.token import Epoch, Token
 from intertie.model.validate.limits import MAX_GANG
 from regional.domain.runs.classify import classify
 from regional.server.agent.validation import check_message
+from serverlib.model.agent_session import AgentRunUpdate
 from serverlib.wire.counts import check_value_count
 from serverlib.wire.federation_session import region_message_to_pb
 from tests.support.dishonest_region import failed_with

@@ -7,15 +7,16 @@ import pytest
 from intertie.base.values import changed
 from intertie.billing.metering import canonical
 from intertie.billing.metering.audit.auditor import Auditor
-from intertie.model.agent_session import AgentRunUpdate, StartRun, StopRun
-from intertie.model.federation_session import CancelRun, GrantRenewal, GrantRequest, RunUpdate
 from intertie.model.run_conditions import ProgressStep, StagingProgress
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Gang, RunSpec, TaskSpec
 from intertie.model.states import FailureClass, Outcome, RunState
 from intertie.model.task import CheckpointRef
 from intertie.model.token import Epoch, Token
-from intertie.rules.failure.recovery import plan_recovery
 from regional.domain.events import CreateNative
+from serverlib.model.agent_session import AgentRunUpdate, StartRun, StopRun
+from serverlib.model.federation_session import CancelRun, GrantRenewal, GrantRequest
+from serverlib.rules.failure.recovery import plan_recovery
 from serverlib.runtime.effects import Tick
 from tests.support.regional import Backup, Region, move_spec, sent
 from tests.unit.regional.restore.test_restore import NATIVE

@@ -3,12 +3,12 @@
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentRunUpdate, StartRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import DataItem, Gang, PayloadRef, PythonSpec, Resources, RunSpec, TaskSpec
 from intertie.model.states import RunState
 from regional.domain.runs.pin_encoding import decode_pins, encode_pins
+from serverlib.model.agent_session import AgentRunUpdate, StartRun
+from serverlib.model.evidence import Evidence
 from tests.support.regional import Region, sent
 
 

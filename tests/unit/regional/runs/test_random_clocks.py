@@ -7,12 +7,12 @@ from itertools import pairwise
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from intertie.billing.metering import records
 from intertie.billing.metering.audit.auditor import Auditor
 from intertie.billing.metering.intervals import split_intervals
-from intertie.model.agent_session import StartRun, UsageSample
 from intertie.model.pool import NodeCapability
 from intertie.model.units import HOUR_MS
+from regional.domain import metering_records
+from serverlib.model.agent_session import StartRun, UsageSample
 from tests.support.properties import examples
 from tests.support.regional import (
     Region,
@@ -42,7 +42,7 @@ class Log:
             body = json.loads(self.region.row(bytes, *key))
             del self.region.rows[key]
             at = {"seq": len(self.leaves), "recorded_ms": self.region.now.utc_ms}
-            self.leaves.append(records.seal(body, salt="0" * 32, **at))
+            self.leaves.append(metering_records.seal(body, salt="0" * 32, **at))
 
 
 def _run(region: Region, log: Log, start: StartRun, draw: Callable[..., int]) -> int:

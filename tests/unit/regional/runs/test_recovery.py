@@ -1,13 +1,13 @@
 """Where a region retries a failed run, and what it reports for the federation's decision."""
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Accelerators, Gang, Resources, TaskSpec
 from intertie.model.states import FailureClass, RunState
 from intertie.model.token import Epoch
+from serverlib.model.agent_session import StartRun
+from serverlib.model.evidence import Evidence
 from serverlib.runtime.effects import Tick
 from tests.support.regional import CAPABILITY, Region, gpu_spec, gpus, new_region, sent
 

@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from intertie.billing.metering.audit.runs import SKEW_MS
-from intertie.model.agent_session import StartRun, UsageSample
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import TaskSpec
 from regional.domain.runs.usage import MAX_INSTANT_MS, MAX_SAMPLE_MS, MAX_SKEW_MS
+from serverlib.model.agent_session import StartRun, UsageSample
 from tests.support.regional import (
     Region,
     gpu_spec,

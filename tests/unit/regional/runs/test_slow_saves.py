@@ -3,12 +3,13 @@
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import CheckpointOffer, StartRun, StopRun
-from intertie.model.federation_session import CancelRun, RunUpdate
-from intertie.model.pilots import PilotStatus
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import CheckpointSpec, TaskSpec
 from intertie.model.token import Epoch
 from regional.domain.events import EvictRun
+from serverlib.model.agent_session import CheckpointOffer, StartRun, StopRun
+from serverlib.model.federation_session import CancelRun
+from serverlib.model.pilots import PilotStatus
 from tests.support.regional import Region, sent
 from tests.unit.regional.admission.test_lending import lend
 

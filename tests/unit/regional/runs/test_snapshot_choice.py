@@ -4,14 +4,14 @@ from typing import Any
 
 import pytest
 
-from intertie.model.agent_session import CheckpointOffer, StartRun
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.task import OutputTree
 from regional.domain.events import CreateNative
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import CheckpointOffer, StartRun
+from serverlib.model.evidence import Evidence
 from tests.support.regional import Region, present, sent
 
 FULL = "f" * 64

@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.billing.metering import records
-from intertie.model.agent_session import AckUsage, StartRun, UsageSample
 from intertie.model.grid import GridData, GridPoint
 from intertie.model.meters import CPU_METER, EGRESS_METER, ENERGY_METER, STORAGE_METER
 from intertie.model.units import HOUR_MS, MIB, MINUTE_MS
+from regional.domain import metering_records
 from regional.domain.events import GridChanged
+from serverlib.model.agent_session import AckUsage, StartRun, UsageSample
 from serverlib.runtime.effects import Tick
 from tests.support.regional import CAPABILITY, START_MS, Backup, gpu_spec, gpus, new_region, sent
 
@@ -137,5 +137,5 @@ def test_a_summed_record_weighs_the_grid_factor_by_energy_and_can_be_adjusted() 
     run.run_until(3, final=True)
     _, summed = run.records_of(ENERGY_METER)
     assert (summed["quantity"], summed["grid_mg_per_kwh"]) == (5, 400_000)
-    leaf = records.seal(summed, seq=0, recorded_ms=change_ms, salt="0" * 32)
-    assert records.adjustment(leaf, n=1, quantity=-1, reason="stalled")["quantity"] == -1
+    leaf = metering_records.seal(summed, seq=0, recorded_ms=change_ms, salt="0" * 32)
+    assert metering_records.adjustment(leaf, n=1, quantity=-1, reason="stalled")["quantity"] == -1

@@ -1,8 +1,8 @@
 """A region chooses the variant of a native task itself."""
 
 from intertie.formats.specfile import spec_from_dict
-from intertie.model.agent_session import StartRun
 from regional.domain.events import CreateNative
+from serverlib.model.agent_session import StartRun
 from tests.support.regional import Region, sent, task_name
 
 

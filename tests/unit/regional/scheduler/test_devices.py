@@ -9,18 +9,18 @@ import pytest
 from msgspec.structs import asdict
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.lending import Lending
 from intertie.model.pool import WHOLE, Device, Location, NodeCapability, ResourceRequest
 from intertie.model.spec import Accelerators, Resources, TaskSpec
 from intertie.model.states import Outcome
-from intertie.rules.capability.simulated import simulated_devices
 from intertie.rules.scheduling.settings import PlacementPolicy
 from regional.domain.effects import Alarm
 from regional.domain.events import SetLending
 from regional.domain.placement.fragmentation import TaskMix
 from regional.domain.placement.placer import Placer, RankPlacement
 from regional.domain.placement.resources import Claim, Hardware, NodeResources
+from serverlib.model.agent_session import StartRun, StopRun
+from serverlib.rules.capability.simulated import simulated_devices
 from tests.support.configs import region_site
 from tests.support.regional import CAPABILITY, Region, gpu_spec, gpus, sent
 

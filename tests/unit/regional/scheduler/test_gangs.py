@@ -6,22 +6,23 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import (
+from intertie.model.pool import Location
+from intertie.model.queueing import QueueInfo
+from intertie.model.run_update import RunUpdate
+from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec, Tolerance
+from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, WaitReason
+from intertie.model.token import Epoch
+from regional.domain.runs.endpoints import choose_endpoints
+from serverlib.model.agent_session import (
     OUT_OF_STEP,
     CheckpointOffer,
     CheckpointVerdict,
     StartRun,
     StopRun,
 )
-from intertie.model.egress import RankEndpoint
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import CancelRun, RunUpdate
-from intertie.model.pool import Location
-from intertie.model.queueing import QueueInfo
-from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec, Tolerance
-from intertie.model.states import FailureClass, OnDisconnect, Outcome, RunState, WaitReason
-from intertie.model.token import Epoch
-from regional.domain.runs.endpoints import choose_endpoints
+from serverlib.model.egress import RankEndpoint
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import CancelRun
 from serverlib.runtime.effects import Tick
 from tests.support.regional import (
     CAPABILITY,

@@ -7,9 +7,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.features import declared_features
-from intertie.model.federation_session import AssignAck, Offer, OfferRequest, RunClosed
 from intertie.model.lending import Lending
 from intertie.model.names import project_of
 from intertie.model.pool import NodeCapability
@@ -27,6 +25,8 @@ from intertie.model.units import GIB
 from intertie.model.validate import resource_requests
 from intertie.rules.scheduling.settings import PlacementPolicy
 from regional.domain.events import QuarantineNode, ReleaseNode
+from serverlib.model.agent_session import StartRun, StopRun
+from serverlib.model.federation_session import AssignAck, Offer, OfferRequest, RunClosed
 from tests.support.properties import examples
 from tests.support.regional import (
     CAPABILITY,

@@ -4,11 +4,11 @@ from itertools import pairwise
 from typing import Any
 
 from intertie.base.values import changed
-from intertie.model.federation_session import Offer, OfferRelease, OfferRequest
 from intertie.model.pool import ResourceRequest, Summary
 from intertie.model.spec import Gang, TaskSpec
 from regional.domain.events import CreateNative
 from regional.domain.settings import Site
+from serverlib.model.federation_session import Offer, OfferRelease, OfferRequest
 from serverlib.runtime.effects import Tick
 from tests.support.regional import Region, new_region, sent
 

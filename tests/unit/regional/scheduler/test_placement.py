@@ -5,13 +5,13 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun
 from intertie.model.pool import NodeCapability
 from intertie.model.spec import Accelerators, Priority, Resources, RunSpec, TaskSpec, Variant, When
 from intertie.model.states import RunState
 from regional.domain.effects import ToNode
 from regional.domain.events import CreateNative
 from regional.domain.placement.placer import Placer
+from serverlib.model.agent_session import StartRun
 from serverlib.runtime.effects import Tick
 from tests.support.configs import region_site
 from tests.support.regional import (

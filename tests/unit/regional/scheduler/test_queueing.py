@@ -10,12 +10,10 @@ import pytest
 
 from federation.domain.routing.fitting import free_units
 from intertie.base.values import changed
-from intertie.model.agent_session import StartRun, StopRun
 from intertie.model.arrays import member_id
-from intertie.model.evidence import Evidence
-from intertie.model.federation_session import CancelRun, Offer, OfferRequest, RunUpdate
 from intertie.model.lending import Lending, ProjectCap, Quantity
 from intertie.model.queueing import QueueInfo
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import (
     Accelerators,
     CheckpointSpec,
@@ -33,13 +31,17 @@ from intertie.model.states import Outcome, Party, RunState
 from intertie.model.token import Epoch
 from intertie.model.units import parse_millis
 from intertie.model.validate import resource_requests
-from intertie.rules.scheduling.order import OrderMode, OrderPolicy, UserShares
+from intertie.rules.scheduling.order import OrderMode, OrderPolicy
 from intertie.rules.scheduling.settings import QueuePolicy, SchedulerSettings
 from regional.domain.events import CreateNative, SchedulerChanged, SetLending
 from regional.domain.pool.classes import NodeClasses
 from regional.domain.scheduler.backfill import BackfillScheduler
 from regional.domain.scheduler.interface import ClusterState, SchedulingPlan
 from regional.domain.scheduler.loop import SchedulingLoop
+from serverlib.model.agent_session import StartRun, StopRun
+from serverlib.model.evidence import Evidence
+from serverlib.model.federation_session import CancelRun, Offer, OfferRequest
+from serverlib.rules.queue_order import UserShares
 from serverlib.runtime.effects import Tick
 from tests.support.configs import region_site
 from tests.support.regional import (

@@ -3,10 +3,10 @@
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from intertie.model.agent_session import StartRun
-from intertie.model.federation_session import RunClosed
 from intertie.model.spec import Gang, Resources, RunSpec, TaskSpec
 from regional.domain.runs.run import RegionRank
+from serverlib.model.agent_session import StartRun
+from serverlib.model.federation_session import RunClosed
 from tests.support.properties import examples
 from tests.support.regional import (
     Region,

@@ -1,6 +1,6 @@
 """Queued runs that no node can take return to the federation."""
 
-from intertie.model.federation_session import RunUpdate
+from intertie.model.run_update import RunUpdate
 from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import Outcome, RunState
 from serverlib.runtime.effects import Tick

@@ -1,8 +1,8 @@
 """The region stores the federation's newest high-water mark."""
 
 from intertie.base.codec import decoder, encode
-from intertie.model.federation_session import HighWater, LeaseGrant
 from regional.domain.rows import HIGH_WATER
+from serverlib.model.federation_session import HighWater, LeaseGrant
 from tests.support.regional import (
     Region,
     present,

@@ -1,12 +1,12 @@
 """The region rejects sessions of a stale federation leader."""
 
 from intertie.base.codec import decoder, encode
-from intertie.model.federation_session import CancelRun, LeaseGrant
 from intertie.model.token import Epoch
 from regional.domain.effects import Alarm, CloseFederationSession
 from regional.domain.events import FederationConnected, FederationMessage, RenewalSent
 from regional.domain.rows import LEADER
 from regional.domain.session import Leader
+from serverlib.model.federation_session import CancelRun, LeaseGrant
 from tests.support.regional import (
     Region,
     move_spec,

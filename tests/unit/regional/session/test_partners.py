@@ -5,17 +5,6 @@ from typing import Any
 import pytest
 
 from intertie.base.values import changed
-from intertie.model.agent_session import AgentLease, Heartbeat, StartRun, StopRun
-from intertie.model.federation_session import (
-    AssignAck,
-    CancelRun,
-    InventoryRequest,
-    LeaseGrant,
-    Offer,
-    OfferRequest,
-    RunClosed,
-    RunInventory,
-)
 from intertie.model.lending import Lending
 from intertie.model.partners import Partner
 from intertie.model.pool import Summary
@@ -35,6 +24,17 @@ from regional.domain.events import (
     RemovePartner,
     RenewalSent,
     SetLending,
+)
+from serverlib.model.agent_session import AgentLease, Heartbeat, StartRun, StopRun
+from serverlib.model.federation_session import (
+    AssignAck,
+    CancelRun,
+    InventoryRequest,
+    LeaseGrant,
+    Offer,
+    OfferRequest,
+    RunClosed,
+    RunInventory,
 )
 from serverlib.runtime.effects import Fail, Tick
 from tests.support.regional import CAPABILITY, SITE, Region, move_spec, present, sent, task_name

@@ -1,7 +1,7 @@
 """Before a planned stop, the federation can answer a renewal again with a longer lease."""
 
-from intertie.model.federation_session import LeaseGrant
 from regional.domain.events import RenewalSent
+from serverlib.model.federation_session import LeaseGrant
 from tests.support.regional import (
     Region,
 )

@@ -3,8 +3,8 @@
 import pytest
 
 from intertie.base.values import changed
-from intertie.rules.capability.simulated import simulated_devices
 from regional.domain.events import FederationConnected
+from serverlib.rules.capability.simulated import simulated_devices
 from tests.support.regional import CAPABILITY, Region
 
 

@@ -17,7 +17,7 @@ from typing import Literal, get_args
 from intertie.base.programs import intertie_command, python_variables
 from intertie.errors import Reason, error
 from intertie.identity.files import write_private
-from intertie.model.shutdown import AGENT_SLICE, DRAIN_SIGNAL, SERVING_STATUS, stop_timeout_s
+from serverlib.model.shutdown import AGENT_SLICE, DRAIN_SIGNAL, SERVING_STATUS, stop_timeout_s
 
 Service = Literal["federation", "regional", "agent"]
 """The services in the order in which they start. They stop in the reverse order."""

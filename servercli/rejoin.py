@@ -15,15 +15,15 @@ from intertie.identity.authority import root_pin
 from intertie.identity.ca_files import CA_CERT, OLD_ANCHORS, ROOT_CERT
 from intertie.identity.files import file_error, read_private, read_public
 from intertie.identity.issue import create_csr
-from intertie.identity.proof import prove
 from intertie.identity.public_keys import key_digest
 from intertie.identity.rotation import check_retirable
 from intertie.identity.sudo import call_as_owner
 from intertie.sdk.membership.config_file import read_config
 from intertie.sdk.membership.identity_files import load_or_create_ca_key, write_ca
 from intertie.sdk.membership.join_client import JoinClient
-from intertie.sdk.membership.region_setup import current_hosts, issue_identities
 from intertie.sdk.membership.values import LogKeyProof
+from serverlib.identity.proof import prove
+from serverlib.setup.region_setup import current_hosts, issue_identities
 
 
 def rejoin(

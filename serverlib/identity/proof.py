@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import (
 )
 
 from intertie.errors import Reason, error
-from intertie.identity.check import clock_skew_error
 from intertie.identity.profile import MAX_SKEW_MS
+from serverlib.identity.peer_check import clock_skew_error
 
 
 def prove(seed: bytes, region: str, key_sha256: str, signed_ms: int) -> bytes:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from intertie.base.values import Value
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.states import FailureClass
-from intertie.rules.logscan.rules import RECLAIM, LogRule, Patterns, RuleSet
+from serverlib.logscan.rules import RECLAIM, LogRule, Patterns, RuleSet
 
 MAX_LINE_CHARS = 300
 _WINDOW_CHARS, _OVERLAP_CHARS = 3072, 512

@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from intertie.model.egress import GANG_PORTS, RENDEZVOUS_PORTS
 from intertie.model.site_network import default_data_port
 from intertie.model.unix_accounts import TRUST_NOTICE
-from intertie.sdk.membership.features import host_of, port_of
+from intertie.sdk.membership.endpoints import host_of, port_of
+from serverlib.model.egress import GANG_PORTS, RENDEZVOUS_PORTS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

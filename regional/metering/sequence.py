@@ -9,15 +9,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from hashlib import sha256
 
 from intertie.base.values import Value, changed
-from intertie.billing.metering import canonical, records, schema
+from intertie.billing.metering import canonical, schema
 from intertie.billing.metering.errors import ErrorCode, MeteringError
 from intertie.billing.metering.log import checkpoint
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import CompactRange, leaf_hash
 from intertie.billing.metering.log.note import Signer
-from intertie.billing.metering.log.tiles import TileWrite, TreeEdge, tiles_after_append
 from intertie.billing.metering.record_ids import parse_rid, unique_key
 from intertie.errors import InfrastructureError, Reason
+from regional.domain import metering_records
+from serverlib.metering.tiles import TileWrite, TreeEdge, tiles_after_append
 
 Spans = Mapping[str, tuple[int, int]]
 """Maps `<task>/<run>/<rank>` to the first and last seq of its usage records."""
@@ -89,7 +90,7 @@ def sequence(
 
     Args:
         state: The committed state of the log.
-        pending: Encoded pending bodies (`records.pending_bytes`).
+        pending: Encoded pending bodies (`metering_records.pending_bytes`).
         recorded_ms: UTC time to record.
         salts: A new salt for each body, 16 random bytes in hex.
         known: Digests by `rids.unique_key`, for the bodies in `pending` that are in the log.
@@ -140,15 +141,17 @@ def sign_durable(
 
 def next_heartbeat(state: LogState) -> bytes:
     """Return the pending body of the next heartbeat."""
-    return records.pending_bytes(records.heartbeat(state.region, state.heartbeats + 1))
+    return metering_records.pending_bytes(
+        metering_records.heartbeat(state.region, state.heartbeats + 1)
+    )
 
 
 def next_key_rotation(state: LogState, *, old_vkey: str, new_vkey: str) -> bytes:
     """Return the pending body of the next key rotation."""
-    body = records.key_rotation(
+    body = metering_records.key_rotation(
         state.region, state.key_rotations + 1, old_vkey=old_vkey, new_vkey=new_vkey
     )
-    return records.pending_bytes(body)
+    return metering_records.pending_bytes(body)
 
 
 def run_key(record: Mapping[str, object]) -> str:
@@ -173,10 +176,10 @@ class _BatchBuilder:
         self.poison: list[Rejection] = []
 
     def add(self, position: int, data: bytes, salt: str) -> None:
-        body: records.Body = canonical.parse(data)
+        body: metering_records.Body = canonical.parse(data)
         if not body.keys().isdisjoint(schema.SEALED):
             raise _invalid_body("seq, recorded_ms and salt are set by the sequencer only")
-        records.check_pending(body)
+        metering_records.check_pending(body)
         rid, digest = body["rid"], sha256(data).hexdigest()
         name = unique_key(rid)
         if name in self.known:
@@ -190,7 +193,7 @@ class _BatchBuilder:
         seq = self.state.size + len(self.leaves)
         assert name not in self.known, "duplicate rid"
         self._track_span(body, seq)
-        leaf = records.seal(body, seq=seq, recorded_ms=self.recorded_ms, salt=salt)
+        leaf = metering_records.seal(body, seq=seq, recorded_ms=self.recorded_ms, salt=salt)
         self.known[name] = digest
         self.leaves.append(Leaf(position, seq, rid, digest, leaf, leaf_hash(leaf)))
 
@@ -212,7 +215,7 @@ class _BatchBuilder:
             poison=tuple(self.poison),
         )
 
-    def _check(self, body: records.Body) -> None:
+    def _check(self, body: metering_records.Body) -> None:
         if body["region"] != self.state.region:
             raise _invalid_body(f"region: expected {self.state.region}, got {body['region']}")
         kind = body["kind"]
@@ -224,7 +227,7 @@ class _BatchBuilder:
         if kind == "run_end" and any(name in body for name in schema.SPAN):
             raise _invalid_body("first_seq and last_seq are set by the sequencer only")
 
-    def _track_span(self, body: records.Body, seq: int) -> None:
+    def _track_span(self, body: metering_records.Body, seq: int) -> None:
         """Track the position of a run's usage records, and add it to the run_end."""
         if body["kind"] == "usage":
             key = run_key(body)

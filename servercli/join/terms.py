@@ -21,8 +21,8 @@ from intertie.formats.tariff_file import parse_tariff
 from intertie.identity.files import write_private
 from intertie.model.money import parse_price
 from intertie.sdk.client import Client
-from intertie.sdk.membership.region_setup import LENDING_FILE, operator_context
 from intertie.sdk.membership.values import Join
+from serverlib.setup.region_setup import LENDING_FILE, operator_context
 
 TARIFF_FILE = "tariff.yaml"
 NO_CURRENCY = "XTS"

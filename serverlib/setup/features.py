@@ -5,7 +5,6 @@ empty stays as it is. Only a new region has defaults: see `MemberFeatures.for_ne
 """
 
 import os
-import re
 import socket
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
@@ -19,7 +18,8 @@ from intertie.identity.authority import is_address
 from intertie.identity.hosts import check_host_syntax
 from intertie.model.position import parse_position
 from intertie.model.unix_accounts import NODE_OPTION, volume_path_error
-from intertie.sdk.membership.selftest import host_problems, veth_problem
+from intertie.sdk.membership.endpoints import check_endpoint, host_of, port_of
+from serverlib.setup.selftest import host_problems, veth_problem
 
 REGION_PORT = 7171
 BEACON_PORT = 7173
@@ -209,23 +209,6 @@ class MemberFeatures:
     @property
     def _serves(self) -> bool:
         return bool(self.services or self.services_listen)
-
-
-def check_endpoint(address: str, option: str) -> None:
-    """Raise INVALID_FIELD for `option` unless the address is HOST:PORT."""
-    found = re.fullmatch(r"(?:[\w.-]+|\[[0-9a-fA-F:.]+\]):(\d{1,5})", address, re.ASCII)
-    if found is None or int(found[1]) >= 1 << 16:
-        raise invalid(option, f"{address[:80]!r} is not HOST:PORT.")
-
-
-def host_of(address: str) -> str:
-    """Return the host of HOST:PORT."""
-    return address.rpartition(":")[0]
-
-
-def port_of(address: str) -> str:
-    """Return the port of HOST:PORT."""
-    return address.rpartition(":")[2]
 
 
 def _cleared(current: Mapping[str, Any], *names: str) -> dict[str, object]:

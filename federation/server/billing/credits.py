@@ -8,8 +8,8 @@ from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from fractions import Fraction
 
+from federation.server.billing.closing import Issuer, describe_close
 from intertie.base.values import changed
-from intertie.billing.charges.closing import Issuer, describe_close
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.pricing import rating

@@ -16,12 +16,8 @@ from intertie.model.units import GIB, MIB
 from intertie.model.validate.requests import resource_requests
 from intertie.model.validate.resources import check_resources
 from intertie.model.validate.violations import Violations
-from intertie.rules.capability.matching import (
-    device_share,
-    extra_host_memory,
-    model_matches,
-    vendor_matches,
-)
+from intertie.rules.capability.matching import model_matches
+from serverlib.rules.capability.matching import device_share, extra_host_memory, vendor_matches
 
 THREADS = 4_096
 """The default of a node's `task.pids`."""

@@ -8,10 +8,10 @@ from collections.abc import Mapping
 
 from intertie.base.values import Value, changed, field
 from intertie.model.devices import DeviceEvent, Severity
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.states import FailureClass
-from intertie.rules.failure.remedies import remedy
+from serverlib.model.evidence import Evidence
+from serverlib.rules.failure.remedies import remedy
 
 MIN_CONFIDENCE = 0.5
 """A log finding below this does not override the exit status."""

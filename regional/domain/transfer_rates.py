@@ -6,8 +6,8 @@ Short transfers are ignored because their duration depends on latency more than 
 from collections import deque
 
 from intertie.base.interfaces import NS_PER_MS, NS_PER_S
-from intertie.model.federation_session import BandwidthReport
 from intertie.rules.latency.stats import percentile
+from serverlib.model.federation_session import BandwidthReport
 
 MIN_BYTES = 4 << 20
 MAX_TRANSFERS = 20

@@ -12,15 +12,15 @@ from intertie.model.pool import Device, NodeCapability
 from intertie.model.runtimes import RUNTIME_TAGS
 from intertie.model.tags import NUMBER_FORMATS, SANDBOX_TAGS, TAGS, Level
 from intertie.rules.capability.devices import data_sheet
-from intertie.rules.capability.matching import nominal_memory
-from intertie.rules.capability.performance import (
+from intertie.rules.capability.performance import device_performance
+from serverlib.rules.capability.matching import nominal_memory
+from serverlib.rules.capability.performance import (
     PERFORMANCE_TAGS,
     data_sheet_tags,
-    device_performance,
     performance_tags,
     round_down,
 )
-from intertie.rules.capability.runtimes import runtime_tags
+from serverlib.rules.capability.runtimes import runtime_tags
 
 RULES_VERSION = 4
 """Increase this when a rule changes. The same version must produce the same tags."""

@@ -17,9 +17,9 @@ from intertie.model.names import node_id_of
 from intertie.sdk.membership.config_file import read_config, write_config
 from intertie.sdk.membership.identity_files import load_or_create_identity_key, write_leaf
 from intertie.sdk.membership.join_client import JoinClient
-from intertie.sdk.membership.selftest import host_problems
-from intertie.sdk.membership.site_network import describe_network, proxy_settings
 from intertie.transport.proxy import proxy_for
+from serverlib.setup.selftest import host_problems
+from serverlib.setup.site_network import describe_network, proxy_settings
 
 
 def choose_node_id(name: str = "") -> str:

@@ -29,12 +29,12 @@ from intertie.identity.spiffe import SERVING_ROLES, parse
 from intertie.identity.sudo import call_as_owner
 from intertie.sdk.contexts import RegionAccess
 from intertie.sdk.membership.config_file import flatten_settings, write_config
-from intertie.sdk.membership.features import MemberFeatures
 from intertie.sdk.membership.identity_files import load_or_create_ca_key, write_ca, write_context
 from intertie.sdk.membership.join_client import JoinClient
-from intertie.sdk.membership.site_network import network_settings
 from intertie.sdk.membership.values import FederationAccess, Join
 from intertie.transport.renewal import hosts_of
+from serverlib.setup.features import MemberFeatures
+from serverlib.setup.site_network import network_settings
 
 POLL_INTERVAL_S = 2.0
 OPERATOR = "owner"

@@ -7,10 +7,8 @@ from collections.abc import Mapping
 
 from intertie.base.values import Value, field
 from intertie.model.debug import DialBack
-from intertie.model.evidence import Evidence
 from intertie.model.failure import Diagnosis
 from intertie.model.health import CheckDevices, DeviceReport
-from intertie.model.pilots import PilotStatus
 from intertie.model.pool import NodeCapability
 from intertie.model.run_conditions import RunCondition, StagingProgress
 from intertie.model.run_record import InstalledSoftware
@@ -23,6 +21,8 @@ from intertie.model.telemetry import NodeTelemetry
 from intertie.model.token import Token
 from intertie.model.unix_accounts import RegionVolume
 from intertie.model.workspaces import SetIdleTimeout
+from serverlib.model.evidence import Evidence
+from serverlib.model.pilots import PilotStatus
 
 UNCHANGED = "UNCHANGED"
 """The reason of a verdict on snapshots that add nothing to the checkpoint."""

@@ -1,0 +1,1 @@
+"""How a server checks its peers and issues their certificates."""

@@ -1,0 +1,1 @@
+"""Store and witness metering logs. `intertie.billing.metering` verifies them."""

@@ -1,0 +1,1 @@
+"""Immutable values that only servers exchange: session messages, evidence and node settings."""

@@ -1,0 +1,1 @@
+"""Pure rules that several services apply, and that no client needs."""
