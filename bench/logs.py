@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.harness import CLUSTER, Figure, Report, report, require
-from edge_agent.staging.log_shipper import INTERVAL_S
+from edge_agent.run_files.outputs.log_shipper import INTERVAL_S
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.model.spec import Resources, RunSpec, TaskSpec

@@ -111,5 +111,5 @@ def _sample_memory(cluster: RealCluster, peaks: dict[str, float]) -> None:
     peaks |= {name: peak_mib(pid) for name, pid in pids(cluster).items()}
     for path in Path("/proc").glob("[0-9]*"):
         with suppress(OSError, StopIteration):  # The process has ended.
-            if b"edge_agent.data.worker" in (path / "cmdline").read_bytes():
+            if b"edge_agent.run_files.transfer.worker" in (path / "cmdline").read_bytes():
                 peaks["a transfer"] = max(peaks.get("a transfer", 0), peak_mib(int(path.name)))

@@ -69,7 +69,7 @@ def _exec_with(settings: AgentSettings) -> NoReturn:
 
 def _serve(settings: AgentSettings) -> int:
     from edge_agent.host_agent import HostAgent
-    from edge_agent.run_files.directories import UMASK
+    from edge_agent.node_disk.directories import UMASK
     from serverlib.runtime.process import (
         serving,  # before `app`: it blocks optional libraries
     )

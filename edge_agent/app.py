@@ -19,7 +19,7 @@ from edge_agent.adapters.upgrades import UpgradeMonitor
 from edge_agent.assembly.node import LocalNode
 from edge_agent.assembly.run_work import RunWork, RunWorkBuilder
 from edge_agent.assembly.stops import StopStack
-from edge_agent.data.inputs import with_input_space
+from edge_agent.containment.bulkhead import Bulkhead
 from edge_agent.diagnosis.shared_files import SharedFileMonitor
 from edge_agent.domain.bulkhead import origin_of, replacement_for
 from edge_agent.domain.core import AgentCore, NodeSettings
@@ -33,11 +33,11 @@ from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.drivers.supervisor_session import SupervisorSession
 from edge_agent.drivers.watchdog import MemoryWatchdog
 from edge_agent.fingerprint.machine_id import machine_id
-from edge_agent.run_files.directories import PAUSE_FILE
-from edge_agent.run_files.trees import RunTrees
-from edge_agent.run_files.workers import MAX_THREADS, ProjectExecutor
+from edge_agent.node_disk.directories import PAUSE_FILE
+from edge_agent.node_disk.trees import RunTrees
+from edge_agent.run_files.inputs.data_step import with_input_space
+from edge_agent.run_files.transfer.workers import MAX_THREADS, ProjectExecutor
 from edge_agent.site_network.monitor import SiteMonitor
-from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.telemetry.collector import TelemetryCollector
 from edge_agent.telemetry.coolant import coolant_sensors
 from edge_agent.telemetry.host_usage import OwnerUsage

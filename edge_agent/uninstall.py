@@ -15,8 +15,8 @@ from edge_agent.config import Config
 from edge_agent.devices.monitor import ORDER_FILE
 from edge_agent.domain.state import RUN, SAMPLE, SHARD
 from edge_agent.drivers.accounts import remove_accounts
-from edge_agent.run_files.directories import OWNER, PAUSE_FILE, Directories
-from edge_agent.run_files.trees import remove_tree
+from edge_agent.node_disk.directories import OWNER, PAUSE_FILE, Directories
+from edge_agent.node_disk.trees import remove_tree
 from edge_agent.sandbox import host
 from edge_agent.sandbox.runtime import helper_cgroup_prefix, restore_forwarding
 from edge_agent.supervisor.disk.journal import Journal, SchemaError

@@ -35,7 +35,7 @@ def resume(config: ServiceConfigFile) -> None:
 def _set_paused(config: Path, *, is_paused: bool) -> str:
     """Create or remove the file, and return the node's name. Exits with 1 if that fails."""
     from edge_agent.config import Config
-    from edge_agent.run_files.directories import PAUSE_FILE
+    from edge_agent.node_disk.directories import PAUSE_FILE
     from serverlib.config import load
     from serverlib.store.durable import set_marker
 

@@ -23,9 +23,9 @@ from edge_agent.domain.events import DiskReserveUsed, EventSink, RunKey
 from edge_agent.drivers import translate
 from edge_agent.drivers.start_spec import disk_limit_bytes
 from edge_agent.drivers.supervisor_session import SupervisorSession
-from edge_agent.run_files.chunk_cache import ChunkCache
-from edge_agent.run_files.directories import LOGS, PRIVATE, Directories, has_entries
-from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.node_disk.chunk_cache import ChunkCache
+from edge_agent.node_disk.directories import LOGS, PRIVATE, Directories, has_entries
+from edge_agent.node_disk.directory_cache import DirectoryCache
 from edge_agent.supervisor.machine.quota import scan
 from edge_agent.supervisor.machine.walk import WalkError, walk
 from edge_agent.supervisor.protocol import Body

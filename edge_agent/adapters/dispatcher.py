@@ -10,7 +10,8 @@ from weakref import WeakValueDictionary
 from edge_agent.adapters.health import DeviceHealth
 from edge_agent.adapters.quiet_stops import QuietStops
 from edge_agent.adapters.region.session import SessionToRegion
-from edge_agent.data.transfers import FINISH_MS, Transfers
+from edge_agent.containment.bulkhead import Bulkhead
+from edge_agent.containment.crashes import CrashRecords
 from edge_agent.domain.events import (
     CancelStaging,
     Collect,
@@ -36,21 +37,20 @@ from edge_agent.domain.events import (
     ToRegion,
 )
 from edge_agent.drivers.base import TaskDriver
-from edge_agent.run_files.blobs import enter_run
-from edge_agent.run_files.progress import (
+from edge_agent.node_disk.progress import (
     ProgressReporter,
     ProgressSink,
     TransferWatch,
     current_watch,
 )
-from edge_agent.run_files.secrets import RunSecrets
-from edge_agent.run_files.trees import RunTrees
-from edge_agent.run_files.workers import ProjectWorkers, current_workers
-from edge_agent.staging.bulkhead import Bulkhead
-from edge_agent.staging.checkpoints import CheckpointUploader
-from edge_agent.staging.collector import Collector
-from edge_agent.staging.crashes import CrashRecords
-from edge_agent.staging.stager import Stager
+from edge_agent.node_disk.trees import RunTrees
+from edge_agent.run_files.checkpoints.snapshotter import CheckpointUploader
+from edge_agent.run_files.inputs.stager import Stager
+from edge_agent.run_files.outputs.collector import Collector
+from edge_agent.run_files.transfer.blobs import enter_run
+from edge_agent.run_files.transfer.secrets import RunSecrets
+from edge_agent.run_files.transfer.transfers import FINISH_MS, Transfers
+from edge_agent.run_files.transfer.workers import ProjectWorkers, current_workers
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed
 from intertie.errors import IntertieError

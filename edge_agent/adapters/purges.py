@@ -3,9 +3,9 @@
 import asyncio
 from contextlib import suppress
 
-from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
-from edge_agent.run_files.directory_cache import DirectoryCache
-from edge_agent.staging.preparer import Preparer
+from edge_agent.node_disk.chunk_cache import ChunkCache, ChunkOwner
+from edge_agent.node_disk.directory_cache import DirectoryCache
+from edge_agent.run_files.inputs.preparer import Preparer
 from intertie.base.interfaces import StoreUnavailableError
 from serverlib.model.agent_session import PurgeCache
 from serverlib.store.journal import JournalStore

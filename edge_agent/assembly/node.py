@@ -8,15 +8,15 @@ from edge_agent.adapters.committed_runs import CommittedRuns
 from edge_agent.adapters.disk import read_with_ballast
 from edge_agent.adapters.serving.proxy import NodeProxy
 from edge_agent.assembly.stops import StopStack
-from edge_agent.data.inputs import with_input_space
-from edge_agent.data.region_volumes import RegionVolumes
-from edge_agent.data.volumes import PathMonitor
 from edge_agent.devices.monitor import DeviceMonitor
 from edge_agent.domain.settings import AgentSettings
 from edge_agent.fingerprint.runner import apply_declarations, apply_limits, probe
-from edge_agent.run_files.chunk_cache import ChunkCache
-from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.node_disk.chunk_cache import ChunkCache
+from edge_agent.node_disk.directories import Directories
+from edge_agent.node_disk.directory_cache import DirectoryCache
+from edge_agent.run_files.inputs.data_step import with_input_space
+from edge_agent.run_files.inputs.region_volumes import RegionVolumes
+from edge_agent.run_files.inputs.volumes import PathMonitor
 from edge_agent.sandbox.addresses import default_address, local_address
 from edge_agent.sandbox.runtime import FILTERED, Sandbox
 from edge_agent.selftest.checks import check_node

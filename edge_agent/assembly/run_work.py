@@ -21,12 +21,8 @@ from edge_agent.adapters.region.secrets import fetch_secrets
 from edge_agent.adapters.region.session import SessionToRegion
 from edge_agent.assembly.node import LocalNode
 from edge_agent.assembly.stops import StopStack
-from edge_agent.data.inputs import InputStep
-from edge_agent.data.remote import RemoteInputs
-from edge_agent.data.site_cache import MAX_UPLOADS, SiteInput
-from edge_agent.data.transfers import Transfers
-from edge_agent.data.uploads import write_uploads
-from edge_agent.data.user_caches import UserCaches
+from edge_agent.containment.bulkhead import Bulkhead
+from edge_agent.containment.crashes import CrashRecords
 from edge_agent.diagnosis.activity import ActivityMonitor
 from edge_agent.diagnosis.failures import FailureDiagnoser
 from edge_agent.diagnosis.hangs import HangDetector
@@ -38,27 +34,31 @@ from edge_agent.drivers.process import ProcessDriver
 from edge_agent.drivers.start_spec import StartSpecBuilder, TaskSettings
 from edge_agent.drivers.stats import StatsReader
 from edge_agent.drivers.supervisor_session import SupervisorSession
-from edge_agent.run_files.secrets import RunSecrets
-from edge_agent.run_files.trees import RunTrees
+from edge_agent.node_disk.trees import RunTrees
+from edge_agent.run_files.checkpoints.pinned_disks import PinnedDisks
+from edge_agent.run_files.checkpoints.restore_observers import RestoreObservers
+from edge_agent.run_files.checkpoints.snapshotter import CheckpointUploader
+from edge_agent.run_files.inputs.build_layer import LayerStep
+from edge_agent.run_files.inputs.data_step import InputStep
+from edge_agent.run_files.inputs.layer_output import BuildLogs
+from edge_agent.run_files.inputs.layer_pins import PinnedLayerStep
+from edge_agent.run_files.inputs.overlap import StagingSteps
+from edge_agent.run_files.inputs.preparer import Preparer
+from edge_agent.run_files.inputs.remote import RemoteInputs
+from edge_agent.run_files.inputs.site_cache import MAX_UPLOADS, SiteInput
+from edge_agent.run_files.inputs.stager import Stager
+from edge_agent.run_files.inputs.uploads import write_uploads
+from edge_agent.run_files.inputs.user_caches import UserCaches
+from edge_agent.run_files.outputs.collector import Collector
+from edge_agent.run_files.outputs.log_shipper import LogShipper
+from edge_agent.run_files.outputs.result_store import ResultStore
+from edge_agent.run_files.transfer.secrets import RunSecrets
+from edge_agent.run_files.transfer.transfers import Transfers
 from edge_agent.site_network.monitor import SiteMonitor
-from edge_agent.snapshots.pinned_disks import PinnedDisks
-from edge_agent.snapshots.restore_observers import RestoreObservers
 from edge_agent.software.conda import cuda_version
 from edge_agent.software.driver_check import DriverCheckStep
 from edge_agent.software.images import ImageStep
 from edge_agent.software.python import PipStep, PythonStep
-from edge_agent.staging.build_layer import LayerStep
-from edge_agent.staging.bulkhead import Bulkhead
-from edge_agent.staging.checkpoints import CheckpointUploader
-from edge_agent.staging.collector import Collector
-from edge_agent.staging.crashes import CrashRecords
-from edge_agent.staging.layer_output import BuildLogs
-from edge_agent.staging.layer_pins import PinnedLayerStep
-from edge_agent.staging.log_shipper import LogShipper
-from edge_agent.staging.overlap import StagingSteps
-from edge_agent.staging.preparer import Preparer
-from edge_agent.staging.result_store import ResultStore
-from edge_agent.staging.stager import Stager
 from intertie.base.interfaces import Clock
 from intertie.base.programs import SYSTEM_PATH
 from serverlib.rpc.tunnels import DialBacks

@@ -6,15 +6,15 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from edge_agent.containment.bulkhead import Bulkhead
 from edge_agent.diagnosis.use_signs import read_signs
 from edge_agent.domain import idle
 from edge_agent.domain.events import ConditionChanged, EventSink, IdleChanged, RunKey
 from edge_agent.domain.run import NodeRun
 from edge_agent.drivers.exec import ExecProcess
 from edge_agent.drivers.stats import StatsReader
-from edge_agent.run_files.directories import Directories
+from edge_agent.node_disk.directories import Directories
 from edge_agent.sandbox.runtime import Sandbox
-from edge_agent.staging.bulkhead import Bulkhead
 from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.values import changed

@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
+from edge_agent.containment.cpu_allowance import CpuAllowance
 from edge_agent.diagnosis.shared_files import refused_mapping
 from edge_agent.domain.events import Collect
-from edge_agent.run_files.cpu_allowance import CpuAllowance
-from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.secrets import RunSecrets
-from edge_agent.run_files.steps import Prepared
+from edge_agent.node_disk.directories import Directories
+from edge_agent.node_disk.steps import Prepared
+from edge_agent.run_files.transfer.secrets import RunSecrets
 from edge_agent.supervisor.logs import LogReader
 from edge_agent.supervisor.masking import mask_text
 from intertie.base.interfaces import Clock

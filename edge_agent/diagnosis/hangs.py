@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 
+from edge_agent.containment.bulkhead import Bulkhead
 from edge_agent.domain.events import ConditionChanged, EventSink, ProgressChanged, RunKey
 from edge_agent.domain.progress import (
     ActivitySample,
@@ -18,9 +19,8 @@ from edge_agent.domain.progress import (
 )
 from edge_agent.drivers import translate
 from edge_agent.drivers.supervisor_session import SupervisorSession
-from edge_agent.run_files.directories import Directories, RunDirectories
-from edge_agent.run_files.shared import sharing_status
-from edge_agent.staging.bulkhead import Bulkhead
+from edge_agent.node_disk.directories import Directories, RunDirectories
+from edge_agent.run_files.contents.shared import sharing_status
 from edge_agent.supervisor.logs import LogReader
 from edge_agent.supervisor.machine import procfs
 from intertie.base.interfaces import NS_PER_MS, Clock

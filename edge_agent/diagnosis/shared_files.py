@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from edge_agent.domain.events import ConditionChanged, EventSink, RunKey
-from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.shared import shared_entries, sharing_status
+from edge_agent.node_disk.directories import Directories
+from edge_agent.run_files.contents.shared import shared_entries, sharing_status
 from intertie.model.failure import Diagnosis, EvidenceSource
 from intertie.model.run_conditions import ConditionKind
 from intertie.model.states import FailureClass

@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from edge_agent.domain.events import RunKey
 from edge_agent.drivers.exec import ExecProcess
 from edge_agent.drivers.start_spec import FALLBACK_BIN
-from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.secrets import RunSecrets
+from edge_agent.node_disk.directories import Directories
+from edge_agent.run_files.transfer.secrets import RunSecrets
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.supervisor.machine import procfs
 from intertie.base.programs import find_program

@@ -7,7 +7,7 @@ from collections.abc import Container, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from edge_agent.run_files.directories import RunDirectories
+from edge_agent.node_disk.directories import RunDirectories
 from edge_agent.supervisor.container import sockets
 from edge_agent.supervisor.container.spec import WRITABLE_LAYER
 from edge_agent.supervisor.machine import procfs

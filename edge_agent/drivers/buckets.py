@@ -6,10 +6,10 @@ import signal
 import sys
 from collections.abc import Mapping
 
-from edge_agent.data.transfers import transfer_variables
 from edge_agent.drivers.translate import run_name
-from edge_agent.run_files.directories import RunDirectories
-from edge_agent.run_files.steps import BucketMount, Prepared
+from edge_agent.node_disk.directories import RunDirectories
+from edge_agent.node_disk.steps import BucketMount, Prepared
+from edge_agent.run_files.transfer.transfers import transfer_variables
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.sandbox.site import proxy_user
 from edge_agent.supervisor.container.spec import MountServer

@@ -4,8 +4,8 @@ import os
 import stat
 from pathlib import Path
 
-from edge_agent.run_files.directories import INSIDE, RunDirectories, has_entries
-from edge_agent.run_files.steps import Prepared
+from edge_agent.node_disk.directories import INSIDE, RunDirectories, has_entries
+from edge_agent.node_disk.steps import Prepared
 from edge_agent.sandbox import image, oci
 from edge_agent.supervisor.container.layers import names_in, status_of
 from edge_agent.supervisor.container.spec import ContainerSpec, OverlayMount

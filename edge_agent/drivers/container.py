@@ -12,17 +12,17 @@ from edge_agent.domain.events import RunKey
 from edge_agent.drivers.environment import entrypoint_of
 from edge_agent.drivers.peers import gang_of
 from edge_agent.drivers.translate import run_name
-from edge_agent.run_files.directories import (
+from edge_agent.node_disk.directories import (
     INSIDE,
     LOGS,
     TASK_DIRECTORIES,
     RunDirectories,
     has_entries,
 )
-from edge_agent.run_files.host_accounts import HostAccount
-from edge_agent.run_files.image_users import run_tree, share_directories
-from edge_agent.run_files.results import WorkDirectory
-from edge_agent.run_files.steps import Image, Mount, Prepared
+from edge_agent.node_disk.host_accounts import HostAccount
+from edge_agent.node_disk.image_users import run_tree, share_directories
+from edge_agent.node_disk.steps import Image, Mount, Prepared
+from edge_agent.run_files.contents.results import WorkDirectory
 from edge_agent.sandbox import image, oci, toolbox
 from edge_agent.sandbox.account_user import use_account
 from edge_agent.sandbox.image import SandboxUser

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from edge_agent.devices.inventory import NodeDevices
 from edge_agent.devices.pci import read_attribute
-from edge_agent.run_files.steps import Mount
+from edge_agent.node_disk.steps import Mount
 from edge_agent.sandbox import oci
 from edge_agent.sandbox.runtime import bind
 

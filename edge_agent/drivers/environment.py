@@ -9,13 +9,13 @@ from collections.abc import Callable, Mapping, Sequence
 
 from edge_agent.drivers.devices import format_variables, share_variables
 from edge_agent.drivers.peers import peer_variables, processes_per_node
-from edge_agent.run_files.directories import INSIDE, RunDirectories
-from edge_agent.run_files.shared import path_in_run, shared_entries
-from edge_agent.run_files.steps import Image, Prepared
+from edge_agent.node_disk.directories import INSIDE, RunDirectories
+from edge_agent.node_disk.steps import Image, Prepared
+from edge_agent.run_files.checkpoints.disk_rules import restores_after_setup
+from edge_agent.run_files.contents.shared import path_in_run, shared_entries
 from edge_agent.sandbox.image import ImageError, find_shell
 from edge_agent.sandbox.shell import with_inline_pipe_checks, with_pipe_checks
 from edge_agent.sharing.settings import SETUP_ENDED
-from edge_agent.snapshots.disk_rules import restores_after_setup
 from edge_agent.software.conda import RUN_SCRIPTS
 from edge_agent.software.driver_check import SETUP_CHECK_SCRIPT, SETUP_CHECK_VARIABLE
 from edge_agent.software.python import SETUP_SCRIPT, SETUP_VENV

@@ -9,7 +9,7 @@ import stat
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from edge_agent.run_files.steps import Mount
+from edge_agent.node_disk.steps import Mount
 from edge_agent.sandbox.host import read_text
 from edge_agent.sandbox.image import resolve
 from edge_agent.supervisor.container.layers import Layers

@@ -3,7 +3,7 @@
 import shlex
 from pathlib import Path
 
-from edge_agent.run_files.directories import RunDirectories
+from edge_agent.node_disk.directories import RunDirectories
 from edge_agent.sandbox.nat import MixedGang
 from edge_agent.sandbox.overlay import Overlay
 from edge_agent.sandbox.runtime import GangNetwork

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 
+from edge_agent.containment.bulkhead import Bulkhead
 from edge_agent.domain.events import (
     DeadlinesShortened,
     EventSink,
@@ -27,9 +28,8 @@ from edge_agent.drivers.peers import write_peer_files
 from edge_agent.drivers.start_spec import StartSpecBuilder
 from edge_agent.drivers.supervisor_client import SupervisorClient, TooLargeError
 from edge_agent.drivers.supervisor_session import Request, SupervisorSession, run_request
-from edge_agent.run_files.trees import RunTrees
+from edge_agent.node_disk.trees import RunTrees
 from edge_agent.sandbox.image import ImageError
-from edge_agent.staging.bulkhead import Bulkhead
 from edge_agent.supervisor import protocol
 from edge_agent.supervisor.machine.cgroup import FreezerState
 from edge_agent.supervisor.protocol import ProtocolError

@@ -16,6 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from edge_agent.containment.bulkhead import Bulkhead
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.run import NodeRun
 from edge_agent.domain.save_names import is_incidental
@@ -23,14 +24,13 @@ from edge_agent.domain.snapshot import quoted
 from edge_agent.drivers import translate
 from edge_agent.drivers.container import work_directory
 from edge_agent.drivers.supervisor_session import SupervisorSession
-from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.shared import shared_entries, sharing_status
-from edge_agent.snapshots.disk_rules import restores_after_setup
-from edge_agent.snapshots.disk_swap import DiskSwap
-from edge_agent.snapshots.restore_observers import RestoreObservers
-from edge_agent.snapshots.snapshot_capture import in_thread_to_end
-from edge_agent.snapshots.snapshot_restore import Restored
-from edge_agent.staging.bulkhead import Bulkhead
+from edge_agent.node_disk.directories import Directories
+from edge_agent.run_files.checkpoints.capture import in_thread_to_end
+from edge_agent.run_files.checkpoints.disk_rules import restores_after_setup
+from edge_agent.run_files.checkpoints.disk_swap import DiskSwap
+from edge_agent.run_files.checkpoints.restore import Restored
+from edge_agent.run_files.checkpoints.restore_observers import RestoreObservers
+from edge_agent.run_files.contents.shared import shared_entries, sharing_status
 from edge_agent.supervisor.container.sockets import init_pid
 from edge_agent.supervisor.machine import procfs
 from intertie.base.values import changed

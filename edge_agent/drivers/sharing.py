@@ -14,12 +14,12 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from edge_agent import sharing
 from edge_agent.drivers.container import with_private_master, work_directory
-from edge_agent.run_files.directories import INSIDE, RunDirectories
-from edge_agent.run_files.shared import path_in_run, shared_entries
+from edge_agent.node_disk.directories import INSIDE, RunDirectories
+from edge_agent.run_files.checkpoints.disk_rules import restores_after_setup
+from edge_agent.run_files.contents.shared import path_in_run, shared_entries
 from edge_agent.sandbox import oci
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.sharing.settings import SETTINGS_VARIABLE, SharingSettings
-from edge_agent.snapshots.disk_rules import restores_after_setup
 from edge_agent.supervisor.container.id_ranges import has_range
 from edge_agent.supervisor.container.spec import ContainerSpec, MountServer, SharingSpec
 from edge_agent.supervisor.spec import StartSpec

@@ -42,16 +42,16 @@ from edge_agent.drivers.environment import (
 from edge_agent.drivers.peers import rank_addresses, rank_aliases, with_launcher
 from edge_agent.drivers.rank_address import host_rank_address, with_rank_variables
 from edge_agent.drivers.sharing import with_sharing
-from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
-from edge_agent.run_files.image_users import allow_host_access
-from edge_agent.run_files.steps import Mount, Prepared
+from edge_agent.node_disk.directories import INSIDE, Directories, RunDirectories
+from edge_agent.node_disk.image_users import allow_host_access
+from edge_agent.node_disk.steps import Mount, Prepared
+from edge_agent.run_files.checkpoints.restore import Restored
 from edge_agent.sandbox import toolbox
 from edge_agent.sandbox.addresses import with_own_address
 from edge_agent.sandbox.host import read_text
 from edge_agent.sandbox.image import SandboxUser, read_file
 from edge_agent.sandbox.runtime import HOST_NETWORK, NO_NETWORK, Sandbox
 from edge_agent.sandbox.site import proxy_user
-from edge_agent.snapshots.snapshot_restore import Restored
 from edge_agent.software.python import setup_venv_of
 from edge_agent.supervisor.container.spec import ContainerSpec
 from edge_agent.supervisor.spec import WARNINGS_VARIABLE, Limits, StartSpec

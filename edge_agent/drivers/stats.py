@@ -11,7 +11,7 @@ from edge_agent.domain.events import RunKey
 from edge_agent.drivers import translate
 from edge_agent.drivers.start_spec import disk_limit_bytes
 from edge_agent.drivers.supervisor_session import SupervisorSession
-from edge_agent.run_files.directories import Directories
+from edge_agent.node_disk.directories import Directories
 from edge_agent.supervisor.logs import LogReader
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.model.debug import DeviceStats, RankStats

@@ -17,7 +17,7 @@ from edge_agent.domain.events import (
 from edge_agent.drivers import translate
 from edge_agent.drivers.supervisor_client import SupervisorClient
 from edge_agent.drivers.supervisor_process import SupervisorProcess
-from edge_agent.run_files.directories import Directories
+from edge_agent.node_disk.directories import Directories
 from edge_agent.supervisor import protocol
 from edge_agent.supervisor.protocol import Hello, ProtocolError
 from edge_agent.supervisor.report import RunView

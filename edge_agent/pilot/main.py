@@ -10,11 +10,11 @@ from pathlib import Path
 import uvloop
 
 from edge_agent.config import Config
+from edge_agent.node_disk.directories import UMASK
 from edge_agent.pilot.agent import PilotAgent
 from edge_agent.pilot.config import PilotConfig, agent_defaults
 from edge_agent.pilot.identity import MemoryIdentity, enroll
 from edge_agent.pilot.scratch import scratch_directory
-from edge_agent.run_files.directories import UMASK
 from edge_agent.supervisor.machine import linux
 from intertie.base import garbage_collection, logs
 from intertie.base.clock import SystemClock

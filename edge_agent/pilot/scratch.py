@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from edge_agent.run_files.directories import TRAVERSABLE
-from edge_agent.run_files.trees import remove_tree
+from edge_agent.node_disk.directories import TRAVERSABLE
+from edge_agent.node_disk.trees import remove_tree
 from serverlib.model.pilots import PILOT_PREFIX
 
 

@@ -1,1 +1,1 @@
-"""Creates, fills, reads and removes the directories of runs and the node's caches."""
+"""Moves the files of a run: `inputs` come in, `checkpoints` are saved, and `outputs` go out."""

@@ -2,7 +2,7 @@
 
 import re
 
-from edge_agent.run_files.host_accounts import HostAccount
+from edge_agent.node_disk.host_accounts import HostAccount
 from edge_agent.sandbox import image
 from edge_agent.supervisor.container.id_ranges import HOST_IDS
 from edge_agent.supervisor.container.spec import ContainerSpec

@@ -12,8 +12,8 @@ from pathlib import Path
 import grpc
 
 import intertie
-from edge_agent.run_files.directories import INSIDE, RunDirectories
-from edge_agent.run_files.steps import Mount, Prepared
+from edge_agent.node_disk.directories import INSIDE, RunDirectories
+from edge_agent.node_disk.steps import Mount, Prepared
 from edge_agent.sandbox.host import program_files
 from intertie.base.programs import BUNDLED, python_library_path
 from intertie.base.values import changed

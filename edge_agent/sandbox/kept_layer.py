@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from edge_agent.run_files.directories import has_entries
+from edge_agent.node_disk.directories import has_entries
 from edge_agent.sandbox.host import read_text
 from edge_agent.supervisor.container import layers
 from edge_agent.supervisor.container.layers import Layers

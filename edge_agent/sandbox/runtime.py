@@ -23,10 +23,10 @@ import edge_agent
 import intertie
 import serverlib
 from edge_agent.domain.settings import SandboxSettings
-from edge_agent.run_files.directories import Directories, RunDirectories
-from edge_agent.run_files.preparation import Preparation
-from edge_agent.run_files.steps import Mount
-from edge_agent.run_files.trees import remove_tree
+from edge_agent.node_disk.directories import Directories, RunDirectories
+from edge_agent.node_disk.preparation import Preparation
+from edge_agent.node_disk.steps import Mount
+from edge_agent.node_disk.trees import remove_tree
 from edge_agent.sandbox import host, image, oci, site
 from edge_agent.sandbox.connections import ConnectionLog
 from edge_agent.sandbox.egress import SUBNET, EgressPolicy, IpNetwork

@@ -14,7 +14,7 @@ import msgspec
 from edge_agent.devices.inventory import NodeDevices
 from edge_agent.devices.monitor import discover_devices
 from edge_agent.domain.settings import AgentSettings, SandboxSettings
-from edge_agent.run_files.directories import TRAVERSABLE, UMASK
+from edge_agent.node_disk.directories import TRAVERSABLE, UMASK
 from edge_agent.sandbox import toolbox
 from edge_agent.selftest.checks import check_node
 from edge_agent.selftest.computation import IN_IMAGE, check_computation, with_image_failures

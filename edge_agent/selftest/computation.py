@@ -13,7 +13,7 @@ import msgspec
 
 import edge_agent.devices
 from edge_agent.devices.inventory import NodeDevices
-from edge_agent.run_files.steps import Mount
+from edge_agent.node_disk.steps import Mount
 from edge_agent.selftest.cuda_image import image_trial
 from edge_agent.selftest.result import Support, restrict
 from edge_agent.selftest.trials import Trial, TrialResult, Trials, TrialSettings, open_trials

@@ -14,7 +14,7 @@ from pathlib import Path
 from edge_agent.devices import compute_check
 from edge_agent.devices.cdi import has_forward_compatibility
 from edge_agent.devices.nvidia.driver_files import LIBRARY_DIRECTORY, driver_files
-from edge_agent.run_files.steps import Mount
+from edge_agent.node_disk.steps import Mount
 from edge_agent.sandbox import host
 from edge_agent.selftest.trials import Trial
 from intertie.model.pool import Device

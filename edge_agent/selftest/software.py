@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from edge_agent.domain.settings import ImageSettings, PythonSettings
-from edge_agent.run_files.directory_cache import DirectoryCache
+from edge_agent.node_disk.directory_cache import DirectoryCache
 from edge_agent.sandbox.runtime import NO_NETWORK
 from edge_agent.selftest import remedies
 from edge_agent.selftest.result import Support

@@ -17,9 +17,9 @@ from edge_agent.domain.settings import CDI_DIRECTORIES, AgentSettings, SandboxSe
 from edge_agent.drivers.start_spec import StartSpecBuilder, TaskSettings
 from edge_agent.drivers.supervisor_client import SupervisorClient
 from edge_agent.drivers.supervisor_process import LOG_NAME, SupervisorProcess
-from edge_agent.run_files.directories import Directories, RunDirectories
-from edge_agent.run_files.steps import Image, Mount, Prepared, StagingContext, StagingStep
-from edge_agent.run_files.trees import RunTrees, remove_tree
+from edge_agent.node_disk.directories import Directories, RunDirectories
+from edge_agent.node_disk.steps import Image, Mount, Prepared, StagingContext, StagingStep
+from edge_agent.node_disk.trees import RunTrees, remove_tree
 from edge_agent.sandbox import host
 from edge_agent.sandbox.runtime import NO_NETWORK, Sandbox
 from edge_agent.supervisor.logs import LogReader

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edge_agent.devices.inventory import NodeDevices
-from edge_agent.run_files.shared import shared_entries
+from edge_agent.run_files.contents.shared import shared_entries
 from edge_agent.sandbox.host import read_text
 from edge_agent.sandbox.runtime import NO_NETWORK
 from edge_agent.selftest.result import Support

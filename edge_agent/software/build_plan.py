@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import PurePosixPath
 from typing import Any
 
-from edge_agent.run_files.directories import INSIDE
+from edge_agent.node_disk.directories import INSIDE
 from edge_agent.software.conda_file import read_conda_file
 from edge_agent.software.outage import origins_in
 from edge_agent.software.package_pins import pip_constraints, with_commits

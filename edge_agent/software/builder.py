@@ -25,12 +25,12 @@ import uv
 
 from edge_agent.domain.runtimes import ANY_MARKER
 from edge_agent.domain.settings import PythonSettings
-from edge_agent.run_files.directories import INSIDE
-from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
-from edge_agent.run_files.privileges import change_owner
-from edge_agent.run_files.steps import Image, Mount, StagingContext
-from edge_agent.run_files.tree_scan import kernel_limit, scan_tree
-from edge_agent.run_files.trees import remove_tree
+from edge_agent.node_disk.directories import INSIDE
+from edge_agent.node_disk.directory_cache import DirectoryCache, DirectorySpec
+from edge_agent.node_disk.privileges import change_owner
+from edge_agent.node_disk.steps import Image, Mount, StagingContext
+from edge_agent.node_disk.tree_scan import kernel_limit, scan_tree
+from edge_agent.node_disk.trees import remove_tree
 from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.sandbox.limits import DEFAULT_BUILD_MEMORY_BYTES, MIN_BUILD_BYTES, HelperLimits
 from edge_agent.sandbox.runtime import NO_NETWORK, HelperResult, Sandbox

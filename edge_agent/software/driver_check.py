@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from edge_agent.domain.runtimes import MARKERS, compat_supports, find_runtimes
-from edge_agent.run_files.steps import DriverMismatchError, Image, Mount, Prepared, StagingContext
+from edge_agent.node_disk.steps import DriverMismatchError, Image, Mount, Prepared, StagingContext
 from edge_agent.sandbox.python_paths import image_prefixes, list_names, site_directories
 from edge_agent.software.builder import TOOLS
 from intertie.base.values import changed

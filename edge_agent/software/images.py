@@ -21,9 +21,9 @@ import msgspec
 
 from edge_agent.devices.cdi import device_edits
 from edge_agent.domain.settings import ImageSettings
-from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
-from edge_agent.run_files.steps import Image, Mount, Prepared, StagingContext
-from edge_agent.run_files.trees import remove_tree
+from edge_agent.node_disk.directory_cache import DirectoryCache, DirectorySpec
+from edge_agent.node_disk.steps import Image, Mount, Prepared, StagingContext
+from edge_agent.node_disk.trees import remove_tree
 from edge_agent.sandbox.layer_writer import WHITEOUT
 from edge_agent.sandbox.limits import MIN_TRANSFER_BYTES, HelperLimits
 from edge_agent.sandbox.runtime import TMP, Sandbox

@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TypeVar
 
-from edge_agent.run_files.steps import StagingContext
-from edge_agent.run_files.tree_scan import scan_tree
+from edge_agent.node_disk.steps import StagingContext
+from edge_agent.node_disk.tree_scan import scan_tree
 from edge_agent.sandbox.runtime import HelperResult
 from intertie.base.background import cancel_and_wait
 from intertie.base.values import changed

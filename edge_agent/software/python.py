@@ -15,9 +15,9 @@ from pathlib import Path
 
 from edge_agent.domain.run import needs_pip
 from edge_agent.domain.settings import PythonSettings
-from edge_agent.run_files.directories import INSIDE
-from edge_agent.run_files.directory_cache import DirectoryCache
-from edge_agent.run_files.steps import Image, Mount, Prepared, StagingContext
+from edge_agent.node_disk.directories import INSIDE
+from edge_agent.node_disk.directory_cache import DirectoryCache
+from edge_agent.node_disk.steps import Image, Mount, Prepared, StagingContext
 from edge_agent.sandbox.image import resolve
 from edge_agent.sandbox.package_metadata import environment_packages
 from edge_agent.sandbox.runtime import Sandbox

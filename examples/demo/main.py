@@ -14,7 +14,7 @@ from devcluster.cluster import Cluster
 from devcluster.configs import has_sandbox
 from devcluster.plan import read_plan
 from devcluster.readiness import wait_ready
-from edge_agent.run_files.trees import remove_tree
+from edge_agent.node_disk.trees import remove_tree
 from examples.demo.billing import bill
 from examples.demo.joining import join_and_run
 from examples.demo.report import Report

@@ -22,7 +22,7 @@ import httpx
 import pytest
 
 from devcluster.ports import free_ports
-from edge_agent.data.worker.transfer import RANGE_BYTES
+from edge_agent.run_files.transfer.worker.transfer import RANGE_BYTES
 from intertie.model.spec import DataItem
 from intertie.model.states import FailureClass, TaskState
 from tests.support.cluster import RealCluster, User, connect, make_cluster

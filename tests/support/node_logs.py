@@ -5,10 +5,10 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from edge_agent.containment.bulkhead import Bulkhead
 from edge_agent.domain.events import RunKey
-from edge_agent.run_files.directories import Directories, RunDirectories
-from edge_agent.staging.bulkhead import Bulkhead
-from edge_agent.staging.log_shipper import LogShipper
+from edge_agent.node_disk.directories import Directories, RunDirectories
+from edge_agent.run_files.outputs.log_shipper import LogShipper
 from edge_agent.supervisor.logs import LogIndexWriter, LogWriter
 from intertie.api.agent.v1.log_service_pb2_grpc import LogServiceStub
 from intertie.model.task_logs import STREAMS

@@ -17,10 +17,10 @@ from edge_agent.config import PythonSection, SandboxSection
 from edge_agent.domain.events import RunKey
 from edge_agent.drivers.container import link_mounts
 from edge_agent.drivers.environment import with_activation
-from edge_agent.run_files.directories import INSIDE, Directories, RunDirectories
-from edge_agent.run_files.directory_cache import DirectoryCache
-from edge_agent.run_files.steps import Mount, Prepared, StagingContext
-from edge_agent.run_files.trees import RunTrees, remove_tree
+from edge_agent.node_disk.directories import INSIDE, Directories, RunDirectories
+from edge_agent.node_disk.directory_cache import DirectoryCache
+from edge_agent.node_disk.steps import Mount, Prepared, StagingContext
+from edge_agent.node_disk.trees import RunTrees, remove_tree
 from edge_agent.sandbox.limits import HelperLimits
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.python import PythonStep

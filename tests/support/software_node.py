@@ -11,11 +11,11 @@ import pytest
 
 from edge_agent.config import ImageSection, PythonSection, SandboxSection
 from edge_agent.domain.events import RunKey
-from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.directory_cache import DirectoryCache
-from edge_agent.run_files.steps import Prepared, StagingContext
-from edge_agent.run_files.tree_scan import scan_tree
-from edge_agent.run_files.trees import RunTrees, remove_tree
+from edge_agent.node_disk.directories import Directories
+from edge_agent.node_disk.directory_cache import DirectoryCache
+from edge_agent.node_disk.steps import Prepared, StagingContext
+from edge_agent.node_disk.tree_scan import scan_tree
+from edge_agent.node_disk.trees import RunTrees, remove_tree
 from edge_agent.sandbox.image import resolve
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.software.images import ImageStep

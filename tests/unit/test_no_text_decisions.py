@@ -18,7 +18,7 @@ PACKAGES = (
 FOREIGN_TEXT = {
     "client/intertie/sdk/connection.py": "gRPC",
     "client/intertie/transport/rpc_errors.py": "gRPC",
-    "edge_agent/data/worker/sources.py": "S3",
+    "edge_agent/run_files/transfer/worker/sources.py": "S3",
     "regional/adapters/providers/kubernetes.py": "the Kubernetes API",
     "serverlib/store/backup/encryption.py": "age",
 }

@@ -24,12 +24,12 @@ RECURSIVE_DELETION = re.compile(
 )
 STANDALONE = {
     "edge_agent/devices/compute_check.py": 1,
-    "edge_agent/run_files/launch.py": 1,
+    "edge_agent/node_disk/launch.py": 1,
     "edge_agent/sandbox/toolbox/upload.sh": 1,
     "servercli/lab/install.sh": 2,
 }
 """Scripts that cannot import Intertie, and delete only a temporary directory of their own."""
-REMOVE = "import sys, edge_agent.run_files.trees as trees; trees.remove_tree(sys.argv[1])"
+REMOVE = "import sys, edge_agent.node_disk.trees as trees; trees.remove_tree(sys.argv[1])"
 
 
 def test_all_recursive_deletions_use_delete_tree() -> None:

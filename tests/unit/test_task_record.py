@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from edge_agent.devices.recent_use import RecentDeviceUse
-from edge_agent.run_files.directories import RunDirectories
-from edge_agent.staging.installed import installed_software
+from edge_agent.node_disk.directories import RunDirectories
+from edge_agent.run_files.contents.installed import installed_software
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.cli.tasks.sweep_view import print_csv

@@ -6,8 +6,8 @@ from typing import TypeVar
 
 import grpc.aio
 
-from edge_agent.run_files.blobs import RegionBlobs
-from edge_agent.run_files.direct import DirectStore
+from edge_agent.run_files.transfer.blobs import RegionBlobs
+from edge_agent.run_files.transfer.direct import DirectStore
 from intertie.api.agent.v1.input_service_pb2_grpc import InputServiceStub
 from intertie.api.agent.v1.log_service_pb2_grpc import LogServiceStub
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub

@@ -7,6 +7,7 @@ from contextlib import aclosing
 
 from edge_agent.adapters.region.ports import connect_to_port, relay_socket
 from edge_agent.adapters.region.worker_socket import relay_to_worker
+from edge_agent.containment.bulkhead import Bulkhead
 from edge_agent.diagnosis.activity import ActivityMonitor
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.idle import InputDetector
@@ -14,12 +15,11 @@ from edge_agent.domain.run import NodeRun, Phase
 from edge_agent.drivers.environment import with_activation
 from edge_agent.drivers.exec import STDOUT, ExecProcess
 from edge_agent.drivers.stats import StatsReader
-from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.secrets import RunSecrets
-from edge_agent.run_files.steps import Prepared
+from edge_agent.node_disk.directories import Directories
+from edge_agent.node_disk.steps import Prepared
+from edge_agent.run_files.transfer.secrets import RunSecrets
 from edge_agent.sandbox import toolbox
 from edge_agent.sandbox.runtime import Sandbox
-from edge_agent.staging.bulkhead import Bulkhead
 from intertie.api.federation.v1.debug_service_pb2 import DebugResponse, DebugStart
 from intertie.base.background import cancel_and_wait
 from intertie.errors import IntertieError, Reason, error, invalid

@@ -6,8 +6,8 @@ import math
 import grpc.aio
 
 from edge_agent.adapters.region.connection import RegionConnection
-from edge_agent.run_files.progress import TransferMeter, report_received
-from edge_agent.run_files.steps import StagingContext
+from edge_agent.node_disk.progress import TransferMeter, report_received
+from edge_agent.node_disk.steps import StagingContext
 from intertie.api.agent.v1.input_service_pb2 import ListInputFilesRequest
 from intertie.base.values import changed
 from intertie.errors import CallerError, Reason, error

@@ -11,7 +11,7 @@ from edge_agent.adapters.region.connection import RegionConnection
 from edge_agent.adapters.region.ports import FLUSH_ON_CLOSE, RESET_ON_CLOSE
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.run import NodeRun, Phase
-from edge_agent.run_files.directories import Directories
+from edge_agent.node_disk.directories import Directories
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.supervisor.container.links import listen, socket_path
 from intertie.api.federation.v1.debug_service_pb2 import (

@@ -6,8 +6,8 @@ A read makes the node send its new output at once. A waiting read polls the log 
 import asyncio
 from collections.abc import Callable
 
-from edge_agent.staging.bulkhead import Bulkhead
-from edge_agent.staging.log_shipper import LogShipper
+from edge_agent.containment.bulkhead import Bulkhead
+from edge_agent.run_files.outputs.log_shipper import LogShipper
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.names import project_of

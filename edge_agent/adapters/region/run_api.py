@@ -16,8 +16,8 @@ from edge_agent.adapters.region.connection import RegionConnection
 from edge_agent.adapters.region.links import FindRun
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.run import NodeRun, Phase
-from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.steps import Prepared, StagingContext
+from edge_agent.node_disk.directories import Directories
+from edge_agent.node_disk.steps import Prepared, StagingContext
 from edge_agent.sandbox.client import with_client
 from intertie.api.federation.v1.debug_service_pb2 import (
     CallStart,

@@ -3,7 +3,7 @@
 import grpc.aio
 
 from edge_agent.adapters.region.connection import RegionConnection
-from edge_agent.run_files.progress import ProgressSink
+from edge_agent.node_disk.progress import ProgressSink
 from intertie.api.federation.v1.secret_service_pb2 import GetRunSecretsRequest
 from intertie.base.backoff import Backoff
 from intertie.errors import Reason

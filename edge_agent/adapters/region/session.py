@@ -23,7 +23,7 @@ from edge_agent.domain.events import (
     StartFailed,
 )
 from edge_agent.domain.lease import LeaseMargin
-from edge_agent.staging.preparer import Preparer
+from edge_agent.run_files.inputs.preparer import Preparer
 from intertie.api.agent.v1 import session_pb2
 from intertie.api.agent.v1 import session_service_pb2 as pb
 from intertie.api.agent.v1.session_service_pb2_grpc import AgentSessionServiceStub

@@ -15,7 +15,7 @@ import httpx
 import pytest
 
 from bench.processes import peak_mib
-from edge_agent.run_files.direct import DirectStore
+from edge_agent.run_files.transfer.direct import DirectStore
 from edge_agent.supervisor.machine.procfs import children
 from intertie.api.federation.v1.blob_service_pb2 import AcceptedUrls, BlobUrl
 from intertie.base.values import changed

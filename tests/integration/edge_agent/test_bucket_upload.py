@@ -7,9 +7,9 @@ from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 
-from edge_agent.data.transfers import Transfers
-from edge_agent.snapshots.bucket import snapshot_location, upload_snapshot
-from edge_agent.snapshots.pins import PinnedFiles, Spool
+from edge_agent.run_files.checkpoints.bucket import snapshot_location, upload_snapshot
+from edge_agent.run_files.checkpoints.pins import PinnedFiles, Spool
+from edge_agent.run_files.transfer.transfers import Transfers
 from intertie.base.values import changed
 from intertie.model.spec import FileRef
 from intertie.tree.packer import Listed, Packer, plan_tree

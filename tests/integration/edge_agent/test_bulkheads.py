@@ -10,7 +10,7 @@ from typing import Any, NoReturn
 import pytest
 
 from edge_agent.domain.events import Stage, StagingFailed
-from edge_agent.staging.stager import Stager
+from edge_agent.run_files.inputs.stager import Stager
 from intertie.model.inputs import BLOB
 from intertie.model.spec import DataItem
 from intertie.model.states import RunState
@@ -24,14 +24,14 @@ from tests.support.waiting import WAIT_TIMEOUT_S
 
 WRITE = "echo a > $INTERTIE_OUTPUT_DIR/a; echo b > $INTERTIE_CHECKPOINT_DIR/b; echo done; "
 BUGS = {
-    "edge_agent.staging.stager.mark_staged": ("staging", "true"),
+    "edge_agent.run_files.inputs.stager.mark_staged": ("staging", "true"),
     "edge_agent.drivers.start_spec.task_argv": ("start", "true"),
     "edge_agent.supervisor.spec.StartSpec.to_body": ("start", "true"),
-    "edge_agent.snapshots.disk.TaskDisk.has_checkpoint": ("snapshot", "sleep 1000"),
-    "edge_agent.staging.checkpoints.Snapshotter._upload": ("snapshot", "sleep 1000"),
-    "edge_agent.staging.result_store.list_written": ("outputs", "true"),
-    "edge_agent.staging.log_shipper.LogShipper._send_rest": ("logs", "true"),
-    "edge_agent.staging.collector.Collector.collect": ("collection", "true"),
+    "edge_agent.run_files.checkpoints.disk.TaskDisk.has_checkpoint": ("snapshot", "sleep 1000"),
+    "edge_agent.run_files.checkpoints.snapshotter.Snapshotter._upload": ("snapshot", "sleep 1000"),
+    "edge_agent.run_files.outputs.result_store.list_written": ("outputs", "true"),
+    "edge_agent.run_files.outputs.log_shipper.LogShipper._send_rest": ("logs", "true"),
+    "edge_agent.run_files.outputs.collector.Collector.collect": ("collection", "true"),
     "edge_agent.diagnosis.failures.diagnose": ("diagnosis", "false"),
     "edge_agent.diagnosis.hangs.HangDetector._check": ("hang detection", "sleep 1000"),
 }
@@ -115,7 +115,7 @@ async def test_names_that_are_not_utf8_survive_every_transfer(
 CRASHING_AGENT = """
 import os, signal, sys
 from edge_agent import __main__ as program
-from edge_agent.run_files.files import FileStager
+from edge_agent.run_files.transfer.files import FileStager
 write = FileStager.write
 def write_or_crash(self, root, entries, *rest):
     if entries[0].path != "blocked":

@@ -11,9 +11,9 @@ import pytest
 
 from edge_agent.domain.events import RunKey
 from edge_agent.drivers.process import ProcessDriver
-from edge_agent.run_files.blobs import RegionBlobs
-from edge_agent.run_files.directories import RunDirectories
-from edge_agent.snapshots.pins import Spool
+from edge_agent.node_disk.directories import RunDirectories
+from edge_agent.run_files.checkpoints.pins import Spool
+from edge_agent.run_files.transfer.blobs import RegionBlobs
 from edge_agent.supervisor.logs import LogReader
 from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.states import Outcome, RunState
@@ -51,7 +51,7 @@ def writer(steps: int) -> str:
 
 @pytest.fixture(autouse=True)
 def frequent_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("edge_agent.staging.checkpoints._THAWED_FACTOR", 1)
+    monkeypatch.setattr("edge_agent.run_files.checkpoints.snapshotter._THAWED_FACTOR", 1)
 
 
 async def test_checkpoints_are_committed_while_task_runs(site: Site, agent: Agent) -> None:
@@ -203,7 +203,7 @@ async def test_without_an_exact_snapshot_the_last_one_stays_and_the_user_is_told
     site: Site, agent: Agent, monkeypatch: pytest.MonkeyPatch, lack: str
 ) -> None:
     monkeypatch.setattr(ProcessDriver, "_freeze", AsyncMock(return_value=None))
-    monkeypatch.setattr("edge_agent.snapshots.snapshot_capture._GAP_SEARCH_MS", 0)
+    monkeypatch.setattr("edge_agent.run_files.checkpoints.capture._GAP_SEARCH_MS", 0)
     monkeypatch.setattr(Spool, "has_space", lambda _, size: lack != "no space" or size < 1 << 20)
     # A file that never rests would give the second reason in both cases.
     rest_s = 600 if lack == "no space" else 1e-4

@@ -46,7 +46,7 @@ def written_ms(state: frozenset[bytes]) -> int:
 async def test_every_snapshot_restores_a_state_that_the_program_had(
     site: Site, seed: int, load: str, medium: str, snapshots: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("edge_agent.staging.checkpoints._THAWED_FACTOR", 1)
+    monkeypatch.setattr("edge_agent.run_files.checkpoints.snapshotter._THAWED_FACTOR", 1)
     await start_agent(site, medium)
     upload = await site.region.blobs.put(b"uploaded")
     fields = site.files(("upload", upload, 8, 0o644)) | {"has_checkpoint_section": True}

@@ -13,7 +13,7 @@ import pytest
 
 from edge_agent.domain.settings import SandboxSettings
 from edge_agent.drivers.delegation import NotDelegatedError, claim_cgroup
-from edge_agent.run_files.trees import remove_tree
+from edge_agent.node_disk.trees import remove_tree
 from edge_agent.sandbox.limits import MIN_PIDS, HelperLimits
 from edge_agent.sandbox.runtime import HelperResult, Sandbox
 from edge_agent.supervisor.machine import procfs

@@ -14,9 +14,9 @@ from pathlib import Path
 import huggingface_hub
 import pytest
 
-from edge_agent.data.jobs import Download, Resolve
-from edge_agent.data.worker.sources import Sources
-from edge_agent.data.worker.transfer import Transfer
+from edge_agent.run_files.transfer.jobs import Download, Resolve
+from edge_agent.run_files.transfer.worker.sources import Sources
+from edge_agent.run_files.transfer.worker.transfer import Transfer
 from intertie.base.clock import SystemClock
 from tests.support.hubs import answer
 from tests.support.web_server import WebServer

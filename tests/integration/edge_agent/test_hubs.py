@@ -13,11 +13,11 @@ from unittest.mock import Mock
 import huggingface_hub
 import pytest
 
-from edge_agent.data.jobs import Download, Resolve, SourceVersion
-from edge_agent.data.listing import read_listing
-from edge_agent.data.worker import hubs, transfer
-from edge_agent.data.worker.sources import Sources
-from edge_agent.data.worker.transfer import Transfer
+from edge_agent.run_files.transfer.jobs import Download, Resolve, SourceVersion
+from edge_agent.run_files.transfer.listing import read_listing
+from edge_agent.run_files.transfer.worker import hubs, transfer
+from edge_agent.run_files.transfer.worker.sources import Sources
+from edge_agent.run_files.transfer.worker.transfer import Transfer
 from intertie.base.clock import SystemClock
 from intertie.base.interfaces import Clock
 from intertie.errors import CallerError, IntertieError

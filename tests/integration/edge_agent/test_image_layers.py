@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 import yaml
 
-from edge_agent.run_files.steps import Prepared
+from edge_agent.node_disk.steps import Prepared
 from edge_agent.sandbox.image import resolve
 from edge_agent.software import images
 from edge_agent.software.image_manifest import digest_of

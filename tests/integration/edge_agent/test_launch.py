@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.run_files import launch
+from edge_agent.node_disk import launch
 
 pytestmark = pytest.mark.heavy
 

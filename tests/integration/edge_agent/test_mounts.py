@@ -15,7 +15,7 @@ import obstore
 import pytest
 
 from edge_agent.domain.events import RunKey
-from edge_agent.run_files.directories import Directories
+from edge_agent.node_disk.directories import Directories
 from edge_agent.supervisor.machine import procfs
 from intertie.base.values import changed
 from intertie.model.spec import DataItem

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can imitate
 
 INSPECT_A_TASK = """
 import os, pathlib, subprocess
-from edge_agent.snapshots.writers import FileWriters
+from edge_agent.run_files.checkpoints.writers import FileWriters
 from edge_agent.supervisor.machine import memory, procfs
 from intertie.tree.reader import TreeReader
 

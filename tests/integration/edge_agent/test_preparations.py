@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from edge_agent.staging.preparer import MAX_ACTIVE
+from edge_agent.run_files.inputs.preparer import MAX_ACTIVE
 from intertie.base.values import changed
 from intertie.model.inputs import digest_of
 from intertie.model.spec import DataItem, FileRef, PythonSpec, WorkspaceSpec

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from edge_agent.run_files.tree_scan import scan_tree
+from edge_agent.node_disk.tree_scan import scan_tree
 from edge_agent.software import planner
 from intertie.base.values import changed
 from intertie.errors import CallerError

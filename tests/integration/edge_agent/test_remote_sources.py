@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.data.jobs import Download, Job, Resolve, SourceVersion
-from edge_agent.data.listing import read_listing
-from edge_agent.data.worker import sources, transfer
-from edge_agent.data.worker.sources import Sources
-from edge_agent.data.worker.transfer import Transfer
-from edge_agent.data.worker.web import WebFile
+from edge_agent.run_files.transfer.jobs import Download, Job, Resolve, SourceVersion
+from edge_agent.run_files.transfer.listing import read_listing
+from edge_agent.run_files.transfer.worker import sources, transfer
+from edge_agent.run_files.transfer.worker.sources import Sources
+from edge_agent.run_files.transfer.worker.transfer import Transfer
+from edge_agent.run_files.transfer.worker.web import WebFile
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason

@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 import pytest
 
-from edge_agent.snapshots.disk_swap import DiskSwap
+from edge_agent.run_files.checkpoints.disk_swap import DiskSwap
 from intertie.base.values import changed
 from intertie.model.run_conditions import ConditionKind, find_condition
 from intertie.model.spec import DataItem, FileRef
@@ -318,6 +318,6 @@ async def test_a_success_reports_that_its_last_snapshot_is_partial(
     site: Site, agent: Agent
 ) -> None:
     command = job(site, "touch save; mkdir many; cd many; seq 60 | xargs touch")
-    with patch("edge_agent.snapshots.disk.MAX_SNAPSHOT_FILES", 50):
+    with patch("edge_agent.run_files.checkpoints.disk.MAX_SNAPSHOT_FILES", 50):
         site.region.send("n1", command)
         assert await condition_of(site, command, ConditionKind.CHECKPOINT_OUTDATED) is not None

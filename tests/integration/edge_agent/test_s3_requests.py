@@ -10,7 +10,7 @@ import obstore
 import pytest
 from obstore.exceptions import BaseError
 
-from edge_agent.data.worker.transfer import explain
+from edge_agent.run_files.transfer.worker.transfer import explain
 from intertie.errors import IntertieError, Reason
 from intertie.tree.s3 import REQUEST_PAYER, open_bucket
 

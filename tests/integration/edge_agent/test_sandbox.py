@@ -17,8 +17,8 @@ import pytest
 
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.settings import SandboxSettings
-from edge_agent.run_files.directories import Directories, RunDirectories
-from edge_agent.run_files.steps import Image, Prepared
+from edge_agent.node_disk.directories import Directories, RunDirectories
+from edge_agent.node_disk.steps import Image, Prepared
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.supervisor.machine import procfs
 from intertie.base.programs import program

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from edge_agent.run_files import chunk_cache
+from edge_agent.node_disk import chunk_cache
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.spec import DataItem, WorkspaceSpec
 from intertie.model.task import CheckpointRef

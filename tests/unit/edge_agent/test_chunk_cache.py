@@ -4,7 +4,7 @@ import asyncio
 import hashlib
 from pathlib import Path
 
-from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
+from edge_agent.node_disk.chunk_cache import ChunkCache, ChunkOwner
 from tests.support.edge_agent import TASK
 
 OWNER = ChunkOwner(TASK)

@@ -10,16 +10,16 @@ from unittest.mock import Mock
 
 import pytest
 
+from edge_agent.containment import cpu_allowance
+from edge_agent.containment.crashes import CrashRecords, RepeatedCrashError
 from edge_agent.domain.events import RunKey
 from edge_agent.drivers.translate import to_start_rejected
-from edge_agent.run_files import cpu_allowance
-from edge_agent.run_files.outputs import Outputs, select_outputs
-from edge_agent.run_files.privileges import strip_privileges
-from edge_agent.run_files.snapshot_tree import SnapshotReader
+from edge_agent.node_disk.privileges import strip_privileges
+from edge_agent.run_files.checkpoints import disk_scan
+from edge_agent.run_files.checkpoints.disk import TaskDisk
+from edge_agent.run_files.contents.snapshot_tree import SnapshotReader
+from edge_agent.run_files.outputs.selection import Outputs, select_outputs
 from edge_agent.sandbox.image import ImageError, find_user
-from edge_agent.snapshots import disk_scan
-from edge_agent.snapshots.disk import TaskDisk
-from edge_agent.staging.crashes import CrashRecords, RepeatedCrashError
 from edge_agent.supervisor.protocol import INVALID_ARGUMENT, ProtocolError
 from intertie.base.clock import SystemClock
 from intertie.model.token import Epoch, Token

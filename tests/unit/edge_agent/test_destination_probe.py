@@ -5,9 +5,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from edge_agent.data.inputs import InputStep
-from edge_agent.data.jobs import PutObjects
-from edge_agent.run_files.steps import Prepared
+from edge_agent.node_disk.steps import Prepared
+from edge_agent.run_files.inputs.data_step import InputStep
+from edge_agent.run_files.transfer.jobs import PutObjects
 from intertie.errors import CallerError, Reason, error
 from intertie.model.spec import OutputSpec
 

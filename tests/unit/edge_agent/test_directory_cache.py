@@ -13,12 +13,12 @@ from unittest import mock
 import pytest
 
 from edge_agent.domain.events import RunKey
-from edge_agent.run_files import tree_scan
-from edge_agent.run_files.chunk_cache import ChunkCache, ChunkOwner
-from edge_agent.run_files.directories import LOGS, Directories
-from edge_agent.run_files.directory_cache import DirectoryCache, DirectorySpec
-from edge_agent.run_files.steps import StagingContext
-from edge_agent.run_files.trees import RunTrees, remove_tree
+from edge_agent.node_disk import tree_scan
+from edge_agent.node_disk.chunk_cache import ChunkCache, ChunkOwner
+from edge_agent.node_disk.directories import LOGS, Directories
+from edge_agent.node_disk.directory_cache import DirectoryCache, DirectorySpec
+from edge_agent.node_disk.steps import StagingContext
+from edge_agent.node_disk.trees import RunTrees, remove_tree
 from edge_agent.supervisor.machine.walk import walk
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error

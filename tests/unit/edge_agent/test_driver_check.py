@@ -9,7 +9,7 @@ import pytest
 
 from edge_agent.domain.events import ConditionChanged, RunKey, StagingFailed
 from edge_agent.domain.progress import ActivitySample, DeviceUse
-from edge_agent.run_files.steps import DriverMismatchError, Image, Prepared
+from edge_agent.node_disk.steps import DriverMismatchError, Image, Prepared
 from edge_agent.software.driver_check import SETUP_CHECK_VARIABLE, check_driver, with_setup_check
 from intertie.base.values import changed
 from intertie.model.devices import DeviceSample

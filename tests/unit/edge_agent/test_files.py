@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from edge_agent.domain.events import RunKey
-from edge_agent.run_files.directories import TASK_DIRECTORIES, Directories
-from edge_agent.run_files.trees import RunTrees, remove_tree
+from edge_agent.node_disk.directories import TASK_DIRECTORIES, Directories
+from edge_agent.node_disk.trees import RunTrees, remove_tree
 from intertie.errors import IntertieError
 from intertie.model.token import Epoch, Token
 from tests.support.waiting import eventually_sync

@@ -2,8 +2,8 @@
 
 import pytest
 
-from edge_agent.data.listing import ListedFile
-from edge_agent.data.worker.pins import pinned_objects
+from edge_agent.run_files.transfer.listing import ListedFile
+from edge_agent.run_files.transfer.worker.pins import pinned_objects
 
 
 def stored(name: str, modified_s: int, etag: str = "a" * 32) -> ListedFile:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.run_files.directories import RunDirectories
-from edge_agent.run_files.log_blocks import LogBlockReader
+from edge_agent.node_disk.directories import RunDirectories
+from edge_agent.run_files.outputs.log_blocks import LogBlockReader
 from intertie.model.task_logs import COMBINED, LogBlock, LogPosition, decode_spans, spans_of
 from regional.logs.segments import StreamView
 from tests.support.node_logs import LogFiles
@@ -43,7 +43,7 @@ def transfer(
 def test_each_byte_keeps_its_time_and_stream(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("edge_agent.run_files.log_blocks.MAX_BLOCK_BYTES", 1_000)
+    monkeypatch.setattr("edge_agent.run_files.outputs.log_blocks.MAX_BLOCK_BYTES", 1_000)
     written, blocks = transfer(tmp_path, 1 << 20)
     read: list[tuple[int, bool, int]] = []
     for view in (StreamView(block, COMBINED) for block in blocks):

@@ -4,8 +4,8 @@ import errno
 from pathlib import Path
 from unittest.mock import patch
 
-from edge_agent.run_files.directories import RunDirectories
-from edge_agent.staging.collector import lost_log_ends
+from edge_agent.node_disk.directories import RunDirectories
+from edge_agent.run_files.outputs.collector import lost_log_ends
 from edge_agent.supervisor.logs import LogWriter
 
 

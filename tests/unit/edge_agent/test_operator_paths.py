@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import pytest
 
 from edge_agent.config import Config
-from edge_agent.data import volumes
 from edge_agent.domain.settings import SandboxSettings, Volume
-from edge_agent.run_files.directories import Directories
+from edge_agent.node_disk.directories import Directories
+from edge_agent.run_files.inputs import volumes
 from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.uninstall import count_unsent, remove_node
 from intertie.errors import IntertieError

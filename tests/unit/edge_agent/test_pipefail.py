@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from edge_agent.drivers.environment import task_argv
-from edge_agent.run_files.steps import Image
+from edge_agent.node_disk.steps import Image
 from edge_agent.sandbox.shell import with_pipe_checks
 from intertie.model.spec import RunSpec
 

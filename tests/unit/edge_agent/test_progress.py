@@ -1,6 +1,6 @@
 """The text that `task show` has while a node downloads."""
 
-from edge_agent.run_files.progress import TransferMeter
+from edge_agent.node_disk.progress import TransferMeter
 from intertie.formats.run_status import format_amount
 from tests.support.clock import FakeClock
 

@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 from obstore.store import MemoryStore
 
-from edge_agent.data.jobs import PruneSnapshots
-from edge_agent.data.worker.prune import superseded_keys
+from edge_agent.run_files.transfer.jobs import PruneSnapshots
+from edge_agent.run_files.transfer.worker.prune import superseded_keys
 from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.spec import FileRef
 from intertie.model.token import Token

@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from edge_agent.data.region_volumes import RegionVolumes
-from edge_agent.run_files.directories import Directories
+from edge_agent.node_disk.directories import Directories
+from edge_agent.run_files.inputs.region_volumes import RegionVolumes
 from intertie.errors import CallerError
 from intertie.model.spec import DataItem
 from intertie.model.unix_accounts import RegionVolume

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from edge_agent.domain.snapshot import ChangedFile
-from edge_agent.run_files.snapshot_tree import SnapshotReader
-from edge_agent.snapshots.file_times import has_access_times
-from edge_agent.snapshots.restore_use import RestoreObserver, newest_files
+from edge_agent.run_files.checkpoints.file_times import has_access_times
+from edge_agent.run_files.checkpoints.restore_use import RestoreObserver, newest_files
+from edge_agent.run_files.contents.snapshot_tree import SnapshotReader
 from intertie.model.manifest import WORK_PREFIX
 from intertie.model.spec import FileRef
 

@@ -9,10 +9,14 @@ from pathlib import Path
 import pytest
 
 from edge_agent.domain.snapshot import ChangedFile
-from edge_agent.run_files.snapshot_tree import SnapshotReader
-from edge_agent.snapshots import restore_use
-from edge_agent.snapshots.file_times import has_access_times
-from edge_agent.snapshots.restore_use import MAX_WATCHED, RestoreObserver, files_to_watch
+from edge_agent.run_files.checkpoints import restore_use
+from edge_agent.run_files.checkpoints.file_times import has_access_times
+from edge_agent.run_files.checkpoints.restore_use import (
+    MAX_WATCHED,
+    RestoreObserver,
+    files_to_watch,
+)
+from edge_agent.run_files.contents.snapshot_tree import SnapshotReader
 from intertie.model.spec import FileRef
 
 STARTED_NS = 10**18

@@ -12,8 +12,8 @@ from devcluster import sandbox as dev
 from edge_agent.config import SandboxSection
 from edge_agent.domain.settings import SandboxSettings
 from edge_agent.drivers.environment import task_argv
+from edge_agent.node_disk.steps import Image
 from edge_agent.pilot.config import PilotConfig, agent_defaults
-from edge_agent.run_files.steps import Image
 from edge_agent.sandbox.egress import EgressPolicy
 from edge_agent.sandbox.image import SandboxUser, find_user, read_file
 from edge_agent.sandbox.runtime import Sandbox

@@ -8,7 +8,7 @@ import pytest
 
 from edge_agent.domain.events import TakeSnapshot
 from edge_agent.domain.snapshot import RunEnding
-from edge_agent.run_files.directories import RunDirectories
+from edge_agent.node_disk.directories import RunDirectories
 from edge_agent.supervisor.machine.process import NOTICE_FILE
 from intertie.base.clock import SystemClock
 from tests.support.edge_agent import TASK, key_of

@@ -11,12 +11,12 @@ import pytest
 
 from edge_agent.adapters import dispatcher
 from edge_agent.adapters.dispatcher import EffectDispatcher
-from edge_agent.data.jobs import PutObjects, SourceVersion, TransferReport
-from edge_agent.data.transfers import Transfers
+from edge_agent.containment.crashes import CrashRecords
 from edge_agent.domain.events import Collect, LimitUploads, StopProcess
-from edge_agent.run_files.workers import MAX_THREADS, ProjectExecutor
+from edge_agent.run_files.transfer.jobs import PutObjects, SourceVersion, TransferReport
+from edge_agent.run_files.transfer.transfers import Transfers
+from edge_agent.run_files.transfer.workers import MAX_THREADS, ProjectExecutor
 from edge_agent.sandbox.egress import EgressPolicy
-from edge_agent.staging.crashes import CrashRecords
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from serverlib.model.agent_session import StartRun

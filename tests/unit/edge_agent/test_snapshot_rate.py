@@ -14,13 +14,12 @@ from edge_agent.domain.events import (
     SnapshotTaken,
     TakeSnapshot,
 )
-from edge_agent.run_files.directories import RunDirectories
-from edge_agent.run_files.results import WorkDirectory
-from edge_agent.snapshots import snapshot_upload
-from edge_agent.snapshots.disk import TaskDisk
-from edge_agent.snapshots.restore_observers import RestoreObservers
-from edge_agent.staging import checkpoints
-from edge_agent.staging.checkpoints import Snapshotter
+from edge_agent.node_disk.directories import RunDirectories
+from edge_agent.run_files.checkpoints import upload
+from edge_agent.run_files.checkpoints.disk import TaskDisk
+from edge_agent.run_files.checkpoints.restore_observers import RestoreObservers
+from edge_agent.run_files.checkpoints.snapshotter import Snapshotter
+from edge_agent.run_files.contents.results import WorkDirectory
 from intertie.base.background import cancel_and_wait
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
@@ -32,6 +31,7 @@ from tests.support.edge_agent import TASK, CoreHarness, key_of
 from tests.support.fakes.region_server import start_command
 from tests.support.waiting import eventually
 
+SNAPSHOTTER = "edge_agent.run_files.checkpoints.snapshotter"
 DISK = 1 << 30
 
 
@@ -74,7 +74,7 @@ def snapshotter_of(request: TakeSnapshot, directories: RunDirectories) -> Snapsh
     """Return one whose uploads all fail."""
     work = WorkDirectory(directories=directories, tree=TreeReader(Path(directories.work)))
     blobs = AsyncMock(upload=Mock(side_effect=OSError))
-    uploader = snapshot_upload.SnapshotUploader(request.command, blobs, Mock(), Mock())
+    uploader = upload.SnapshotUploader(request.command, blobs, Mock(), Mock())
     frozen = Mock(return_value=nullcontext(lambda: True))
     return Snapshotter(
         request,
@@ -105,7 +105,7 @@ async def test_useless_hashing_is_followed_by_a_rest(
         rests_s.append(seconds)
         await asyncio.sleep(0)
 
-    monkeypatch.setattr(checkpoints, "asyncio", Mock(wraps=asyncio, sleep=sleep))
+    monkeypatch.setattr(f"{SNAPSHOTTER}.asyncio", Mock(wraps=asyncio, sleep=sleep))
     monkeypatch.setattr(packer, "time", Mock(thread_time=count(step=3.5).__next__))
     command = start_command(TASK, ["true"], cpu=500, checkpoint_settle_ms=1)
     request = TakeSnapshot(key_of(command), 0, 1, command, "")
@@ -124,9 +124,9 @@ async def test_a_directory_with_too_many_files_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reasons: list[str] = []
-    monkeypatch.setattr("edge_agent.snapshots.disk.MAX_SNAPSHOT_FILES", 2)
-    monkeypatch.setattr(checkpoints, "POLL_S", 0.001)
-    monkeypatch.setattr(checkpoints, "report_blocked", reasons.append)
+    monkeypatch.setattr("edge_agent.run_files.checkpoints.disk.MAX_SNAPSHOT_FILES", 2)
+    monkeypatch.setattr(f"{SNAPSHOTTER}.POLL_S", 0.001)
+    monkeypatch.setattr(f"{SNAPSHOTTER}.report_blocked", reasons.append)
     directories = RunDirectories(str(tmp_path))
     for name in "abc":
         Path(directories.checkpoint, name).mkdir(parents=True)

@@ -11,19 +11,19 @@ from unittest.mock import Mock
 
 import pytest
 
-from edge_agent.data.inputs import InputStep
-from edge_agent.data.jobs import SINGLE_FILE, Download, Job, Resolve, SourceVersion
-from edge_agent.data.listing import FILES, write_listing
-from edge_agent.data.remote import RemoteInputs
-from edge_agent.data.site_cache import SiteInput
-from edge_agent.run_files import files
-from edge_agent.run_files.blobs import RegionBlobs
-from edge_agent.run_files.chunk_cache import ChunkCache
-from edge_agent.run_files.directories import Directories
-from edge_agent.run_files.directory_cache import DirectoryCache
-from edge_agent.run_files.files import FileStager
-from edge_agent.run_files.steps import Prepared, StagingContext
-from edge_agent.run_files.trees import RunTrees
+from edge_agent.node_disk.chunk_cache import ChunkCache
+from edge_agent.node_disk.directories import Directories
+from edge_agent.node_disk.directory_cache import DirectoryCache
+from edge_agent.node_disk.steps import Prepared, StagingContext
+from edge_agent.node_disk.trees import RunTrees
+from edge_agent.run_files.inputs.data_step import InputStep
+from edge_agent.run_files.inputs.remote import RemoteInputs
+from edge_agent.run_files.inputs.site_cache import SiteInput
+from edge_agent.run_files.transfer import files
+from edge_agent.run_files.transfer.blobs import RegionBlobs
+from edge_agent.run_files.transfer.files import FileStager
+from edge_agent.run_files.transfer.jobs import SINGLE_FILE, Download, Job, Resolve, SourceVersion
+from edge_agent.run_files.transfer.listing import FILES, write_listing
 from intertie.api.federation.v1.blob_service_pb2 import AcceptedUrls, ReadBlobResponse
 from intertie.errors import IntertieError, Reason
 from intertie.model.manifest import Manifest, count_directories, merge_trees

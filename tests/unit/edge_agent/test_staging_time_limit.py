@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from edge_agent.config import PythonSection
+from edge_agent.run_files.inputs.time_limit import with_time_limit
 from edge_agent.software.python import build_time_limit
-from edge_agent.staging.time_limit import with_time_limit
 from intertie.errors import CallerError
 
 

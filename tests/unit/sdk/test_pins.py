@@ -3,7 +3,7 @@
 import pytest
 
 from edge_agent.drivers.container import working_directory
-from edge_agent.run_files.steps import Image
+from edge_agent.node_disk.steps import Image
 from edge_agent.software.build_plan import plan_build
 from intertie.base.values import changed
 from intertie.model.run_record import (

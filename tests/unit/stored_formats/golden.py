@@ -18,7 +18,7 @@ import msgspec
 from msgspec import inspect
 
 from devcluster.layout import MIGRATIONS, Description, Layout
-from edge_agent.snapshots.snapshot_restore import Restored
+from edge_agent.run_files.checkpoints.restore import Restored
 from edge_agent.supervisor import report
 from edge_agent.supervisor.disk.journal import LOG_NAME, Journal
 from edge_agent.supervisor.domain.record import SupervisedRun

@@ -23,6 +23,7 @@ REMOVED_FIELDS = {
 }
 """The migration has moved their values, or only a merged gang has used them."""
 MOVED = {
+    "edge_agent.snapshots.Restored": "edge_agent.run_files.Restored",
     "intertie.identity.Issuance": "serverlib.identity.Issuance",
     "intertie.model.HighWater": "serverlib.model.HighWater",
     "intertie.model.PilotRecord": "serverlib.model.PilotRecord",

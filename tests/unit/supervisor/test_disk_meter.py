@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from edge_agent.run_files.trees import remove_tree
+from edge_agent.node_disk.trees import remove_tree
 from edge_agent.supervisor.machine import quota, walk
 
 SIZE = 1 << 20

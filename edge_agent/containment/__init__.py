@@ -1,0 +1,1 @@
+"""Keeps the work for one run from stopping or slowing the agent."""

@@ -1,1 +1,0 @@
-"""Connects a run to the data that its task names: uploads, inputs, volumes, caches and buckets."""

@@ -1,0 +1,1 @@
+"""Provides what a run needs before its start: uploads, inputs, volumes, caches and its build."""

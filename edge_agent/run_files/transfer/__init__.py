@@ -1,0 +1,1 @@
+"""Carries bytes between this node and the region, buckets, model hubs and web servers."""

@@ -1,1 +1,0 @@
-"""Captures a task's disk as a snapshot, stores it, and puts it back."""
