@@ -104,6 +104,7 @@ nav:
           - Resume from checkpoints: tasks/checkpoints.md
           - Keep computing during a move: tasks/moves.md
           - Run sweeps and pipelines: tasks/pipelines.md
+          - Start later, or on a schedule: tasks/schedules.md
           - Compare the members of a sweep: tasks/sweeps.md
           - Link tasks across regions: tasks/links.md
           - Serve a model: tasks/services.md

@@ -5,6 +5,7 @@ A task passes through these components:
     tasks.requests     accepts it and adds it to the task store (tasks.store)
     tasks.dependencies keeps it waiting until its upstream tasks have succeeded
     tasks.arrays       creates the members, if it is an array
+    tasks.schedules    creates them at their times, if it is a schedule
     tasks.enqueuer     puts it into the queue of its scheduling class
     routing.offers     asks regions for offers and picks the best one
     tasks.assignment   creates a run with a grant and sends it to the region
@@ -96,6 +97,7 @@ from federation.domain.tasks.purge import (
 )
 from federation.domain.tasks.requests import TaskRequests
 from federation.domain.tasks.running_moves import RunningMoves
+from federation.domain.tasks.schedules import Schedules
 from federation.domain.tasks.siblings import WaitingSiblings
 from federation.domain.tasks.spread import RegionSpread
 from federation.domain.tasks.trust import TrustController
@@ -205,10 +207,7 @@ class FederationCore:
         self._resync = ResyncTracker(effects, timing, fleet, registry, tasks, self.generations)
         self._region_resync = RegionResync(effects, timing, fleet, registry)
 
-        self.arrays = Arrays(
-            effects, tasks, lambda task: self._enqueuer.release(task), self.quotas.queue_space
-        )
-        self._dependencies = Dependencies(effects, tasks)
+        self._init_pipelines(is_clock_confirmed)
         self._init_links()
         self._deadlines = Deadlines(effects, tasks, self._resync.blocks, is_clock_confirmed)
         self._workspaces = WorkspaceTracker(effects, tasks, self._resync.blocks, is_clock_confirmed)
@@ -254,6 +253,18 @@ class FederationCore:
         self.accounts = Accounts(effects, self.router, self.registry.records, projects.records)
         self.funds = Funds(effects, self.accounts, projects.get)
         self.ledger = ReservationLedger(effects, timing, self.funds, self.quotas)
+
+    def _init_pipelines(self, is_clock_confirmed: Callable[[], bool]) -> None:
+        """Create the components that decide when tasks and members exist and are ready."""
+        effects, tasks = self.effects, self.tasks
+        router = self.router
+        self.arrays = Arrays(
+            effects, tasks, lambda task: self._enqueuer.release(task), self.quotas.queue_space
+        )
+        self._dependencies = Dependencies(effects, tasks, self.arrays, self.copies.catalog)
+        self._schedules = Schedules(
+            effects, tasks, self.arrays, router, self.generations, self._resync, is_clock_confirmed
+        )
 
     def _init_links(self) -> None:
         """Create the components for groups of tasks that connect to each other."""
@@ -378,7 +389,7 @@ class FederationCore:
             runs,
             resync,
             inventory.request,
-            self.arrays.recover_member,
+            self._recover_member,
         )
         destinations = MoveDestinations(fleet, registry, self.router)
         breaker = new_breaker(timing)
@@ -472,6 +483,7 @@ class FederationCore:
             registry,
             tasks,
             self.arrays,
+            self._schedules,
             self.queue,
             router,
             self.projects,
@@ -572,6 +584,12 @@ class FederationCore:
 
     def _task_components(self) -> Iterator[Component]:
         yield Component(rows={Task: self.tasks.load})
+        # It ticks first, while each step has seen the end of the one before it.
+        yield Component(
+            timer=self._schedules,
+            tick=(TickPhase.LIMITS, self._schedules.tick),
+            on_task=self._schedules.on_task_change,
+        )
         yield Component(timer=self._deadlines, tick=(TickPhase.LIMITS, self._deadlines.tick))
         yield Component(on_task=self.blob_usage.on_task_change)
         yield Component(on_task=self.copies.inputs.on_task_change)
@@ -759,8 +777,12 @@ class FederationCore:
     def _reconcile_pipelines(self) -> None:
         """Pass on the changes of members to their arrays, and of tasks to their dependents."""
         self.arrays.reconcile()
-        while self._dependencies.reconcile():
+        while self._schedules.reconcile() | self._dependencies.reconcile():
             self.arrays.reconcile()
+
+    def _recover_member(self, task_id: str) -> None:
+        self.arrays.recover_member(task_id)
+        self._schedules.recover_member(task_id)
 
     def _dispatch(self, event: events.Event | Tick) -> None:  # noqa: C901 - one case per type
         # Cases are tried in order, so the most frequent events come first.

@@ -12,6 +12,7 @@ from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.names import shard_of_id
 from intertie.model.queueing import QueueInfo
 from intertie.model.run_record import GIT_COMMIT_ANNOTATION
+from intertie.model.run_variables import run_variables
 from intertie.model.states import Outcome, Party
 from intertie.model.task import FIRST_EPOCH, CheckpointRef, Run, Task
 from intertie.model.token import Epoch, Token
@@ -91,6 +92,7 @@ class SendAssignment(Value, frozen=True, kw_only=True):
             uncounted_runs=sum(map(_is_uncounted, task.runs[:-1])),
             inputs_revision=max((each.results_revision for each in task.producers), default=0),
             git_commit=task.spec.annotations.get(GIT_COMMIT_ANNOTATION, ""),
+            variables=run_variables(task),
             fenced_runs=tuple(each.n for each in task.runs if each.may_be_alive),
             places=self.places,
             relays=task.relays,

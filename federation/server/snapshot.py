@@ -20,7 +20,7 @@ from intertie.base.values import changed
 from intertie.billing.metering import canonical
 from intertie.errors import IntertieError
 from intertie.model.arrays import indexes_of, member_id
-from intertie.model.dependencies import with_input_locations
+from intertie.model.dependencies import for_member, with_input_locations
 from intertie.model.lending import Quantity
 from intertie.model.pool import NodeClass
 from intertie.model.spec import Kind, TaskSpec
@@ -83,7 +83,7 @@ class FederationSnapshots:
                 workload.counts["Left out, because they are held"] += 1
             elif isinstance(spec, TaskSpec):  # Otherwise it has just been deleted.
                 if task.members is None and (task.is_final or workload.reserve()):
-                    located = with_input_locations(spec, task.producers)
+                    located = with_input_locations(for_member(spec, task.index), task.producers)
                     workload.add(_record(task, workload.now_ms), located)
                     lanes[task.group] += [task.id] * (not task.is_final)
                 elif task.members and (not task.is_final or task.ended_ms >= workload.begin_ms):

@@ -19,6 +19,7 @@ from intertie.billing.metering.schema import MAX_TEXT
 from intertie.errors import IntertieError, PeerError, Reason, error
 from intertie.model.names import TaskName
 from intertie.model.partners import OWN_FEDERATION, federation_of_task, unqualified_project
+from intertie.model.run_variables import are_run_variables
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.validate import limits, resource_requests, validate, validation_steps
 from intertie.wire.canonical import decode_spec
@@ -218,6 +219,8 @@ def _check_assignment(assignment: Assignment, spec: TaskSpec) -> None:
     commit = assignment.git_commit
     if len(commit) > limits.MAX_ANNOTATION_BYTES or "\0" in commit:
         raise _invalid("assign.git_commit: is not the value of an annotation")
+    if not are_run_variables(assignment.variables):
+        raise _invalid("assign.variables: has an unknown name or an invalid value")
     _check_recorded_fields(assignment)
     if assignment.queue.weight < 1:
         raise _invalid("assign.queue.weight: must be at least 1")

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 
 from intertie.base.codec import decoder
-from intertie.model.dependencies import input_tasks
+from intertie.model.dependencies import for_member, input_tasks
 from intertie.model.inputs import uploaded_digests
 from intertie.model.partners import federation_of, federation_of_task
 from regional.adapters.copies.receiver import CopyReceiver
@@ -142,14 +142,15 @@ class Deleter:
         """Delete the payloads of some runs and what was fetched for them."""
         references, project = self._data.references, request.project
         live = [
-            run.spec
+            for_member(run.spec, run.request.index)
             for run in staged_ranks(self._commit_loop.runtime.view.values)
             if run.project == project
         ]
         named = {each for run in runs for each in uploaded_digests(run.spec)}
         named.difference_update(*map(uploaded_digests, live))
         cached = [references.new(project, FETCHED, sha256) for sha256 in named]
-        upstreams = {each for run in runs for each in input_tasks(run.spec)}
+        specs = (for_member(run.spec, run.request.index) for run in runs)
+        upstreams = {each for spec in specs for each in input_tasks(spec)}
         for upstream in upstreams.difference(*map(input_tasks, live)):
             cached += [
                 each for each in await references.below(project, upstream) if INPUT in each.name

@@ -342,6 +342,7 @@ class Assignment(Value, frozen=True, kw_only=True):
     uncounted_runs: int = 0
     inputs_revision: int = 0
     git_commit: str = ""
+    variables: Mapping[str, str] = field(default_factory=dict)
     user: str = ""
     submit_user: str = ""
     cache_scope: str = ""

@@ -17,7 +17,7 @@ from intertie.model.arrays import array_id_of
 from intertie.model.dependencies import TASK
 from intertie.model.pool import WHOLE
 from intertie.model.project import Project
-from intertie.model.spec import DataItem, PayloadRef, Placement, ServiceSpec, TaskSpec
+from intertie.model.spec import DataItem, PayloadRef, Placement, RunIf, ServiceSpec, TaskSpec
 from intertie.model.units import GIB, HOUR_MS
 from intertie.model.validate import resource_requests
 from intertie.rules.residency import Policy
@@ -72,6 +72,7 @@ def for_snapshot(spec: TaskSpec) -> TaskSpec:
     if spec.service is not None and (served := spec.service.replicas.regions):
         spec = changed(spec, placement=Placement(only=tuple(each.name for each in served)))
     spec = changed(spec, labels={}, array=0, indexes="", max_parallel=0, depends_on=())
+    spec = changed(spec, run_if=RunIf.SUCCESS, start_at="", schedule=None)
     variants = tuple(changed(variant, name="") for variant in spec.run.variants)
     spec = changed(spec, allow_failed_members=False, run=changed(spec.run, variants=variants))
     # The nodes of a snapshot have no names.

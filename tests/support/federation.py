@@ -227,7 +227,7 @@ class CoreHarness:
                 principal=more.pop("principal", "p-1"),
                 request_id=f"request-{self._count}",
                 request_digest="d",
-                upstream=tuple(map(self.read, upstreams_of(spec))),
+                upstream=tuple(self.read(id_.removesuffix("[i]")) for id_ in upstreams_of(spec)),
                 **more,
             )
         )

@@ -51,7 +51,8 @@ The program receives these environment variables: `INTERTIE_TASK` (the full name
 `INTERTIE_OUTPUT_DIR`, `INTERTIE_CHECKPOINT_DIR`, `INTERTIE_SCRATCH`, and `INTERTIE_DATA_<NAME>` for
 each entry of `data` and `model_weights`. For example, `base-model` becomes
 `INTERTIE_DATA_BASE_MODEL`. It also receives `INTERTIE_PRECISION` and `INTERTIE_FORMATS`, and
-`INTERTIE_VARIANT` if the task has variants.
+`INTERTIE_VARIANT` if the task has variants, and `INTERTIE_SCHEDULED_TIME` if it has a start time or
+a schedule.
 
 When a run is cancelled, times out or is reclaimed, it receives SIGTERM. It receives SIGKILL when
 the owner's notice period ends, so it should save its state and exit promptly.
@@ -75,6 +76,7 @@ rank.
 _SECTIONS: Mapping[str, str] = {
     "TaskSpec": "",
     "Parameter": "matrix",
+    "ScheduleSpec": "schedule",
     "Link": "connect",
     "RunSpec": "run",
     "PythonSpec": "run.python",

@@ -23,6 +23,8 @@ def expand_short_forms(root: YamlNode) -> YamlNode:
     task = fields_of(root)
     if "kind" in task and task["kind"].value == "workspace":
         task.setdefault("run", YamlNode({}, root.line))
+    if "schedule" in task and isinstance(task["schedule"].value, str):
+        task["schedule"] = YamlNode({"cron": task["schedule"]}, task["schedule"].line)
     _wrap_shell_command(task.get("run"))
     expand_python(task.get("run"))
     expand_build(task.get("run"))

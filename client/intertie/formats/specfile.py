@@ -127,8 +127,10 @@ def parse_settings(spec: TaskSpec, changes: Mapping[str, str]) -> UpdateSettings
             problem = f"an update can change only {', '.join(SETTING_PATHS.values())}"
             remedy = "For other changes, cancel the task, and use task rerun with --set."
             raise invalid(path, problem, remedy=remedy)
+        if names[0] == "paused" and spec.schedule is None:
+            raise invalid(path, "the task has no schedule", remedy="Name the step that has it.")
         unchanged.pop(names[0], None)
-    current = UpdateSettings.of(spec).applied_to(TaskSpec(run=RunSpec()))
+    current = UpdateSettings.of(spec).applied_to(TaskSpec(run=RunSpec(), schedule=spec.schedule))
     root = with_changes(parse(format_spec(current).encode(), "--set"), changes)
     updated = convert(TaskSpec, root)
     return changed(UpdateSettings.of(updated), **unchanged)

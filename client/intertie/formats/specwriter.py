@@ -10,8 +10,10 @@ import yaml
 
 from intertie.base.partial import check_complete
 from intertie.base.values import changed, fallback, fields, is_value
+from intertie.model.dependencies import for_member
 from intertie.model.money import Money
 from intertie.model.names import PIPELINE_LABEL, rerun_name
+from intertie.model.schedules import is_repeated
 from intertie.model.sharing import without_merge_options
 from intertie.model.spec import TaskSpec, Unit
 from intertie.model.task import Task
@@ -50,7 +52,10 @@ def for_new_task(task: Task, spec: TaskSpec) -> TaskSpec:
     """
     spec = without_merge_options(spec)
     labels = {key: value for key, value in spec.labels.items() if key != PIPELINE_LABEL}
-    if task.group and not task.is_service:
+    if task.group and is_repeated(spec):
+        spec = changed(for_member(spec, task.index), start_at="", schedule=None)
+        spec = changed(spec, name=rerun_name(spec.name, task.id))
+    elif task.group and not task.is_service:
         spec = changed(spec, name=rerun_name(spec.name, task.id), indexes=str(task.index))
     array = 0 if spec.indexes or spec.matrix else spec.array
     return changed(spec, project="", labels=labels, array=array, payload=None)

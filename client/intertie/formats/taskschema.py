@@ -17,7 +17,7 @@ from msgspec import NODEFAULT
 
 from intertie.base.values import fields, is_value
 from intertie.model import money
-from intertie.model.spec import REMOVED_FIELDS, Accelerators, TaskSpec, Unit
+from intertie.model.spec import REMOVED_FIELDS, Accelerators, ScheduleSpec, TaskSpec, Unit
 from intertie.model.units import SIZES, SLURM_TIME, TIMES, format_bytes, format_milli, format_millis
 
 DRAFT = "https://json-schema.org/draft/2020-12/schema"
@@ -88,6 +88,8 @@ def _schema(hint: Any, definitions: dict[str, Any]) -> dict[str, Any]:  # noqa: 
     if hint is money.Money:
         text = {"type": "string", "pattern": f"^{money.TEXT.pattern}$"}
         return {"anyOf": [text, _reference(hint, definitions)]}
+    if hint is ScheduleSpec:  # The short form is its `cron`.
+        return {"anyOf": [{"type": "string"}, _reference(hint, definitions)]}
     if hint is Accelerators:  # The short forms are "H100:8" and 8.
         return {"anyOf": [{"type": ["string", "number"]}, _reference(hint, definitions)]}
     if is_value(hint):

@@ -93,6 +93,11 @@ def combinations(matrix: Sequence[Parameter]) -> int:
     return prod(len(parameter.values) for parameter in matrix) if matrix else 0
 
 
+def is_array(spec: TaskSpec) -> bool:
+    """Return whether a spec lists the indexes of members."""
+    return bool(spec.array or spec.indexes or spec.matrix)
+
+
 def indexes_of(spec: TaskSpec) -> Indexes:
     """Return the indexes of a valid spec. They are empty unless it is an array."""
     if spec.indexes:
@@ -179,11 +184,13 @@ def format_summary(status: ArrayStatus, state: TaskState) -> str:
     counts = {
         "succeeded": status.succeeded,
         "failed": status.failed,
-        "cancelled": status.cancelled,
+        "cancelled": status.cancelled - status.unneeded,
+        "not needed": status.unneeded,
         "held": status.held,
         active: status.running,
         "pending": status.pending,
     }
     counts["not started"] = status.size - sum(counts.values())
     parts = ", ".join(f"{count} {name}" for name, count in counts.items() if count)
-    return f"{status.size} member{'s' * (status.size != 1)}: {parts}"
+    total = f"{status.size} {'run' if status.schedule else 'member'}{'s' * (status.size != 1)}"
+    return f"{total}: {parts}" if parts else total

@@ -2,6 +2,9 @@
 
 Users write names. The client replaces them with task IDs, which is all that servers accept. The
 upstream task is routing metadata; the path is payload.
+
+`ARRAY[i]` names a member's *counterpart*: the member of that array with the same index. Members
+share one spec, so `for_member` or `own_spec` resolves it where a member's own inputs matter.
 """
 
 import posixpath
@@ -10,9 +13,10 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
+from intertie.model.arrays import member_id
 from intertie.model.inputs import items_of
 from intertie.model.outputs import is_side_file
-from intertie.model.spec import DataItem, FileRef, Kind, TaskSpec
+from intertie.model.spec import DataItem, FileRef, Kind, RunIf, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Producer, Task
 from intertie.model.texts import abbreviated
@@ -21,6 +25,7 @@ TASK = "task:"
 """URI scheme of an input that is another task's output."""
 INPUT_ROOT = "input"
 """The path of such an input in the list of files that a node receives."""
+COUNTERPART = "[i]"
 
 _MAX_LINKS = 8
 _URI = re.compile(r"task:(projects/[^/]+/tasks/[^/]+|[^/]*)/?(.*?)/?", re.DOTALL)
@@ -60,6 +65,72 @@ def input_tasks(spec: TaskSpec) -> list[str]:
     return sorted({split_task_uri(item.uri)[0] for _, item in items_of(spec)} - {""})
 
 
+def counterpart_arrays(spec: TaskSpec) -> tuple[str, ...]:
+    """Return the arrays that a spec names as `ARRAY[i]`."""
+    names = upstreams_of(spec)
+    return tuple(name.removesuffix(COUNTERPART) for name in names if name.endswith(COUNTERPART))
+
+
+def whole_upstreams(spec: TaskSpec) -> tuple[str, ...]:
+    """Return the upstream tasks that all members of an array wait for."""
+    return tuple(name for name in upstreams_of(spec) if not name.endswith(COUNTERPART))
+
+
+def with_upstreams(spec: TaskSpec, names: Mapping[str, str]) -> TaskSpec:
+    """Replace those references to upstream tasks that are keys of `names`."""
+
+    def renamed(item: DataItem) -> DataItem:
+        name, path = split_task_uri(item.uri)
+        return changed(item, uri=task_uri(names[name], path)) if name in names else item
+
+    return changed(
+        spec,
+        data=tuple(map(renamed, spec.data)),
+        model_weights=tuple(map(renamed, spec.model_weights)),
+        depends_on=tuple(names.get(name, name) for name in spec.depends_on),
+    )
+
+
+def for_member(spec: TaskSpec, index: int) -> TaskSpec:
+    """Replace each `ARRAY[i]` with the ID of that array's member."""
+    ids = {id_ + COUNTERPART: member_id(id_, index) for id_ in counterpart_arrays(spec)}
+    return with_upstreams(spec, ids) if ids else spec
+
+
+def input_of_member(item: DataItem, index: int) -> DataItem:
+    """Like `for_member`, for one input."""
+    name, path = split_task_uri(item.uri)
+    if not name.endswith(COUNTERPART):
+        return item
+    return changed(item, uri=task_uri(member_id(name.removesuffix(COUNTERPART), index), path))
+
+
+def own_spec(task: Task) -> TaskSpec:
+    """Return a task's spec with the IDs of its own upstream tasks."""
+    assert task.spec is not None, "the task has its spec"
+    return for_member(task.spec, task.index) if task.group else task.spec
+
+
+def with_counterparts(member: Task) -> Task:
+    """Let a member, which has the `waits_for` of its array, also wait for its counterparts."""
+    assert member.spec is not None, "the member has its spec"
+    ids = [member_id(id_, member.index) for id_ in counterpart_arrays(member.spec)]
+    if not ids:
+        return member
+    return changed(member, waits_for=tuple(dict.fromkeys((*member.waits_for, *ids))))
+
+
+def tasks_read_by(task: Task) -> list[str]:
+    """Return the tasks and arrays whose outputs a task needs, or the members that it will have.
+
+    A step of a schedule never needs an earlier run, so that old runs can expire.
+    """
+    names = input_tasks(own_spec(task))
+    if task.members is not None and task.members.schedule:
+        return [name for name in names if not name.endswith(COUNTERPART)]
+    return sorted({name.removesuffix(COUNTERPART) for name in names})
+
+
 def check_can_succeed(field: str, upstream: TaskSpec) -> None:
     """Raise INVALID_FIELD for an upstream service or workspace, whose dependents never start."""
     remedies = {
@@ -73,10 +144,22 @@ def check_can_succeed(field: str, upstream: TaskSpec) -> None:
 
 
 def satisfies(upstream: Task, spec: TaskSpec) -> bool:
-    """Return whether an upstream task that has ended lets a task with this spec start."""
+    """Return whether an upstream task that has ended no longer keeps a task from starting."""
+    if spec.run_if is not RunIf.SUCCESS and not _is_input(upstream, spec):
+        return True
+    return has_results(upstream, spec)
+
+
+def has_results(upstream: Task, spec: TaskSpec) -> bool:
+    """Return whether an upstream task has ended with results that a task with this spec accepts."""
     if spec.allow_failed_members and upstream.members is not None:
         return upstream.members.succeeded > 0
     return upstream.state is TaskState.SUCCEEDED
+
+
+def _is_input(upstream: Task, spec: TaskSpec) -> bool:
+    names = (upstream.id, upstream.id + COUNTERPART, upstream.group + COUNTERPART)
+    return any(name in names for name in input_tasks(spec))
 
 
 def with_consumer(item: DataItem, consumer: str) -> DataItem:

@@ -7,6 +7,7 @@ write names. The client replaces them with task IDs, which is all that servers a
 from collections.abc import Iterator
 
 from intertie.errors import IntertieError, invalid
+from intertie.model.arrays import is_array
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task
@@ -37,7 +38,9 @@ def target_error(field: str, target: TaskSpec, *, is_member: bool) -> IntertieEr
     name = target.name or "the task"
     if target.service is not None:
         return invalid(field, f"{name} is a service", remedy="Call it at its URL instead.")
-    if (target.array or target.indexes or target.matrix) and not is_member:
+    if target.schedule is not None:
+        return invalid(field, f"{name} runs on a schedule", remedy="Name a task that runs once.")
+    if is_array(target) and not is_member:
         return invalid(field, f"{name} is an array", remedy=f"Name one member, such as {name}[0].")
     return None
 

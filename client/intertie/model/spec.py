@@ -47,6 +47,14 @@ class Priority(StrEnum):
     OPPORTUNISTIC = "opportunistic"
 
 
+class RunIf(StrEnum):
+    """After which outcome of its `depends_on` tasks a task runs."""
+
+    SUCCESS = "success"
+    FAILURE = "failure"
+    ALWAYS = "always"
+
+
 class Objective(StrEnum):
     """What the router optimizes when several regions are feasible."""
 
@@ -502,6 +510,14 @@ class PayloadRef(Value, frozen=True, kw_only=True):
     features: tuple[str, ...] = ()
 
 
+class ScheduleSpec(Value, frozen=True, kw_only=True):
+    """The times at which a task runs again."""
+
+    cron: str
+    time_zone: str = ""
+    paused: bool = False
+
+
 class TaskSpec(Value, frozen=True, kw_only=True):
     """Describes what to run, which resources it needs and where it may run.
 
@@ -517,7 +533,10 @@ class TaskSpec(Value, frozen=True, kw_only=True):
     matrix: tuple[Parameter, ...] = ()
     max_parallel: int = 0
     depends_on: tuple[str, ...] = ()
+    run_if: RunIf = RunIf.SUCCESS
     allow_failed_members: bool = False
+    start_at: str = ""
+    schedule: ScheduleSpec | None = None
     connect: tuple[Link, ...] = ()
     kind: Kind = Kind.GENERIC
     run: RunSpec

@@ -142,6 +142,7 @@ class WaitReason(StrEnum):
     OFF_PEAK = "OFF_PEAK"
     CHECKPOINT = "CHECKPOINT"
     STORAGE = "STORAGE"
+    START_TIME = "START_TIME"
 
 
 class OnDisconnect(StrEnum):

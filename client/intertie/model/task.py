@@ -345,6 +345,10 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     `image_digests` has the first digest that a member reported for each variant (as text,
     because stored mappings need string keys). `image_regions` has who reported each digest.
     With `has_changed_code`, some members may have run other code than the array's spec has.
+    `unneeded` counts those cancelled members that `run_if` has ruled out.
+
+    The times of the task `schedule` add members to that task and to the steps after it. Its next
+    time is `next_ms` and has `next_index`. `recovered` has later times that ran before a restore.
     """
 
     size: int
@@ -362,6 +366,11 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     image_digests: Mapping[str, str] = field(default_factory=dict)
     image_regions: Mapping[str, str] = field(default_factory=dict)
     has_changed_code: bool = False
+    unneeded: int = 0
+    schedule: str = ""
+    next_index: int = 0
+    next_ms: int = 0
+    recovered: tuple[int, ...] = ()
 
     @property
     def uncreated(self) -> int:
@@ -370,7 +379,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
 
 
 class Producer(Value, frozen=True, kw_only=True):
-    """The ID of an upstream task that has succeeded, and where its `size` bytes of outputs are.
+    """The ID of an upstream task that has ended, and where its `size` bytes of outputs are.
 
     With `allow_failed_members`, it can be an array that did not succeed. Only then are `ended_ms`
     (UTC) and `succeeded`, the number of members that had succeeded by that time, set.
@@ -384,6 +393,9 @@ class Producer(Value, frozen=True, kw_only=True):
     writers: tuple[str, ...] = ()
     """The regions that have written its outputs, or anything that they were made from."""
     results_revision: int = 0
+    unsuccessful_state: TaskState | None = None
+    """FAILED, or CANCELLED by a user. See `run_if`."""
+    exit_code: int = 0
 
 
 class WorkspaceInputs(Value, frozen=True, kw_only=True):
@@ -505,6 +517,10 @@ class Task(Value, frozen=True, kw_only=True):
     waits_for: tuple[str, ...] = ()
     producers: tuple[Producer, ...] = ()
     queued_ms: int = 0
+    scheduled_ms: int = 0
+    """The time of `start_at` or of a schedule's run, or 0. It does not start earlier."""
+    is_unneeded: bool = False
+    """It is CANCELLED because of its own `run_if`, or of that of an upstream task."""
     pinned_region: str = ""
     price_epoch: int = 0
     copies: tuple[CheckpointCopy, ...] = ()
@@ -526,6 +542,11 @@ class Task(Value, frozen=True, kw_only=True):
         """The name from the spec, with the index appended for a member of an array."""
         name = self.spec.name if self.spec else ""
         return f"{name}[{self.index}]" if self.group else name
+
+    @property
+    def begin_ms(self) -> int:
+        """The time from which its deadline counts."""
+        return self.scheduled_ms or self.created_ms
 
     @property
     def payload(self) -> PayloadRef | None:

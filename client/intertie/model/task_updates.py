@@ -12,6 +12,7 @@ SETTING_PATHS = {
     "resources": "resources",
     "estimate": "estimate",
     "placement": "placement",
+    "paused": "schedule.paused",
 }
 """The place of each field of `UpdateSettings` in a task file."""
 
@@ -27,6 +28,7 @@ class UpdateSettings(Value, frozen=True, kw_only=True):
     resources: Resources | None = None
     estimate: Estimate | None = None
     placement: Placement | None = None
+    paused: bool | None = None
 
     @classmethod
     def of(cls, spec: TaskSpec) -> "UpdateSettings":
@@ -40,6 +42,7 @@ class UpdateSettings(Value, frozen=True, kw_only=True):
             resources=spec.resources,
             estimate=spec.estimate or Estimate(),
             placement=spec.placement,
+            paused=spec.schedule.paused if spec.schedule else None,
         )
 
     @property
@@ -68,6 +71,8 @@ class UpdateSettings(Value, frozen=True, kw_only=True):
             spec = changed(spec, estimate=None if self.estimate == Estimate() else self.estimate)
         if self.placement is not None:
             spec = changed(spec, placement=self.placement)
+        if self.paused is not None and spec.schedule is not None:
+            spec = changed(spec, schedule=changed(spec.schedule, paused=self.paused))
         if self.resources is not None:
             spec = changed(spec, resources=self.resources)
             if 0 < spec.tolerance.max_memory < self.resources.memory:

@@ -72,6 +72,7 @@ _ALIASES: Mapping[str, str] = {
     "started_ms": "start_time",
     "ended_ms": "end_time",
     "committed_ms": "commit_time",
+    "scheduled_ms": "scheduled_time",
     "since_ms": "since_time",
     "next_ms": "next_time",
     "at_ms": "event_time",

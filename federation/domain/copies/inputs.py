@@ -14,11 +14,10 @@ from federation.domain.copies.catalog import CatalogWalk, DataCatalog
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.effects import ReadCatalog
 from federation.domain.rows import DONE, scope_of
-from federation.domain.task_state.lifecycle import spec_of
 from federation.domain.task_state.store import TaskStore
 from intertie.model.arrays import array_id_of
 from intertie.model.codes import EventReason
-from intertie.model.dependencies import input_tasks
+from intertie.model.dependencies import tasks_read_by
 from intertie.model.lost_outputs import describe_loss, resubmit_command
 from intertie.model.states import TaskState, WaitReason
 from intertie.model.task import Task, Wait
@@ -64,12 +63,12 @@ class TaskInputs:
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Index a reader that begins or ends, and a producer that has just succeeded."""
         if after.is_final:
-            for name in input_tasks(spec_of(after)):
+            for name in tasks_read_by(after):
                 self._remove_reader(name, after.id)
             self.keep(after)
         elif before is None or after.is_workspace:  # A start can change its inputs.
-            names = input_tasks(spec_of(after))
-            for name in input_tasks(spec_of(before)) if before else ():
+            names = tasks_read_by(after)
+            for name in tasks_read_by(before) if before else ():
                 if name not in names:
                     self._remove_reader(name, after.id)
             for name in names:
@@ -131,7 +130,7 @@ class TaskInputs:
 
     def wait_of(self, task: Task) -> Wait | None:
         """Return why a task gets no run until one of its inputs can be read, or None."""
-        for name in input_tasks(spec_of(task)):
+        for name in tasks_read_by(task):
             upstream = self._upstreams[name]
             for task_id, region in upstream.unreachable.items():
                 producer = self.producers[task_id]

@@ -21,6 +21,7 @@ from intertie.base.interfaces import NS_PER_S, Now
 from intertie.base.values import Value, changed
 from intertie.model.members import MemberRole
 from intertie.model.project import Project
+from intertie.model.schedules import is_repeated
 from intertie.model.services import Revision, Service
 from intertie.model.states import TaskState
 from intertie.model.task import Task, Wait
@@ -126,7 +127,8 @@ class NotificationOutbox:
         """Report the end of a task, or a new problem."""
         if before is None:
             return
-        has_ended = after.is_final and not after.group
+        is_run = bool(after.group) and after.spec is not None and is_repeated(after.spec)
+        has_ended = after.is_final and (is_run or not after.group)
         is_retried = before.held is not None and after.held is None and not after.is_final
         if has_ended or is_retried:
             self._clear_reported(after.group or after.id)
@@ -134,7 +136,7 @@ class NotificationOutbox:
             self._waiting_since_ns.pop(after.id, None)
         if (owner := self._owner_of(after)) is None:
             return
-        if has_ended:
+        if has_ended and not (is_run and after.state is not TaskState.FAILED):
             self._append(owner, ending_of(after), is_routine=after.state is not TaskState.FAILED)
         elif not after.is_final:
             self._report_problems(after)

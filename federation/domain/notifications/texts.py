@@ -40,6 +40,8 @@ def service_line(service: Service, text: str) -> str:
 
 def ending_of(task: Task) -> str:
     """Describe how a task or an array has ended."""
+    if task.is_unneeded:
+        return line_about(task, "was not needed", "show")
     details = []
     if task.members is not None:
         details.append(format_summary(task.members, task.state))

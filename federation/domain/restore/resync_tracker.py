@@ -157,14 +157,17 @@ class ResyncTracker:
         """Record that a task is blocked, and return its queue entry."""
         assert self._pending_regions(), "no region is left to wait for"
         self._blocked.add(task.id)
+        return DelayedTask(scheduling_class, self._blocked_until_ns(task), self.resync_wait())
+
+    def resync_wait(self) -> Wait:
+        """Describe the wait of a blocked task."""
         regions = ", ".join(self._pending_regions()[:_MAX_LISTED_REGIONS])
-        wait = Wait(
+        return Wait(
             reason=WaitReason.STALE,
             detail=f"the federation was restored, and it may have run since at {regions}",
             since_ms=self._generations.current.since_ms,
             next="waits until each region has resynced or an administrator removes it",
         )
-        return DelayedTask(scheduling_class, self._blocked_until_ns(task), wait)
 
     def tasks_to_review(self, region: str, queued: Container[str]) -> list[str]:
         """Note a change of a region. Return the IDs of the queued tasks to requeue, in order."""

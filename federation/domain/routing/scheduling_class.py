@@ -19,7 +19,7 @@ from federation.domain.routing.reclaims import has_lost_too_much, is_reclaimable
 from intertie.base.values import Value, changed
 from intertie.model.caches import BoundedCache, bounded_cache
 from intertie.model.checkpoint_rates import MIN_MEASURED_BYTES
-from intertie.model.dependencies import with_input_locations
+from intertie.model.dependencies import own_spec, with_input_locations
 from intertie.model.features import used_features
 from intertie.model.inputs import FEDERATION, HUB_SCHEMES, REMOTE, items_of, volume_requirements
 from intertie.model.pool import WHOLE, ResourceRequest
@@ -351,7 +351,7 @@ class SchedulingClasses:
         ran_ms = max(work_done_ms(task.spec, run) for run in task.runs) if task.runs else 0
         spec = task.spec
         if task.producers:
-            spec = with_input_locations(spec, task.producers)
+            spec = with_input_locations(own_spec(task), task.producers)
         if task.run is not None and (
             destination := task.run.moved_to or self._lookups.prepared_region(task)
         ):

@@ -13,7 +13,7 @@ from federation.domain.membership.fleet import FleetMember
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.scheduling_class import Input, SchedulingClass, staging_ms
 from intertie.model.checkpoint_rates import ASSUMED_BANDWIDTH, MAX_BYTES_PER_S, bounded_rate
-from intertie.model.dependencies import TASK, with_input_locations
+from intertie.model.dependencies import TASK, own_spec, with_input_locations
 from intertie.model.inputs import items_of
 from intertie.model.run_conditions import ProgressStep
 from intertie.model.spec import DataItem
@@ -60,7 +60,7 @@ def measured_copy(task: Task) -> MeasuredCopy | None:
     progress = run.progress if run is not None and run.state is RunState.STAGING else None
     if progress is None or not progress.bytes_per_s or task.spec is None:
         return None
-    item = dict(items_of(with_input_locations(task.spec, task.producers))).get(progress.field)
+    item = dict(items_of(with_input_locations(own_spec(task), task.producers))).get(progress.field)
     if item is None or not (total := progress.total_bytes or item.size):
         return None
     if item.uri.startswith(TASK) and progress.step is not ProgressStep.FETCHING:

@@ -1,4 +1,4 @@
-"""Fail pending tasks whose `tolerance.deadline` has passed. It counts from the submission.
+"""Fail pending tasks whose `tolerance.deadline` has passed. It counts from `Task.begin_ms`.
 
 The deadline of a running task is enforced by its region, which receives the remaining time with
 the assignment. No task fails until a peer has confirmed this replica's wall clock.
@@ -95,8 +95,10 @@ def is_past_deadline(task: Task, now_ms: int) -> bool:
 
 
 def _has_deadline(task: Task) -> bool:
+    if task.members is not None and task.members.schedule:
+        return False  # Each of its runs has one.
     return task.spec is not None and bool(task.spec.tolerance.deadline)
 
 
 def _time_left_ms(task: Task, now_ms: int) -> int:
-    return task.created_ms + lifecycle.spec_of(task).tolerance.deadline - now_ms
+    return task.begin_ms + lifecycle.spec_of(task).tolerance.deadline - now_ms

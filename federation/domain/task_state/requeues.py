@@ -18,7 +18,7 @@ def may_requeue(task: Task, now_ms: int) -> tuple[bool, str]:
     run = task.run
     assert spec is not None, "a live task has its spec"
     assert run is not None, "the task has had a run"
-    if not spec.max_requeues or 0 < spec.tolerance.deadline <= now_ms - task.created_ms:
+    if not spec.max_requeues or 0 < spec.tolerance.deadline <= now_ms - task.begin_ms:
         return False, ""
     retry = f"intertie task retry {task.id}"
     if task.requeues >= spec.max_requeues:

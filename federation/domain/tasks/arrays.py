@@ -3,6 +3,7 @@
 Only a window of an array's members is in the routing queue, so the cost of an array depends on how
 many members run, and not on its size. The array's row records how many members exist. It changes
 in the same commit as they do, so each member is created and counted exactly once.
+A member that waits for its counterpart in another array is outside the window.
 """
 
 from collections import Counter
@@ -26,6 +27,7 @@ from intertie.model.arrays import (
     uncreated_member,
 )
 from intertie.model.codes import EventReason
+from intertie.model.dependencies import counterpart_arrays, with_counterparts
 from intertie.model.states import TASK_FINAL, FailureClass, TaskState, WaitReason
 from intertie.model.task import ArrayStatus, Task, Wait
 
@@ -44,6 +46,7 @@ class _Members:
         live: The state of each live member, by ID.
         counts: The number of live members by state.
         waiting: The pending members that may not enter the routing queue yet, oldest first.
+        blocked: The pending members that wait for upstream tasks.
         exit_code: That of the member that failed last.
         fatal: A member whose failure every later member would repeat.
     """
@@ -52,13 +55,19 @@ class _Members:
     live: dict[str, TaskState] = field(default_factory=dict)
     counts: Counter[TaskState] = field(default_factory=Counter)
     waiting: dict[str, None] = field(default_factory=dict)
+    blocked: set[str] = field(default_factory=set)
     exit_code: int | None = None
     fatal: Task | None = None
 
     @property
     def admitted(self) -> int:
         """The number of members that count toward `max_parallel`."""
-        return len(self.live) - len(self.waiting) - self.counts[TaskState.HELD]
+        return len(self.live) - len(self.waiting) - len(self.blocked) - self.counts[TaskState.HELD]
+
+    @property
+    def queued(self) -> int:
+        """The number of members in the routing queue."""
+        return self.counts[TaskState.PENDING] - len(self.waiting) - len(self.blocked)
 
 
 class Arrays:
@@ -84,6 +93,8 @@ class Arrays:
         self._queue_space = queue_space
         self._arrays: dict[str, _Members] = {}
         self._dirty: dict[str, None] = {}
+        self._followers: dict[str, dict[str, None]] = {}
+        """The arrays that name an array as `ARRAY[i]`, by its ID."""
 
     @property
     def deadline(self) -> int | None:
@@ -93,6 +104,8 @@ class Arrays:
     def on_task_change(self, before: Task | None, after: Task) -> None:
         """Track arrays and their members. `reconcile` acts on the changes."""
         if after.members is not None:
+            if before is None or after.is_final:
+                self._index_follower(after)
             if after.is_final:
                 del self._arrays[after.id]
             elif before is None or before.waits_for:
@@ -105,16 +118,27 @@ class Arrays:
                 members.status = changed(members.status, image_digests={}, image_regions={})
         elif after.group:
             self._pin_image(after)
-            if before is None or before.state is not after.state:
+            if before is None or _stage_of(before) != _stage_of(after):
                 self._track(self._arrays[after.group], after)
                 self._dirty[after.group] = None
-            if before is not None and after.state is TaskState.PENDING:
+            if after.is_final:
+                self._dirty.update(self._followers.get(after.group, {}))
+            elif before is not None and after.state is TaskState.PENDING and not after.waits_for:
                 self._enforce_limit(before, after)
+
+    def _index_follower(self, array: Task) -> None:
+        for upstream_id in counterpart_arrays(lifecycle.spec_of(array)):
+            followers = self._followers.setdefault(upstream_id, {})
+            followers[array.id] = None
+            if array.is_final:
+                del followers[array.id]
+            if not followers:
+                del self._followers[upstream_id]
 
     def _enforce_limit(self, before: Task, member: Task) -> None:
         """Take the turn from a member that is queued again while `max_parallel` is exceeded."""
         members = self._arrays[member.group]
-        limit = lifecycle.spec_of(self._tasks.live[member.group]).max_parallel
+        limit = _limit_of(self._tasks.live[member.group])
         is_requeued = before.state is not member.state or before.spec != member.spec
         if is_requeued and 0 < limit < members.admitted:
             members.waiting = {member.id: None, **members.waiting}
@@ -123,6 +147,8 @@ class Arrays:
         run, members = member.run, self._arrays.get(member.group)
         if run is None or members is None or run.n <= member.code_changed_run:
             return
+        if members.status.schedule:
+            return  # Each run of a schedule gets the image that its tag has at that time.
         if run.image_digest and _image_of(member) == _image_of(self._tasks.live[member.group]):
             status = members.status
             if str(run.variant) in status.image_digests:
@@ -139,6 +165,8 @@ class Arrays:
         if previous is not None:
             members.counts[previous] -= 1
         members.waiting.pop(member.id, None)
+        was_blocked = member.id in members.blocked
+        members.blocked.discard(member.id)
         if member.is_final:
             del members.live[member.id]
             members.status = _with_result(members.status, member)
@@ -150,7 +178,11 @@ class Arrays:
             return
         members.live[member.id] = member.state
         members.counts[member.state] += 1
-        if member.state is TaskState.PENDING and previous in (None, TaskState.HELD):
+        if member.state is not TaskState.PENDING:
+            return
+        if member.waits_for:
+            members.blocked.add(member.id)
+        elif was_blocked or previous in (None, TaskState.HELD):
             members.waiting[member.id] = None
 
     def reconcile(self) -> None:
@@ -172,18 +204,24 @@ class Arrays:
         return self._store(array, after, EventReason.MEMBERS)
 
     def _fill(self, array: Task, members: _Members) -> None:
-        queued = members.counts[TaskState.PENDING] - len(members.waiting)
+        queued = members.queued
         free = min(MAX_WINDOW, MIN_WINDOW + members.admitted - queued) - queued
-        if limit := lifecycle.spec_of(array).max_parallel:
+        if limit := _limit_of(array):
             free = min(free, limit - members.admitted)
-        if _creates_members(array) and members.counts[TaskState.HELD] < MAX_HELD:
+        if free > 0 and _creates_members(array) and members.counts[TaskState.HELD] < MAX_HELD:
+            # A slow counterpart must not keep later members from being created.
+            wanted = free - len(members.waiting) - len(members.blocked)
+            wanted += self._live_counterparts(array)
             # One member may exceed the project's quota, so that every array makes progress.
             quota = self._queue_space(array.project)
-            count = min(free, max(quota, 1 - members.admitted) + len(members.waiting))
-            self._create(array, members, count - len(members.waiting))
+            self._create(array, members, min(wanted, max(quota, 1 - members.admitted)))
         for member_id in list(islice(members.waiting, max(0, free))):
             del members.waiting[member_id]
             self._release(self._tasks.live[member_id])
+
+    def _live_counterparts(self, array: Task) -> int:
+        upstream = map(self._arrays.get, counterpart_arrays(lifecycle.spec_of(array)))
+        return sum(len(members.live) for members in upstream if members is not None)
 
     def _create(self, array: Task, members: _Members, count: int) -> None:
         """Create the next `count` members, as far as there are any."""
@@ -195,8 +233,9 @@ class Arrays:
             if (index := indexes[position]) in skipped:
                 skipped.remove(index)
             else:
-                member = new_member(array, index)
-                self._tasks.add(changed(member, queued_ms=self._effects.now.utc_ms))
+                queued_ms = max(self._effects.now.utc_ms, array.scheduled_ms)
+                member = changed(new_member(array, index), queued_ms=queued_ms)
+                self._tasks.add(with_counterparts(member))
                 count -= 1
             position += 1
         members.status = changed(status, created=position, skipped=tuple(sorted(skipped)))
@@ -215,6 +254,8 @@ class Arrays:
             members=status,
             exit_code=members.exit_code if status.failed else None,
         )
+        if state is TaskState.CANCELLED and 0 < status.unneeded == status.size:
+            after = changed(after, is_unneeded=True)
         message = ""
         if after.failure_class:
             message = after.message
@@ -226,21 +267,34 @@ class Arrays:
 
     # --- requests --------------------------------------------------------------------------------
 
-    def cancel(self, array: Task, reason: str, actor: str, with_target: bool) -> Task:
-        """Stop creating members. The caller has cancelled the live ones."""
+    def cancel(self, array: Task, reason: str, actor: str | None = None, **changes: bool) -> Task:
+        """Stop creating members. The array is CANCELLED when the live ones have ended."""
         after = changed(array, state=TaskState.CANCELLING, cancel_reason=reason, failure_class=None)
-        return self._store(
-            array, changed(after, ends_with_target=with_target), EventReason.CANCEL, actor
-        )
+        return self._store(array, changed(after, **changes), EventReason.CANCEL, actor)
+
+    def fail(self, array: Task, failure: FailureClass, message: str) -> None:
+        """Stop creating members. The array is FAILED when the live ones have ended."""
+        after = changed(array, failure_class=failure, message=message)
+        self._store(array, after, EventReason.UPSTREAM_FAILED)
+
+    def append(self, array: Task, member: Task) -> None:
+        """Add a member to an array that has no fixed size."""
+        size = self.status_of(array).size + 1
+        self.change_status(array, size=size, created=size)
+        self._tasks.add(with_counterparts(member))
+
+    def change_status(self, array: Task, **changes: object) -> None:
+        """Change fields of an array's status. They are stored before the current event ends."""
+        members = self._arrays[array.id]
+        members.status = changed(members.status, **changes)
+        self._dirty[array.id] = None
 
     def add_replica(self, revision: Task, region: str) -> None:
         """Create a replica of a service in `region`, unless its project may queue no more tasks."""
-        members, now_ms = self._arrays[revision.id], self._effects.now.utc_ms
         if self._queue_space(revision.project) > 0:
-            index = members.status.size
-            members.status = changed(members.status, size=index + 1, created=index + 1)
-            member = new_member(revision, index)
-            self._tasks.add(changed(member, queued_ms=now_ms, pinned_region=region))
+            member = new_member(revision, self.status_of(revision).size)
+            now_ms = self._effects.now.utc_ms
+            self.append(revision, changed(member, queued_ms=now_ms, pinned_region=region))
 
     def create_early(self, project: str, task_id: str) -> None:
         """If the ID names a member that does not exist yet, create it so it can be cancelled.
@@ -259,7 +313,7 @@ class Arrays:
                 remedy="Cancel the array, and submit it again with the indexes that you need.",
             )
         members.status = changed(members.status, skipped=(*members.status.skipped, member.index))
-        self._tasks.add(member)
+        self._tasks.add(with_counterparts(member))
 
     def recover_member(self, task_id: str) -> None:
         """Create a member that ran after the restored backup was taken, and all before it."""
@@ -311,6 +365,10 @@ class Arrays:
 
     # --- queries ---------------------------------------------------------------------------------
 
+    def status_of(self, array: Task) -> ArrayStatus:
+        """Return the newest status of a live array, which its row may not have yet."""
+        return self._arrays[array.id].status
+
     def live_members(self, array: Task) -> list[Task]:
         """Return the live members of an array."""
         members = self._arrays.get(array.id)
@@ -350,7 +408,8 @@ def _with_result(status: ArrayStatus, member: Task) -> ArrayStatus:
     if member.state is TaskState.FAILED:
         return changed(status, failed=status.failed + 1)
     if member.state is TaskState.CANCELLED:
-        return changed(status, cancelled=status.cancelled + 1)
+        unneeded = status.unneeded + member.is_unneeded
+        return changed(status, cancelled=status.cancelled + 1, unneeded=unneeded)
     return changed(
         status,
         succeeded=status.succeeded + 1,
@@ -358,6 +417,23 @@ def _with_result(status: ArrayStatus, member: Task) -> ArrayStatus:
         writers=tuple(sorted({*status.writers, *output_writers(member)})),
         output_bytes=min(status.output_bytes + output_bytes(member), 1 << 50),
     )
+
+
+def is_open(array: Task) -> bool:
+    """Return whether an array without a fixed size can still get members."""
+    assert array.members is not None, "it is an array"
+    has_ended = array.state is TaskState.CANCELLING or array.failure_class is not None
+    return (array.is_service or bool(array.members.schedule)) and not has_ended
+
+
+def _stage_of(member: Task) -> tuple[TaskState, bool]:
+    return member.state, bool(member.waits_for)
+
+
+def _limit_of(array: Task) -> int:
+    """Return how many members may run at once, or 0 for any number."""
+    assert array.members is not None, "it is an array"
+    return 1 if array.members.schedule else lifecycle.spec_of(array).max_parallel
 
 
 def _image_of(task: Task) -> str:
@@ -376,15 +452,14 @@ def _summarize(array: Task, members: _Members) -> tuple[ArrayStatus, TaskState]:
     pending, held = counts[TaskState.PENDING] + counts[TaskState.ASSIGNED], counts[TaskState.HELD]
     running = len(members.live) - pending - held
     status = changed(status, pending=pending + to_create, running=running, held=held)
-    is_service = lifecycle.spec_of(array).service is not None
-    is_open = is_service and not (is_cancelled or array.failure_class)  # Replicas may follow.
-    if pending or running or is_open or (to_create and held < MAX_HELD):
-        has_started = running or status.succeeded or status.failed
+    if pending or running or is_open(array) or (to_create and held < MAX_HELD):
+        has_started = running or (not status.schedule and status.succeeded + status.failed)
         state = TaskState.RUNNING if has_started else TaskState.PENDING
         return status, TaskState.CANCELLING if is_cancelled else state
     if held:
-        return status, TaskState.HELD
-    if status.succeeded == status.size and not is_service:
+        return status, TaskState.CANCELLING if is_cancelled else TaskState.HELD
+    has_fixed_size = not (array.is_service or status.schedule)
+    if has_fixed_size and status.succeeded and status.succeeded + status.unneeded == status.size:
         return status, TaskState.SUCCEEDED
     has_failed = not is_cancelled and (status.failed or array.failure_class)
     return status, TaskState.FAILED if has_failed else TaskState.CANCELLED

@@ -1,9 +1,10 @@
 """Decide which tasks are in the routing queue, and when routing may start for each of them.
 
 A PENDING task is queued at once, after a backoff if it came back from a region, or after the
-confirmation and the resync of a restore. It first waits for its upstream tasks and for its turn in
-its array, and while its checkpoint is unavailable (see `checkpoint_waits.py`), a task that it
-connects to is not running (see `links.py`), or an input is unreachable (see `copies/inputs.py`).
+confirmation and the resync of a restore. It first waits for its upstream tasks, its turn in its
+array and its start time, and while its checkpoint is unavailable (see `checkpoint_waits.py`), a
+task that it connects to is not running (see `links.py`), or an input is unreachable (see
+`copies/inputs.py`).
 """
 
 import random
@@ -25,9 +26,11 @@ from federation.domain.tasks.links import TaskLinks
 from federation.domain.tasks.provenance import missing_consent_error
 from federation.domain.tasks.spread import RegionSpread
 from intertie.base.interfaces import NS_PER_MS
+from intertie.base.wall_times import format_wall_time
 from intertie.model.codes import EventReason, HoldCode
 from intertie.model.failure import Held
 from intertie.model.inputs import items_of
+from intertie.model.schedules import is_repeated
 from intertie.model.sharing import is_merged, merged_gang_error
 from intertie.model.states import FailureClass, Outcome, Party, TaskState, WaitReason
 from intertie.model.task import Task, Wait
@@ -121,6 +124,7 @@ class Enqueuer:
         refusal = router.refusal(task.project, region) or missing_consent_error(task, router)
         # The wait for a resync can end by a timer, which does not hold the task.
         is_ready = self._resync.pause_wait is None and not self._is_in_doubt(task)
+        is_ready = is_ready and not self._is_early(task)  # The wall clock may have been set back.
         if is_ready and not refusal and self._checkpoints.may_assign(task, region):
             return True
         self.reclassify(task.id)
@@ -208,6 +212,8 @@ class Enqueuer:
             self._queue.add_delayed(task.id, self._resync.block(task, scheduling_class))
         elif self._is_in_doubt(task):
             self._restored.append(task.id)  # A watcher of tasks must not change them.
+        elif self._is_early(task):
+            self._queue.add_delayed(task.id, self._until_start(task, scheduling_class))
         elif (wait := self._links.wait_of(task) or self._inputs.wait_of(task)) is not None:
             self._queue.add_delayed(task.id, DelayedTask(scheduling_class, NEVER, wait))
         elif problem := missing_consent_error(task, self._router):
@@ -220,6 +226,22 @@ class Enqueuer:
             self._queue.add_delayed(task.id, self._backoff(task, scheduling_class))
         else:
             self._queue.add(task.id, scheduling_class, self._effects.now.boot_ns)
+
+    def _is_early(self, task: Task) -> bool:
+        is_early = self._effects.now.utc_ms < task.scheduled_ms
+        return is_early and not is_repeated(lifecycle.spec_of(task))  # Its schedule has decided.
+
+    def _until_start(self, task: Task, scheduling_class: SchedulingClass) -> DelayedTask:
+        now = self._effects.now
+        wait = Wait(
+            reason=WaitReason.START_TIME,
+            detail=f"does not start before {format_wall_time(task.scheduled_ms)}",
+            since_ms=task.created_ms,
+            next="looks for a region",
+            next_ms=task.scheduled_ms,
+        )
+        route_ns = now.boot_ns + (task.scheduled_ms - now.utc_ms) * NS_PER_MS
+        return DelayedTask(scheduling_class, route_ns, wait)
 
     def _is_in_doubt(self, task: Task) -> bool:
         return self._resync.has_lost_history(task) and not (task.is_service or task.is_workspace)

@@ -33,6 +33,7 @@ from federation.domain.tasks.arrays import Arrays
 from federation.domain.tasks.dependencies import dependency_wait
 from federation.domain.tasks.destinations import MoveDestinations
 from federation.domain.tasks.fence import fence_advice, is_run_unreachable
+from federation.domain.tasks.schedules import Schedules
 from federation.domain.tasks.unreachable import reschedule_at_ns
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import changed
@@ -73,6 +74,7 @@ class Explainer:
         registry: RegionRegistry,
         tasks: TaskStore,
         arrays: Arrays,
+        schedules: Schedules,
         queue: TaskQueue,
         router: Router,
         projects: Projects,
@@ -83,6 +85,7 @@ class Explainer:
         self._registry = registry
         self._tasks = tasks
         self._arrays = arrays
+        self._schedules = schedules
         self._queue = queue
         self._router = router
         self._projects = projects
@@ -124,8 +127,10 @@ class Explainer:
         if task.waits_for:
             return dependency_wait(task, self._tasks.live)
         if task.members is not None:
-            first = self._arrays.first_member(task) if task.state is TaskState.PENDING else None
-            return None if first is None else self.wait_of(first, now)
+            if task.state is not TaskState.PENDING:
+                return None
+            first = self._arrays.first_member(task)
+            return self._schedules.wait_of(task) if first is None else self.wait_of(first, now)
         if task.state is TaskState.PENDING:
             return self._arrays.wait_of(task) or self._queue.wait_of(task.id)
         run = task.run

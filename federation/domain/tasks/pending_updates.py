@@ -205,7 +205,7 @@ def with_settings(task: Task, settings: UpdateSettings, now_ms: int) -> Task:
         original = changed(UpdateSettings.of(old), resources=None, estimate=None, placement=None)
         after = changed(after, runs=(*task.runs[:-1], changed(run, granted_settings=original)))
     if settings.resources is not None and _devices(new) > _devices(old):
-        after = changed(after, queued_ms=now_ms)
+        after = changed(after, queued_ms=max(now_ms, task.scheduled_ms))
     return changed(after, spec=new, spec_ref="")
 
 

@@ -10,7 +10,7 @@ from functools import partial
 from federation.domain.routing.router import Router
 from federation.domain.task_state.lifecycle import spec_of
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.dependencies import input_tasks
+from intertie.model.dependencies import input_tasks, own_spec
 from intertie.model.result_runs import result_runs
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Lineage, Task
@@ -95,5 +95,5 @@ def output_writers(task: Task) -> tuple[str, ...]:
 
 
 def _input_writers(task: Task) -> list[str]:
-    read = input_tasks(spec_of(task))
+    read = input_tasks(own_spec(task))
     return sorted({w for each in task.producers if each.task in read for w in each.writers})

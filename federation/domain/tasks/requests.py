@@ -47,9 +47,10 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import new_array_id
 from intertie.model.code import CODE_FIELDS, is_same_code
 from intertie.model.codes import EventReason
-from intertie.model.dependencies import upstreams_of
+from intertie.model.dependencies import counterpart_arrays, whole_upstreams, with_counterparts
 from intertie.model.names import shard_of_id
 from intertie.model.run_record import git_commit
+from intertie.model.schedules import is_repeated, start_time_ms, times_from
 from intertie.model.snapshot_choice import resume_notice
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TaskState
@@ -162,7 +163,7 @@ class TaskRequests:
         if task.members is not None:
             for member in self._arrays.live_members(task):
                 self._cancel(member, reason, actor, with_target)
-            return self._arrays.cancel(task, reason, actor, with_target)
+            return self._arrays.cancel(task, reason, actor, ends_with_target=with_target)
         if task.state is TaskState.CANCELLING:
             return task
         state = TaskState.CANCELLING if task.state in _STATES_WITH_RUN else TaskState.CANCELLED
@@ -210,6 +211,8 @@ class TaskRequests:
         except IntertieError as rejection:
             self._effects.fail(event.correlation_id, rejection)
             return
+        if task.is_final and not after.is_final:
+            after = self._dependencies.check(self._tasks.live[after.id], event.upstream)
         self._reserve_request_id(event, task)
         self._effects.reply(event.correlation_id, after)
 
@@ -321,9 +324,10 @@ class TaskRequests:
         self._store_retry(array, after, event)
         for member, pending in retried:
             ref = after.spec_ref if pending.spec is after.spec else ""
-            inputs = {"waits_for": after.waits_for, "producers": after.producers}
-            changes = inputs if member.is_final else {}  # An upstream task may have been repeated.
-            self._store_retry(member, changed(pending, spec_ref=ref, **changes), event)
+            if member.is_final:  # An upstream task may have been repeated.
+                pending = changed(pending, waits_for=after.waits_for, producers=after.producers)
+                pending = with_counterparts(pending)
+            self._store_retry(member, changed(pending, spec_ref=ref), event)
         return self._arrays.refresh(self._approve(self._tasks.live[after.id], event))
 
     def _store_retry(self, task: Task, after: Task, event: RetryTask) -> None:
@@ -390,8 +394,10 @@ class TaskRequests:
         self._effects.emit(Reserve(shard, REQUESTS, name, event.request_digest, str(task.name)))
 
     def _new_task(self, event: CreateTask) -> Task:
-        size, now_ms = event.spec.array, self._effects.now.utc_ms
-        has_members = bool(size) or event.spec.service is not None
+        spec, now_ms = event.spec, self._effects.now.utc_ms
+        has_members = bool(spec.array) or spec.service is not None or is_repeated(spec)
+        id_ = new_array_id(event.id) if has_members else event.id
+        start_ms = start_time_ms(spec.start_at, now_ms) if spec.start_at else 0
         lineage = None
         if event.run is not None:
             parent = task_of_run(self._tasks.live, event.run, self._ledger.is_submit_withdrawn)
@@ -399,10 +405,12 @@ class TaskRequests:
         return Task(
             epoch=self._generations.first_epoch,
             project=event.project,
-            id=new_array_id(event.id) if has_members else event.id,
-            spec=event.spec,
-            members=ArrayStatus(size=size, pending=size) if has_members else None,
-            waits_for=upstreams_of(event.spec),
+            id=id_,
+            spec=spec,
+            members=_new_status(id_, event, start_ms or now_ms) if has_members else None,
+            waits_for=whole_upstreams(spec),
+            scheduled_ms=start_ms,
+            queued_ms=start_ms,
             principal=event.principal,
             user=_user_of(event),
             relays=event.relays,
@@ -412,6 +420,15 @@ class TaskRequests:
             created_ms=now_ms,
             updated_ms=now_ms,
         )
+
+
+def _new_status(id_: str, event: CreateTask, start_ms: int) -> ArrayStatus:
+    spec = event.spec
+    if spec.schedule is not None:
+        return ArrayStatus(size=0, schedule=id_, next_ms=next(times_from(spec.schedule, start_ms)))
+    followed = (each.members for each in event.upstream if each.id in counterpart_arrays(spec))
+    schedule = next((status.schedule for status in followed if status is not None), "")
+    return ArrayStatus(size=spec.array, pending=spec.array, schedule=schedule)
 
 
 def _describe_code_change(old: TaskSpec, new: TaskSpec) -> str:

@@ -1,6 +1,6 @@
 """Check a request to update a task, and split it into what changes now and what is pending.
 
-Only the federation enforces `max_parallel` and the amounts of a budget, so they change at once.
+Only the federation enforces `max_parallel`, a pause and a budget's amounts, so they change at once.
 While a task has a run, all else waits for that run's region (see `pending_updates.py`).
 """
 
@@ -82,7 +82,7 @@ class UpdateRequests:
         for each in (task, *members) if settings.placement is not None else ():
             _check_placement(each, spec_of(wanted).placement)
         if settings.deadline_ms and is_past_deadline(wanted, now_ms):
-            age = format_millis((now_ms - task.created_ms) // 1000 * 1000)
+            age = format_millis((now_ms - task.begin_ms) // 1000 * 1000)
             problem = f"has passed: it counts from the submission, {age} ago"
             raise invalid("tolerance.deadline", problem, remedy="Choose a later one.")
         if settings.budget is not None:
@@ -109,7 +109,9 @@ class UpdateRequests:
         prices = prices_of(task, self.router.prices)
         budget_ms = self.ledger.first_limit_ms(task, new.budget, prices) if new.budget else 0
         own = UpdateSettings(
-            budget=None if budget_ms else new.budget, max_parallel=new.max_parallel
+            budget=None if budget_ms else new.budget,
+            max_parallel=new.max_parallel,
+            paused=new.paused,
         )
         pending = new.without(own)
         if task.update is not None and task.update.is_pending:
@@ -166,7 +168,9 @@ def _check_kind(task: Task, settings: UpdateSettings) -> None:
     if task.state is TaskState.CANCELLING:
         remedy = f"Run it again: {_rerun_command(task)}"
         raise error(Reason.WRONG_STATE, f"{task.name} is being cancelled.", remedy=remedy)
-    for path in ("budget", "max_parallel"):
+    if settings.paused is not None and spec_of(task).schedule is None:
+        raise invalid("schedule.paused", "the task has no schedule")
+    for path in ("budget", "max_parallel", "schedule.paused"):
         if task.group and path in settings.paths:
             raise invalid(path, "is shared by all members", remedy=f"Update {task.group} instead.")
     if settings.resources is None:

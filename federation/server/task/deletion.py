@@ -21,8 +21,9 @@ from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import array_id_of
-from intertie.model.dependencies import upstreams_of
+from intertie.model.dependencies import counterpart_arrays, own_spec, whole_upstreams
 from intertie.model.names import TaskName
+from intertie.model.schedules import is_repeated
 from intertie.model.task import Task
 from serverlib.rpc.call import caller
 from serverlib.rpc.slices import Slices
@@ -93,11 +94,12 @@ class TaskDeletion:
         """Raise WRONG_STATE if a live task depends on one of `tasks`, or resumes from it."""
         slices = Slices()
         for other in list(self._tasks.core.tasks.live.values()):
-            if other.project != project or other.group:
+            if other.project != project:
                 continue
-            spec = spec_of(other)
+            spec = own_spec(other)
             source = spec.resume_from.partition("@")[0].rpartition("/")[2]
-            for id_ in {*upstreams_of(spec), source} - {""}:
+            arrays = () if is_repeated(spec_of(other)) else counterpart_arrays(spec)
+            for id_ in {*whole_upstreams(spec), *arrays, source} - {""}:
                 if used := tasks.get(id_) or tasks.get(array_id_of(id_)):
                     raise _refusal(used, f"{other.name} depends on it", "Wait for that task.")
             await slices.pause()

@@ -32,7 +32,7 @@ async def list_producers(
         members = [member for member in members if member.ended_ms <= partial.ended_ms]
     return pb.ListProducersResponse(
         producers=[_producer(tasks, member) for member in members],
-        array_size=partial.succeeded if partial else task.members.size,
+        array_size=partial.succeeded if partial else task.members.succeeded,
         next_page_token=page[-1][0] if len(page) == PAGE else "",
     )
 

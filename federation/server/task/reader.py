@@ -23,8 +23,7 @@ from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from intertie.model.arrays import array_id_of, uncreated_member
 from intertie.model.decision import Decision
-from intertie.model.dependencies import split_task_uri
-from intertie.model.inputs import items_of
+from intertie.model.dependencies import input_tasks, own_spec
 from intertie.model.names import PROJECT, TaskName, order_of_id, shard_of_id
 from intertie.model.spec import TaskSpec
 from intertie.model.states import TASK_FINAL, TaskState
@@ -328,8 +327,7 @@ def _reads(consumer: Task, source: Task) -> bool:
     origin = consumer.resumed_from
     if consumer.id == source.id or (origin is not None and origin.task == str(source.name)):
         return True
-    inputs = items_of(consumer.spec) if consumer.spec is not None else ()
-    producers = {split_task_uri(item.uri)[0] for _, item in inputs} - {""}
+    producers = set(input_tasks(own_spec(consumer)) if consumer.spec is not None else ())
     return consumer.project == source.project and not producers.isdisjoint(
         (source.id, source.group)
     )

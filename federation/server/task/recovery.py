@@ -27,9 +27,9 @@ from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from intertie.model.arrays import array_id_of, uncreated_member
-from intertie.model.dependencies import input_tasks
+from intertie.model.dependencies import counterpart_arrays, tasks_read_by
 from intertie.model.links import targets_of
-from intertie.model.names import TaskName, order_at_ms
+from intertie.model.names import TaskName, order_at_ms, order_of_id
 from intertie.model.spec import RunSpec
 from intertie.model.states import FailureClass, TaskState
 from intertie.model.task import Task, WorkspaceChanges
@@ -174,33 +174,60 @@ class ManualRecovery:
         A task is newer than its upstream tasks, so one pass in order of creation finds them all.
         """
         retried = {array_id_of(task.id)}
-        async for other in self._tasks.failed(task.project, order_at_ms(created_ms_of(task.id))):
+        for other in await self._failed_since(task):
+            followed = counterpart_arrays(spec_of(other))
+            needed = (*other.waits_for, *targets_of(other.spec), *followed)
+            if retried.isdisjoint(map(array_id_of, needed)):
+                continue
+            failed = [other]
             if other.failure_class is not FailureClass.UPSTREAM:
-                continue
-            if retried.isdisjoint(map(array_id_of, (*other.waits_for, *targets_of(other.spec)))):
-                continue
-            try:
-                await self._ownership.check(AccessKind.CHANGE, other)
-                await self._retry(
-                    RetryTask(
-                        correlation_id=0,
-                        id=other.id,
-                        project=other.project,
-                        reason=f"{task.display_name or task.id} was retried",
-                        actor=event.actor,
-                        request_id=f"{event.request_id}/{other.id}",
-                        request_digest=event.request_digest,
-                        is_dependent=True,
-                    )
+                # The core refuses each member whose own counterpart has not been retried.
+                members = self._tasks.failed(scope_of(other.project, other.id))
+                failed = [m async for m in members if m.failure_class is FailureClass.UPSTREAM]
+            for each in failed:
+                if await self._retry_dependent(each, task, event):
+                    retried.add(array_id_of(other.id))
+
+    async def _failed_since(self, task: Task) -> list[Task]:
+        """Return the newer tasks that have failed, and the live arrays with failed members."""
+        after = order_at_ms(created_ms_of(task.id))
+        live = [
+            each
+            for each in self._tasks.core.tasks.live.values()
+            if each.members is not None and each.members.failed and each.project == task.project
+        ]
+        followers = [each for each in live if counterpart_arrays(spec_of(each))]
+        failed = [
+            each
+            async for each in self._tasks.failed(task.project, after)
+            if each.spec is not None
+            and (each.failure_class is FailureClass.UPSTREAM or counterpart_arrays(each.spec))
+        ]
+        return sorted((*failed, *followers), key=lambda each: order_of_id(each.id))
+
+    async def _retry_dependent(self, other: Task, task: Task, event: RetryTask) -> bool:
+        try:
+            await self._ownership.check(AccessKind.CHANGE, other)
+            await self._retry(
+                RetryTask(
+                    correlation_id=0,
+                    id=other.id,
+                    project=other.project,
+                    reason=f"{task.display_name or task.id} was retried",
+                    actor=event.actor,
+                    request_id=f"{event.request_id}/{other.id}",
+                    request_digest=event.request_digest,
+                    is_dependent=True,
                 )
-            except CallerError:
-                continue  # It stays FAILED, for example because it is a colleague's.
-            retried.add(array_id_of(other.id))
+            )
+        except CallerError:
+            return False  # It stays FAILED, for example because it is a colleague's.
+        return True
 
     async def _upstream_of(self, task: Task) -> tuple[Task, ...]:
         """Return the tasks that it waits for, and its inputs, which may have been repeated."""
         upstream = [await self._tasks.get(TaskName(task.project, id_)) for id_ in task.waits_for]
-        for id_ in input_tasks(spec_of(task)):
+        for id_ in tasks_read_by(task):
             if id_ not in task.waits_for:
                 with suppress(CallerError):  # The run reports a deleted input, unless it is cached.
                     upstream.append(await self._tasks.get(TaskName(task.project, id_)))

@@ -38,7 +38,7 @@ from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, invalid
 from intertie.identity.identity import Identity
-from intertie.model.dependencies import upstreams_of
+from intertie.model.dependencies import whole_upstreams
 from intertie.model.features import are_features_valid
 from intertie.model.gateway import PAYLOAD_COPIES
 from intertie.model.names import TaskName
@@ -317,7 +317,7 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
     async def _producers(self, project: str, spec: TaskSpec) -> tuple[Producer, ...]:
         """Return the outputs that a plan can locate: those of the upstream tasks that succeeded."""
         producers = []
-        for id_ in upstreams_of(spec):
+        for id_ in whole_upstreams(spec):
             # A step of a pipeline can be planned before its upstream tasks exist.
             with suppress(CallerError):
                 upstream = await self._tasks.get(TaskName.parse(f"projects/{project}/tasks/{id_}"))

@@ -34,7 +34,13 @@ from intertie.base.values import Value, changed
 from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.model.code import CODE_FIELDS, restricted_code_error, with_code
-from intertie.model.dependencies import check_can_succeed, references, satisfies, upstreams_of
+from intertie.model.dependencies import (
+    COUNTERPART,
+    check_can_succeed,
+    references,
+    satisfies,
+    upstreams_of,
+)
 from intertie.model.inputs import volume_requirements
 from intertie.model.names import REQUEST_ID, TASK_ID, TaskName, shard_of, task_id
 from intertie.model.run_record import GIT_COMMIT_VARIABLE, without_annotations
@@ -43,6 +49,7 @@ from intertie.model.spec import RunSpec, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.task import Task, WorkspaceChanges
 from intertie.model.validate import validation_steps
+from intertie.model.validate.counterparts import check_counterparts
 from intertie.model.validate.credentials import credential_steps
 from intertie.model.validate.defaults import with_defaults
 from intertie.model.validate.workspaces import check_new_inputs
@@ -473,19 +480,21 @@ class Submissions:
     ) -> tuple[Task, ...]:
         """Return the tasks that a spec depends on. Raise if it may not, or could never start."""
         upstream = {}
-        for field, id_ in references(spec):
-            if not TASK_ID.fullmatch(id_):
+        for field, text in references(spec):
+            if not TASK_ID.fullmatch(id_ := text.removesuffix(COUNTERPART)):
                 remedy = "Use a task ID. The intertie command and the SDK look up names for you."
                 raise invalid(field, f"{id_!r} is not the ID of a task", remedy=remedy)
-            upstream[id_] = await self._tasks.get(TaskName(project, id_))
-            await self._ownership.check(AccessKind.READ, upstream[id_])
-            if is_dry_run and upstream[id_].is_workspace and id_ not in spec.depends_on:
+            upstream[text] = task = await self._tasks.get(TaskName(project, id_))
+            await self._ownership.check(AccessKind.READ, task)
+            if text != id_:
+                _check_followed(field, task, spec, upstream.values())
+            elif is_dry_run and task.is_workspace and id_ not in spec.depends_on:
                 # The client is about to copy this input out of the home.
-                await self._ownership.check_checkpoint(upstream[id_])
-                self._checkpoints.check_newest_home(upstream[id_])
-                await self._check_consent(upstream[id_], spec)
+                await self._ownership.check_checkpoint(task)
+                self._checkpoints.check_newest_home(task)
+                await self._check_consent(task, spec)
             else:
-                _check_ready(field, upstream[id_], spec)
+                _check_ready(field, task, spec)
         specs = {id_: task.spec for id_, task in upstream.items() if task.spec is not None}
         if (needed := inherit_residency(spec, specs, self._ingress.policy())) != spec:
             residency = without_defaults(needed.residency)
@@ -552,8 +561,26 @@ class Submissions:
         return reply
 
 
+def _check_followed(field: str, array: Task, spec: TaskSpec, others: Iterable[Task]) -> None:
+    """Check the array that a spec names as `ARRAY[i]`."""
+    name = array.display_name or array.id
+    if array.members is None:
+        raise invalid(field, f"{name} is not an array", remedy="Remove [i].")
+    check_counterparts(field, spec, spec_of(array))
+    if not (schedule := array.members.schedule):
+        return
+    if array.is_final:
+        message = f"{field}: {name} is {array.state}, so it has no further runs."
+        raise error(Reason.WRONG_STATE, message, remedy="Submit the whole pipeline again.")
+    if any(each.members and each.members.schedule not in ("", schedule) for each in others):
+        raise invalid(field, "a step can follow only one schedule", remedy="Remove one of them.")
+
+
 def _check_ready(field: str, upstream: Task, spec: TaskSpec) -> None:
     check_can_succeed(field, spec_of(upstream))
+    if upstream.members is not None and upstream.members.schedule:
+        problem = f"{upstream.display_name or upstream.id} runs on a schedule, so it never ends"
+        raise invalid(field, problem, remedy=f"To follow each run, write {upstream.id}[i].")
     # The failure of an upstream task ends those that wait for it, and would so discard a home.
     if spec.workspace is not None and not (upstream.is_final and satisfies(upstream, spec)):
         name = upstream.display_name or upstream.id

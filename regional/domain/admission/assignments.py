@@ -276,6 +276,7 @@ class Assignments:
                 follows_reclaim=assignment.follows_reclaim,
                 inputs_revision=assignment.inputs_revision,
                 git_commit=assignment.git_commit,
+                variables=assignment.variables,
                 pins=decode_pins(event.spec, assignment.pins),
                 uncounted_runs=assignment.uncounted_runs,
                 queue=assignment.queue,

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 
 from intertie.base.values import changed
 from intertie.model.arrays import INDEX_VARIABLE, array_id_of, parameters_of, with_braces
-from intertie.model.dependencies import with_consumer
+from intertie.model.dependencies import input_of_member, with_consumer
 from intertie.model.features import OWNER_RESOURCES
 from intertie.model.images import pinned_image
 from intertie.model.inputs import items_of, path_of, staged_files, variable_of
@@ -117,6 +117,7 @@ def _may_have_other_copy(run: RegionRank, spec: CheckpointSpec) -> bool:
 
 
 def _inputs(run: RegionRank, items: tuple[DataItem, ...]) -> tuple[DataItem, ...]:
+    items = tuple(input_of_member(item, run.request.index) for item in items)
     if revision := run.request.inputs_revision:
         items = tuple(with_consumer(item, str(revision)) for item in items)
     if not run.spec.allow_failed_members:
@@ -231,6 +232,7 @@ def environment(run: RegionRank) -> dict[str, str]:
         **({USER_VARIABLE: run.request.submit_user} if run.request.submit_user else {}),
         "INTERTIE_RUN": str(run.token.epoch.n),
         **_member_variables(run),
+        **run.request.variables,
         "INTERTIE_NODES": str(run.resources.nodes),
         "INTERTIE_NODE_RANK": str(run.rank),
     }

@@ -127,9 +127,11 @@ class RunRequest(Value, frozen=True, kw_only=True):
     follows_reclaim: bool = False
     """Whether an owner took back the node of the task's previous run."""
     inputs_revision: int = 0
+    """Changes when an upstream task is repeated, so that nodes do not use its earlier outputs."""
     git_commit: str = ""
     """The federation sends it beside the spec, from which it removes the annotations."""
-    """Changes when an upstream task is repeated, so that nodes do not use its earlier outputs."""
+    variables: Mapping[str, str] = field(default_factory=dict)
+    """Those that only the federation knows (see `intertie.model.run_variables`)."""
     uncounted_runs: int = 0
     """How many earlier runs of the task an owner ended, or never had a node."""
     queue: QueueInfo = QueueInfo()

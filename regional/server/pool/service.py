@@ -232,7 +232,7 @@ class PoolServicer(LendingMethods, FailureMethods, ReservationMethods, pb_grpc.P
             raise invalid("kind", "a workspace needs the federation", remedy=remedy)
         if spec.kind is Kind.SERVICE:
             raise invalid("spec.kind", "a service must be deployed through the federation")
-        for name in ("resume_from", "connect", "allow_submit"):
+        for name in ("resume_from", "connect", "allow_submit", "start_at", "schedule"):
             if getattr(spec, name):
                 raise invalid(f"spec.{name}", "works only for tasks submitted to the federation")
         if spec.max_requeues:

@@ -35,6 +35,7 @@ from tests.simulator.checkers.tasks.lost_tasks import LostTaskChecker
 from tests.simulator.checkers.tasks.pipelines import PipelineChecker
 from tests.simulator.checkers.tasks.prompt_starts import PromptStartChecker
 from tests.simulator.checkers.tasks.queue_moves import QueueMoveChecker
+from tests.simulator.checkers.tasks.schedules import ScheduleChecker
 from tests.simulator.checkers.tasks.tokens import TokenChecker
 from tests.simulator.checkers.tasks.updates import UpdateChecker
 
@@ -64,6 +65,7 @@ def all_checkers(federation: str, kill_ms: int) -> tuple[Checker, ...]:
         AuditChecker(),
         UpdateChecker(),
         PipelineChecker(federation),
+        ScheduleChecker(federation),
         ReclaimChecker(),
         OwnerStartChecker(),
         PlaceChecker(),

@@ -182,7 +182,8 @@ class Clients:
             ids = (*depends_on, *upstreams_of(spec))
             rows = (disk.get(LIVE, id_) or disk.get(DONE, id_) for id_ in ids)
             upstream = tuple(row for row in rows if isinstance(row, Task))
-            sent = changed(spec, depends_on=tuple(task.id for task in upstream))
+            names = (t.id + "[i]" * bool(t.members and t.members.schedule) for t in upstream)
+            sent = changed(spec, depends_on=tuple(names))
             if request.reads_upstream and upstream:
                 sent = changed(spec, data=(DataItem(name="input", uri=task_uri(upstream[0].id)),))
             self._upload_payload(request.project, task_id(shard, uuid), spec)

@@ -54,6 +54,7 @@ from intertie.cli.tasks.waiting import (
 )
 from intertie.errors import CallerError, IntertieError, invalid
 from intertie.model.names import PIPELINE_LABEL
+from intertie.model.schedules import describe_start
 from intertie.model.sharing import describe_sharing
 from intertie.model.spec import CheckpointSpec, Kind, TaskSpec
 from intertie.model.task import Plan, Task
@@ -369,6 +370,8 @@ async def _print_advice(client: Client, submission: Submission, created: Sequenc
         suggest_interruptible(submission.specs)
     for task in created:
         print_submit_limit(task)
+        if text := describe_start(task):
+            print_notice(f"{task.display_name or 'the task'} {text}")
     # The task already exists, so an error here could make the user submit it twice.
     with suppress(IntertieError):
         names = submission.names[len(submission.plans) : len(submission.specs)]

@@ -16,11 +16,12 @@ from intertie.formats.text import (
     with_due_time,
 )
 from intertie.model.arrays import format_summary, parameters_of
-from intertie.model.dependencies import upstreams_of
+from intertie.model.dependencies import own_spec, upstreams_of
 from intertie.model.disconnect import disconnect_policy, is_autonomous
 from intertie.model.move_cost import format_move_cost
 from intertie.model.outputs import TaskOutput
 from intertie.model.result_runs import result_runs
+from intertie.model.schedules import next_times
 from intertie.model.snapshot_choice import older_copy_notice, snapshot_notices
 from intertie.model.states import OnDisconnect, TaskState
 from intertie.model.stored_items import ItemKind
@@ -79,6 +80,17 @@ def _next(task: Task) -> str:
     if task.wait is None or not task.wait.next:
         return ""
     return with_due_time(task.wait.next, task.wait.next_ms)
+
+
+def _schedule(task: Task) -> str:
+    schedule = task.spec.schedule if task.spec and not task.group else None
+    if schedule is None:
+        return ""
+    return f"{schedule.cron} ({schedule.time_zone or 'UTC'})" + ", paused" * schedule.paused
+
+
+def _upstreams(task: Task) -> str:
+    return ", ".join(upstreams_of(own_spec(task))) if task.spec else ""
 
 
 def _node(task: Task) -> str:
@@ -206,6 +218,9 @@ TASK: View[Task] = View(
         Column("conditions", _conditions),
         Column("progress", lambda task: format_status((), task.run.progress) if task.run else ""),
         Column("next", _next),
+        Column("schedule", _schedule),
+        Column("next times", lambda task: "\n".join(next_times(task))),
+        Column("start time", lambda task: format_time(task.scheduled_ms)),
         Column("last update", lambda task: task.update.describe() if task.update else ""),
         Column("region", lambda task: task.region),
         Column("role", _current_role),
@@ -236,7 +251,7 @@ TASK: View[Task] = View(
         Column("array", lambda task: task.group),
         Column("parameters", _parameters),
         Column("connects to", _links),
-        Column("depends on", lambda task: ", ".join(upstreams_of(task.spec) if task.spec else ())),
+        Column("depends on", _upstreams),
         Column("labels", lambda task: _pairs(task.spec.labels if task.spec else {})),
         Column("cancel reason", lambda task: task.cancel_reason),
         # It can have warnings, such as a disk that was not saved.

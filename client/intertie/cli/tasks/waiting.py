@@ -46,7 +46,7 @@ def exit_code(task: Task, *, propagate: bool = False) -> int:
 
     With `propagate`, use the program's exit code, or 128 + N after signal N.
     """
-    if ended_with_target(task):
+    if ended_with_target(task) or task.is_unneeded:
         return Exit.OK
     code = _CODES[task.state]
     if task.state is TaskState.FAILED and task.failure_class is FailureClass.TIME_LIMIT:

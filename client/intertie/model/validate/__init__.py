@@ -17,6 +17,7 @@ from intertie.model.validate.places import check_places
 from intertie.model.validate.requests import resource_request, resource_requests
 from intertie.model.validate.resources import check_resources
 from intertie.model.validate.run import check_run
+from intertie.model.validate.schedules import check_times
 from intertie.model.validate.services import check_service
 from intertie.model.validate.task import check_task
 from intertie.model.validate.variants import check_variants
@@ -53,6 +54,7 @@ def validation_steps(spec: TaskSpec, *, packed: bool = True) -> Iterator[None]:
     yield from check_data(spec, violations, packed=packed)
     yield from check_array(spec, violations)
     check_dependencies(spec, violations)
+    check_times(spec, violations)
     check_links(spec, violations)
     yield
     check_resources(spec, violations)

@@ -1,5 +1,6 @@
 """Validation of `connect` and `placement.spread`."""
 
+from intertie.model.arrays import is_array
 from intertie.model.dependencies import upstreams_of
 from intertie.model.names import is_task_reference
 from intertie.model.spec import Kind, TaskSpec
@@ -11,7 +12,7 @@ _MAX_RTT_MS = 60_000
 
 def check_links(spec: TaskSpec, violations: Violations) -> None:
     """Check each link, and that the task has a loopback interface of its own for them."""
-    if spec.placement.spread and not (spec.array or spec.indexes or spec.matrix):
+    if spec.placement.spread and not is_array(spec):
         violations.contradiction("placement.spread", "needs array, indexes or matrix")
     if not spec.connect:
         return

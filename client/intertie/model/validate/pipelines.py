@@ -2,11 +2,18 @@
 
 from collections.abc import Generator, Iterator
 
-from intertie.model.arrays import MAX_INDEX, combinations, parse_indexes
-from intertie.model.dependencies import TASK, references, split_task_uri
+from intertie.model.arrays import MAX_INDEX, combinations, is_array, parse_indexes
+from intertie.model.dependencies import (
+    COUNTERPART,
+    TASK,
+    counterpart_arrays,
+    input_tasks,
+    references,
+    split_task_uri,
+)
 from intertie.model.inputs import items_of
 from intertie.model.names import is_task_reference
-from intertie.model.spec import TaskSpec
+from intertie.model.spec import RunIf, TaskSpec
 from intertie.model.texts import relative_path_error, text_error
 from intertie.model.validate import limits
 from intertie.model.validate.run import DEVICE_ENV, RESERVED_ENV
@@ -18,8 +25,8 @@ _MAX_VALUE_BYTES = 1_024
 
 def check_array(spec: TaskSpec, violations: Violations) -> Iterator[None]:
     """Check `array`, `indexes`, `matrix` and `max_parallel`."""
-    if not (spec.array or spec.indexes or spec.matrix):
-        if spec.max_parallel:
+    if not is_array(spec):
+        if spec.max_parallel and not counterpart_arrays(spec):  # It gets their indexes.
             violations.contradiction("max_parallel", "needs array, indexes or matrix")
         return
     if not 0 <= spec.array <= MAX_SIZE:
@@ -77,12 +84,13 @@ def check_dependencies(spec: TaskSpec, violations: Violations) -> None:
             "needs depends_on or a task: input",
             remedy="Set it in the task that depends on the array.",
         )
+    _check_run_if(spec, violations)
     if not (spec.depends_on or spec.data or spec.model_weights):
         return
     if any(len(item.uri) > limits.MAX_URI_CHARS for _, item in items_of(spec)):
         return  # `check_data` reports it.
     for field, name in references(spec):
-        if not is_task_reference(name):
+        if not is_task_reference(name.removesuffix(COUNTERPART)):
             violations.add(field, f"{name[:80]!r} is not the name or ID of a task")
     for field, item in items_of(spec):
         if not item.uri.startswith(TASK):
@@ -91,3 +99,19 @@ def check_dependencies(spec: TaskSpec, violations: Violations) -> None:
             violations.add(f"{field}.uri", problem, remedy="Write task:NAME/PATH.")
         if item.at:
             violations.contradiction(f"{field}.at", "follows from the upstream task; remove it")
+
+
+def _check_run_if(spec: TaskSpec, violations: Violations) -> None:
+    if spec.run_if is RunIf.SUCCESS:
+        return
+    if not spec.depends_on:
+        remedy = "Name the steps before it in depends_on."
+        violations.contradiction("run_if", "needs depends_on", remedy=remedy)
+    inputs = {name.removesuffix(COUNTERPART) for name in input_tasks(spec)}
+    for i, name in enumerate(spec.depends_on):
+        if name.removesuffix(COUNTERPART) in inputs:
+            violations.contradiction(
+                f"depends_on[{i}]",
+                f"{name[:80]} is also a task: input, which exists only after a success",
+                remedy="Remove the input. The step gets the outcome in INTERTIE_UPSTREAM_STATE.",
+            )

@@ -12,6 +12,7 @@ from typing import Protocol
 
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import indexes_of, member_id
+from intertie.model.dependencies import COUNTERPART
 from intertie.model.names import TASK_ID, TaskName
 from intertie.model.spec import Kind
 from intertie.model.states import TaskState
@@ -43,9 +44,9 @@ class TaskSource(Protocol):
 
 
 def split_member(text: str) -> tuple[str, int | None]:
-    """Split `NAME[INDEX]`. The index of any other text is None."""
+    """Split `NAME[INDEX]`. The index of `NAME[i]` and of any other text is None."""
     match = _MEMBER.fullmatch(text)
-    return (match[1], int(match[2])) if match else (text, None)
+    return (match[1], int(match[2])) if match else (text.removesuffix(COUNTERPART), None)
 
 
 async def find_task(
@@ -69,6 +70,8 @@ async def find_task(
     """
     if not text:  # an unset shell variable must not select a task
         raise invalid("ID", "is empty", remedy="Pass the name or ID of a task.")
+    if text.endswith(COUNTERPART):
+        raise invalid(field or "ID", f"{text[:80]} names no single task", remedy="Write an index.")
     name, index = split_member(text)
     if name.startswith("projects/"):
         task = await client.get_task(str(TaskName.parse(name)))
@@ -90,7 +93,7 @@ async def find_task(
         return task
     if task.members is None or task.spec is None:
         raise error(Reason.NOT_FOUND, f"{name} is not an array.", remedy=f"Omit [{index}].")
-    if index not in indexes_of(task.spec):
+    if index not in indexes_of(task.spec) and not task.members.schedule:
         known = task.spec.indexes[:80] or f"0-{task.members.size - 1}"
         raise error(Reason.NOT_FOUND, f"{name} has no member {index}; its indexes are {known}.")
     return await client.get_task(member_id(str(task.name), index))

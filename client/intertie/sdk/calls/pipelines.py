@@ -8,25 +8,28 @@ from itertools import count
 
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
-from intertie.model.arrays import indexes_of, member_id
+from intertie.model.arrays import indexes_of, is_array, member_id
 from intertie.model.dependencies import (
+    COUNTERPART,
     check_can_succeed,
     references,
     satisfies,
     split_task_uri,
-    task_uri,
     upstreams_of,
+    with_upstreams,
 )
 from intertie.model.inputs import items_of
 from intertie.model.links import link_references, target_error, targets_of
 from intertie.model.names import TASK_ID
 from intertie.model.outputs import OutputPatterns
 from intertie.model.requires import LINKS, OWN_LOOPBACK, PRIVATE_GANG
-from intertie.model.spec import DataItem, TaskSpec
+from intertie.model.schedules import is_repeated
+from intertie.model.spec import DataItem, RunIf, TaskSpec
 from intertie.model.states import TaskState
 from intertie.model.tags import suggestion
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
+from intertie.model.validate.counterparts import check_counterparts
 from intertie.model.validate.limits import MAX_PIPELINE_STEPS
 from intertie.model.validate.links import check_links
 from intertie.model.validate.requests import requirements
@@ -67,20 +70,25 @@ async def link(
         upstream: dict[str, TaskSpec] = {}
         ids: dict[str, str] = {}
         for field, text in references(spec):
+            if text in upstream:
+                continue
             field = f"{spec.name}: {field}" if len(specs) > 1 else field
             name, index = split_member(text)
             if name in linked:
-                if index is not None and index not in indexes_of(linked[name]):
-                    raise invalid(field, f"{name} has no member {index}")
-                check_can_succeed(field, linked[name])
+                _check_step(field, linked[name], index)
                 upstream[text] = linked[name]
-            elif text not in ids:
+            else:
                 task = await _find_upstream(client, field, text, [s.name for s in specs])
                 assert task.spec is not None, "GetTask returns the spec"
                 if must_be_viable:
                     await _check_viable(client, field, text, task, spec)
                 upstream[text], ids[text] = task.spec, task.id
                 existing[name] = task
+            is_member = index is not None or (name not in linked and bool(existing[name].group))
+            # A schedule never ends, so its name alone can only mean each of its runs.
+            if text.endswith(COUNTERPART) or (is_repeated(upstream[text]) and not is_member):
+                spec = _following(field, spec, upstream[text])
+                ids[text] = ids.get(text, name) + COUNTERPART
         if check_paths:
             _check_paths(spec, upstream)
         has_bounds = any(s.residency.within or s.residency.not_within for s in upstream.values())
@@ -98,6 +106,12 @@ async def link(
             _check_start_order(linked)
             break
     return list(linked.values())
+
+
+def _check_step(field: str, step: TaskSpec, index: int | None) -> None:
+    if index is not None and index not in indexes_of(step):
+        raise invalid(field, f"{step.name} has no member {index}")
+    check_can_succeed(field, step)
 
 
 async def _with_source(client: TaskSource, spec: TaskSpec, steps: Sequence[str]) -> TaskSpec:
@@ -190,7 +204,9 @@ def with_ids(spec: TaskSpec, created: Mapping[str, Task]) -> TaskSpec:
     ids = {}
     for text in _named_tasks(spec):
         name, index = split_member(text)
-        if name in created:
+        if name in created and text.endswith(COUNTERPART):
+            ids[text] = created[name].id + COUNTERPART
+        elif name in created:
             ids[text] = created[name].id if index is None else member_id(created[name].id, index)
     return _renamed(spec, ids)
 
@@ -236,6 +252,7 @@ def standalone(spec: TaskSpec, *, keep: str = "") -> TaskSpec:
         spec,
         depends_on=(),
         connect=tuple(each for each in spec.connect if TASK_ID.fullmatch(each.task)),
+        run_if=RunIf.SUCCESS,
         allow_failed_members=False,
         data=kept(spec.data),
         model_weights=kept(spec.model_weights),
@@ -284,7 +301,8 @@ async def _find_upstream(
         remedy = f"Name a task of project {client.project}."
         raise invalid(field, f"{text} belongs to another project", remedy=remedy)
     try:
-        return await find_task(client, text, any_user=any_user, field=field)
+        name = text.removesuffix(COUNTERPART)
+        return await find_task(client, name, any_user=any_user, field=field)
     except IntertieError as exc:
         if exc.reason not in (Reason.NOT_FOUND, Reason.INVALID_FIELD):
             raise
@@ -298,11 +316,13 @@ async def _find_upstream(
 async def _check_viable(
     client: TaskSource, field: str, text: str, task: Task, spec: TaskSpec
 ) -> None:
+    if text.endswith(COUNTERPART):
+        return  # Each member has its own outcome.
     if task.is_workspace and text not in spec.depends_on:
         return  # See `Client.save_workspace_inputs`.
     assert task.spec is not None, "GetTask returns the spec"
     check_can_succeed(field, task.spec)
-    if task.is_final and not satisfies(task, spec):
+    if task.is_final and not (satisfies(task, spec) or task.is_unneeded):
         remedy = "Submit it again first."
         if task.state is TaskState.FAILED:
             remedy = f"Retry it first (intertie task retry {task.id}), or submit it again."
@@ -336,14 +356,13 @@ def _check_paths(spec: TaskSpec, upstream: Mapping[str, TaskSpec]) -> None:
 
 
 def _renamed(spec: TaskSpec, ids: Mapping[str, str]) -> TaskSpec:
-    def renamed(item: DataItem) -> DataItem:
-        name, path = split_task_uri(item.uri)
-        return changed(item, uri=task_uri(ids[name], path)) if name in ids else item
+    connect = tuple(changed(each, task=ids.get(each.task, each.task)) for each in spec.connect)
+    return changed(with_upstreams(spec, ids), connect=connect)
 
-    return changed(
-        spec,
-        data=tuple(map(renamed, spec.data)),
-        model_weights=tuple(map(renamed, spec.model_weights)),
-        depends_on=tuple(ids.get(name, name) for name in spec.depends_on),
-        connect=tuple(changed(each, task=ids.get(each.task, each.task)) for each in spec.connect),
-    )
+
+def _following(field: str, spec: TaskSpec, upstream: TaskSpec) -> TaskSpec:
+    """Return a spec whose members wait for those of an array. By default it gets their indexes."""
+    if is_array(upstream) and not is_array(spec):
+        spec = changed(spec, array=len(indexes_of(upstream)), indexes=upstream.indexes)
+    check_counterparts(field, spec, upstream)
+    return spec

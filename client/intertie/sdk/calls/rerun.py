@@ -18,7 +18,7 @@ from intertie.formats.specwriter import for_new_task, format_spec
 from intertie.model.arrays import array_id_of
 from intertie.model.builds import builds_of
 from intertie.model.code import is_same_code, restricted_code_error
-from intertie.model.dependencies import upstreams_of
+from intertie.model.dependencies import counterpart_arrays, whole_upstreams
 from intertie.model.images import image_of
 from intertie.model.names import PIPELINE_LABEL, TaskName, rerun_name
 from intertie.model.retry import RetryLimits
@@ -284,7 +284,11 @@ async def _pipeline_steps(client: TaskSource, task: Task) -> list[Task]:
         return [task]
     steps = [t async for t in client.list_tasks(f'labels.{PIPELINE_LABEL} = "{pipeline}"')]
     # A user can give several submissions the same label, so only connected steps count.
-    edges = [{t.id, *map(array_id_of, upstreams_of(t.spec))} for t in steps if t.spec is not None]
+    edges = [
+        {step.id, *map(array_id_of, whole_upstreams(step.spec)), *counterpart_arrays(step.spec)}
+        for step in steps
+        if step.spec is not None
+    ]
     connected = {task.id}
     while more := [ids for ids in edges if ids & connected and not ids <= connected]:
         connected.update(*more)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from intertie.errors import IntertieError, Reason, error
-from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri, upstreams_of
+from intertie.model.dependencies import INPUT_ROOT, select_output, split_task_uri, whole_upstreams
 from intertie.model.inputs import items_of
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
@@ -34,7 +34,7 @@ async def log_mixed_results(client: TaskSource, by_name: Mapping[str, Task]) -> 
     seen = {task.id for task in by_name.values()}
     while pending and len(seen) < len(by_name) + _MAX_ANCESTORS:
         step, task = pending.pop(0)
-        for id_ in set(upstreams_of(task.spec) if task.spec else ()) - seen:
+        for id_ in set(whole_upstreams(task.spec) if task.spec else ()) - seen:
             seen.add(id_)
             try:
                 used = await find_task(client, id_)

@@ -4,8 +4,9 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from intertie.model.spec import TaskSpec
-from intertie.model.states import TaskState
+from intertie.model.dependencies import for_member
+from intertie.model.spec import RunIf, TaskSpec
+from intertie.model.states import TASK_FINAL, TaskState
 from intertie.model.task import Task, TaskEvent
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, StoreRestored
@@ -49,8 +50,9 @@ class PipelineChecker(Checker):
         }
         for task in written.values():
             spec = task.spec or self._specs[task.spec_ref]
-            for id_ in spec.depends_on if task.runs else ():
-                if self._tasks[id_].state is not TaskState.SUCCEEDED:
+            allowed = (TaskState.SUCCEEDED,) if spec.run_if is RunIf.SUCCESS else TASK_FINAL
+            for id_ in for_member(spec, task.index).depends_on if task.runs else ():
+                if self._tasks[id_].state not in allowed:
                     self.fail("I15", entry.at_ms, f"{task.id} has a run before {id_} succeeded")
             if task.group:
                 array = self._tasks[task.group]

@@ -480,7 +480,7 @@ class OfferRelease(_message.Message):
     def __init__(self, id: _Optional[str] = ...) -> None: ...
 
 class Assignment(_message.Message):
-    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "index", "spec", "principal", "submit_user", "user", "cache_scope", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_seen", "relays", "queue", "image_digests", "pins", "checkpoint_origin", "has_other_copy", "follows_reclaim", "uncounted_runs", "fenced_runs", "max_share", "preparation", "at_home", "reclaimable", "default_on_disconnect", "inputs_revision", "git_commit")
+    __slots__ = ("task", "epoch", "shard", "shard_epoch", "offer", "variant", "local_retries", "index", "spec", "principal", "submit_user", "user", "cache_scope", "payer", "excluded", "checkpoint", "places", "deadline_ms", "last_seen", "relays", "queue", "image_digests", "pins", "checkpoint_origin", "has_other_copy", "follows_reclaim", "uncounted_runs", "fenced_runs", "max_share", "preparation", "at_home", "reclaimable", "default_on_disconnect", "inputs_revision", "git_commit", "variables")
     class PlacesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -495,6 +495,13 @@ class Assignment(_message.Message):
         key: int
         value: str
         def __init__(self, key: _Optional[int] = ..., value: _Optional[str] = ...) -> None: ...
+    class VariablesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     TASK_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     SHARD_FIELD_NUMBER: _ClassVar[int]
@@ -530,6 +537,7 @@ class Assignment(_message.Message):
     DEFAULT_ON_DISCONNECT_FIELD_NUMBER: _ClassVar[int]
     INPUTS_REVISION_FIELD_NUMBER: _ClassVar[int]
     GIT_COMMIT_FIELD_NUMBER: _ClassVar[int]
+    VARIABLES_FIELD_NUMBER: _ClassVar[int]
     task: str
     epoch: _token_pb2.Epoch
     shard: int
@@ -565,7 +573,8 @@ class Assignment(_message.Message):
     default_on_disconnect: _states_pb2.OnDisconnect
     inputs_revision: int
     git_commit: str
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., submit_user: _Optional[str] = ..., user: _Optional[str] = ..., cache_scope: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., image_digests: _Optional[_Mapping[int, str]] = ..., pins: _Optional[_Iterable[str]] = ..., checkpoint_origin: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., has_other_copy: bool = ..., follows_reclaim: bool = ..., uncounted_runs: _Optional[int] = ..., fenced_runs: _Optional[_Iterable[int]] = ..., max_share: _Optional[int] = ..., preparation: _Optional[int] = ..., at_home: bool = ..., reclaimable: bool = ..., default_on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., inputs_revision: _Optional[int] = ..., git_commit: _Optional[str] = ...) -> None: ...
+    variables: _containers.ScalarMap[str, str]
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., submit_user: _Optional[str] = ..., user: _Optional[str] = ..., cache_scope: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., image_digests: _Optional[_Mapping[int, str]] = ..., pins: _Optional[_Iterable[str]] = ..., checkpoint_origin: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., has_other_copy: bool = ..., follows_reclaim: bool = ..., uncounted_runs: _Optional[int] = ..., fenced_runs: _Optional[_Iterable[int]] = ..., max_share: _Optional[int] = ..., preparation: _Optional[int] = ..., at_home: bool = ..., reclaimable: bool = ..., default_on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., inputs_revision: _Optional[int] = ..., git_commit: _Optional[str] = ..., variables: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Assign(_message.Message):
     __slots__ = ("assignment", "grant", "grant_index", "proof", "envelope")

@@ -98,6 +98,7 @@ class WaitReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     WAIT_REASON_OFF_PEAK: _ClassVar[WaitReason]
     WAIT_REASON_CHECKPOINT: _ClassVar[WaitReason]
     WAIT_REASON_STORAGE: _ClassVar[WaitReason]
+    WAIT_REASON_START_TIME: _ClassVar[WaitReason]
 
 class OnDisconnect(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -187,6 +188,7 @@ WAIT_REASON_ARRAY_LIMIT: WaitReason
 WAIT_REASON_OFF_PEAK: WaitReason
 WAIT_REASON_CHECKPOINT: WaitReason
 WAIT_REASON_STORAGE: WaitReason
+WAIT_REASON_START_TIME: WaitReason
 ON_DISCONNECT_UNSPECIFIED: OnDisconnect
 ON_DISCONNECT_STAY: OnDisconnect
 ON_DISCONNECT_MOVE: OnDisconnect

@@ -44,7 +44,7 @@ CHECK_REASON_ONLY_LENDS: CheckReason
 CHECK_REASON_UNAVAILABLE_NODES: CheckReason
 
 class Task(_message.Message):
-    __slots__ = ("name", "etag", "spec", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "free_attempts", "requeues", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "held", "retried_run", "relays", "resumed_from", "inherited_writers", "members", "waits_for", "producers", "queue_time", "pinned_region", "copies", "user", "shared_with", "approved_by", "next_start", "ends_with_target", "failed_upstream", "lineage", "moved_payload", "items", "update", "results_revision", "code_changed_run", "result_run", "spec_ref", "price_epoch", "asked_for_payload")
+    __slots__ = ("name", "etag", "spec", "group", "index", "principal", "request_id", "state", "wait", "region", "epoch", "attempts", "free_attempts", "requeues", "backoff", "excluded", "checkpoint", "runs", "create_time", "update_time", "end_time", "exit_code", "failure_class", "message", "cancel_reason", "held", "retried_run", "relays", "resumed_from", "inherited_writers", "members", "waits_for", "producers", "queue_time", "pinned_region", "copies", "user", "shared_with", "approved_by", "next_start", "ends_with_target", "failed_upstream", "lineage", "moved_payload", "items", "update", "results_revision", "code_changed_run", "result_run", "scheduled_time", "is_unneeded", "spec_ref", "price_epoch", "asked_for_payload")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ETAG_FIELD_NUMBER: _ClassVar[int]
     SPEC_FIELD_NUMBER: _ClassVar[int]
@@ -94,6 +94,8 @@ class Task(_message.Message):
     RESULTS_REVISION_FIELD_NUMBER: _ClassVar[int]
     CODE_CHANGED_RUN_FIELD_NUMBER: _ClassVar[int]
     RESULT_RUN_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULED_TIME_FIELD_NUMBER: _ClassVar[int]
+    IS_UNNEEDED_FIELD_NUMBER: _ClassVar[int]
     SPEC_REF_FIELD_NUMBER: _ClassVar[int]
     PRICE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     ASKED_FOR_PAYLOAD_FIELD_NUMBER: _ClassVar[int]
@@ -146,10 +148,12 @@ class Task(_message.Message):
     results_revision: int
     code_changed_run: int
     result_run: int
+    scheduled_time: _timestamp_pb2.Timestamp
+    is_unneeded: bool
     spec_ref: str
     price_epoch: int
     asked_for_payload: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., etag: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., group: _Optional[str] = ..., index: _Optional[int] = ..., principal: _Optional[str] = ..., request_id: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., region: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., attempts: _Optional[int] = ..., free_attempts: _Optional[int] = ..., requeues: _Optional[int] = ..., backoff: _Optional[int] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., message: _Optional[str] = ..., cancel_reason: _Optional[str] = ..., held: _Optional[_Union[_failure_pb2.Held, _Mapping]] = ..., retried_run: _Optional[int] = ..., relays: _Optional[_Iterable[str]] = ..., resumed_from: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., inherited_writers: _Optional[_Iterable[str]] = ..., members: _Optional[_Union[ArrayStatus, _Mapping]] = ..., waits_for: _Optional[_Iterable[str]] = ..., producers: _Optional[_Iterable[_Union[Producer, _Mapping]]] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., pinned_region: _Optional[str] = ..., copies: _Optional[_Iterable[_Union[_files_pb2.CheckpointCopy, _Mapping]]] = ..., user: _Optional[str] = ..., shared_with: _Optional[_Iterable[str]] = ..., approved_by: _Optional[str] = ..., next_start: _Optional[_Union[WorkspaceChanges, _Mapping]] = ..., ends_with_target: bool = ..., failed_upstream: _Optional[str] = ..., lineage: _Optional[_Union[Lineage, _Mapping]] = ..., moved_payload: _Optional[_Union[_task_spec_pb2.PayloadRef, _Mapping]] = ..., items: _Optional[_Iterable[_Union[_stored_item_pb2.StoredItem, _Mapping]]] = ..., update: _Optional[_Union[TaskUpdate, _Mapping]] = ..., results_revision: _Optional[int] = ..., code_changed_run: _Optional[int] = ..., result_run: _Optional[int] = ..., spec_ref: _Optional[str] = ..., price_epoch: _Optional[int] = ..., asked_for_payload: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., etag: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., group: _Optional[str] = ..., index: _Optional[int] = ..., principal: _Optional[str] = ..., request_id: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., wait: _Optional[_Union[Wait, _Mapping]] = ..., region: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., attempts: _Optional[int] = ..., free_attempts: _Optional[int] = ..., requeues: _Optional[int] = ..., backoff: _Optional[int] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., message: _Optional[str] = ..., cancel_reason: _Optional[str] = ..., held: _Optional[_Union[_failure_pb2.Held, _Mapping]] = ..., retried_run: _Optional[int] = ..., relays: _Optional[_Iterable[str]] = ..., resumed_from: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., inherited_writers: _Optional[_Iterable[str]] = ..., members: _Optional[_Union[ArrayStatus, _Mapping]] = ..., waits_for: _Optional[_Iterable[str]] = ..., producers: _Optional[_Iterable[_Union[Producer, _Mapping]]] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., pinned_region: _Optional[str] = ..., copies: _Optional[_Iterable[_Union[_files_pb2.CheckpointCopy, _Mapping]]] = ..., user: _Optional[str] = ..., shared_with: _Optional[_Iterable[str]] = ..., approved_by: _Optional[str] = ..., next_start: _Optional[_Union[WorkspaceChanges, _Mapping]] = ..., ends_with_target: bool = ..., failed_upstream: _Optional[str] = ..., lineage: _Optional[_Union[Lineage, _Mapping]] = ..., moved_payload: _Optional[_Union[_task_spec_pb2.PayloadRef, _Mapping]] = ..., items: _Optional[_Iterable[_Union[_stored_item_pb2.StoredItem, _Mapping]]] = ..., update: _Optional[_Union[TaskUpdate, _Mapping]] = ..., results_revision: _Optional[int] = ..., code_changed_run: _Optional[int] = ..., result_run: _Optional[int] = ..., scheduled_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., is_unneeded: bool = ..., spec_ref: _Optional[str] = ..., price_epoch: _Optional[int] = ..., asked_for_payload: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class WorkspaceInputs(_message.Message):
     __slots__ = ("data", "payload", "env")
@@ -187,7 +191,7 @@ class WorkspaceChanges(_message.Message):
     def __init__(self, inputs: _Optional[_Union[WorkspaceInputs, _Mapping]] = ..., resources: _Optional[_Union[_task_spec_pb2.Resources, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., submit_limit: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., reclaimable: bool = ...) -> None: ...
 
 class ArrayStatus(_message.Message):
-    __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes", "image_digests", "writers", "image_regions", "has_changed_code")
+    __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes", "image_digests", "writers", "image_regions", "has_changed_code", "unneeded", "schedule", "next_index", "next_time", "recovered")
     class ImageDigestsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -217,6 +221,11 @@ class ArrayStatus(_message.Message):
     WRITERS_FIELD_NUMBER: _ClassVar[int]
     IMAGE_REGIONS_FIELD_NUMBER: _ClassVar[int]
     HAS_CHANGED_CODE_FIELD_NUMBER: _ClassVar[int]
+    UNNEEDED_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    NEXT_INDEX_FIELD_NUMBER: _ClassVar[int]
+    NEXT_TIME_FIELD_NUMBER: _ClassVar[int]
+    RECOVERED_FIELD_NUMBER: _ClassVar[int]
     size: int
     created: int
     skipped: _containers.RepeatedScalarFieldContainer[int]
@@ -232,10 +241,15 @@ class ArrayStatus(_message.Message):
     writers: _containers.RepeatedScalarFieldContainer[str]
     image_regions: _containers.ScalarMap[str, str]
     has_changed_code: bool
-    def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ..., image_digests: _Optional[_Mapping[str, str]] = ..., writers: _Optional[_Iterable[str]] = ..., image_regions: _Optional[_Mapping[str, str]] = ..., has_changed_code: bool = ...) -> None: ...
+    unneeded: int
+    schedule: str
+    next_index: int
+    next_time: _timestamp_pb2.Timestamp
+    recovered: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ..., image_digests: _Optional[_Mapping[str, str]] = ..., writers: _Optional[_Iterable[str]] = ..., image_regions: _Optional[_Mapping[str, str]] = ..., has_changed_code: bool = ..., unneeded: _Optional[int] = ..., schedule: _Optional[str] = ..., next_index: _Optional[int] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., recovered: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Producer(_message.Message):
-    __slots__ = ("task", "regions", "size_bytes", "succeeded", "end_time", "writers", "results_revision")
+    __slots__ = ("task", "regions", "size_bytes", "succeeded", "end_time", "writers", "results_revision", "unsuccessful_state", "exit_code")
     TASK_FIELD_NUMBER: _ClassVar[int]
     REGIONS_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
@@ -243,6 +257,8 @@ class Producer(_message.Message):
     END_TIME_FIELD_NUMBER: _ClassVar[int]
     WRITERS_FIELD_NUMBER: _ClassVar[int]
     RESULTS_REVISION_FIELD_NUMBER: _ClassVar[int]
+    UNSUCCESSFUL_STATE_FIELD_NUMBER: _ClassVar[int]
+    EXIT_CODE_FIELD_NUMBER: _ClassVar[int]
     task: str
     regions: _containers.RepeatedScalarFieldContainer[str]
     size_bytes: int
@@ -250,7 +266,9 @@ class Producer(_message.Message):
     end_time: _timestamp_pb2.Timestamp
     writers: _containers.RepeatedScalarFieldContainer[str]
     results_revision: int
-    def __init__(self, task: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., succeeded: _Optional[int] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., writers: _Optional[_Iterable[str]] = ..., results_revision: _Optional[int] = ...) -> None: ...
+    unsuccessful_state: _states_pb2.TaskState
+    exit_code: int
+    def __init__(self, task: _Optional[str] = ..., regions: _Optional[_Iterable[str]] = ..., size_bytes: _Optional[int] = ..., succeeded: _Optional[int] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., writers: _Optional[_Iterable[str]] = ..., results_revision: _Optional[int] = ..., unsuccessful_state: _Optional[_Union[_states_pb2.TaskState, str]] = ..., exit_code: _Optional[int] = ...) -> None: ...
 
 class Wait(_message.Message):
     __slots__ = ("reason", "detail", "since_time", "next", "next_time", "position")
@@ -702,7 +720,7 @@ class Lineage(_message.Message):
     def __init__(self, ancestors: _Optional[_Iterable[str]] = ..., root: _Optional[str] = ..., limit: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., writers: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class UpdateSettings(_message.Message):
-    __slots__ = ("timeout_ms", "deadline_ms", "budget", "priority", "max_parallel", "resources", "estimate", "placement")
+    __slots__ = ("timeout_ms", "deadline_ms", "budget", "priority", "max_parallel", "resources", "estimate", "placement", "paused")
     TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     DEADLINE_MS_FIELD_NUMBER: _ClassVar[int]
     BUDGET_FIELD_NUMBER: _ClassVar[int]
@@ -711,6 +729,7 @@ class UpdateSettings(_message.Message):
     RESOURCES_FIELD_NUMBER: _ClassVar[int]
     ESTIMATE_FIELD_NUMBER: _ClassVar[int]
     PLACEMENT_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
     timeout_ms: int
     deadline_ms: int
     budget: _task_spec_pb2.Budget
@@ -719,7 +738,8 @@ class UpdateSettings(_message.Message):
     resources: _task_spec_pb2.Resources
     estimate: _task_spec_pb2.Estimate
     placement: _task_spec_pb2.Placement
-    def __init__(self, timeout_ms: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., budget: _Optional[_Union[_task_spec_pb2.Budget, _Mapping]] = ..., priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., max_parallel: _Optional[int] = ..., resources: _Optional[_Union[_task_spec_pb2.Resources, _Mapping]] = ..., estimate: _Optional[_Union[_task_spec_pb2.Estimate, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ...) -> None: ...
+    paused: bool
+    def __init__(self, timeout_ms: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., budget: _Optional[_Union[_task_spec_pb2.Budget, _Mapping]] = ..., priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., max_parallel: _Optional[int] = ..., resources: _Optional[_Union[_task_spec_pb2.Resources, _Mapping]] = ..., estimate: _Optional[_Union[_task_spec_pb2.Estimate, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ..., paused: bool = ...) -> None: ...
 
 class TaskUpdate(_message.Message):
     __slots__ = ("number", "settings", "is_pending", "refusal", "needs_new_run", "budget_ms")

@@ -45,6 +45,13 @@ class Isolation(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     ISOLATION_SOFT: _ClassVar[Isolation]
     ISOLATION_NONE: _ClassVar[Isolation]
 
+class RunIf(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    RUN_IF_UNSPECIFIED: _ClassVar[RunIf]
+    RUN_IF_SUCCESS: _ClassVar[RunIf]
+    RUN_IF_FAILURE: _ClassVar[RunIf]
+    RUN_IF_ALWAYS: _ClassVar[RunIf]
+
 class GangDirectories(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     GANG_DIRECTORIES_UNSPECIFIED: _ClassVar[GangDirectories]
@@ -95,6 +102,10 @@ ISOLATION_UNSPECIFIED: Isolation
 ISOLATION_HW: Isolation
 ISOLATION_SOFT: Isolation
 ISOLATION_NONE: Isolation
+RUN_IF_UNSPECIFIED: RunIf
+RUN_IF_SUCCESS: RunIf
+RUN_IF_FAILURE: RunIf
+RUN_IF_ALWAYS: RunIf
 GANG_DIRECTORIES_UNSPECIFIED: GangDirectories
 GANG_DIRECTORIES_EXACT: GangDirectories
 GANG_DIRECTORIES_MERGED: GangDirectories
@@ -111,8 +122,18 @@ SERVICE_AFFINITY_UNSPECIFIED: ServiceAffinity
 SERVICE_AFFINITY_NONE: ServiceAffinity
 SERVICE_AFFINITY_PROMPT: ServiceAffinity
 
+class ScheduleSpec(_message.Message):
+    __slots__ = ("cron", "time_zone", "paused")
+    CRON_FIELD_NUMBER: _ClassVar[int]
+    TIME_ZONE_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    cron: str
+    time_zone: str
+    paused: bool
+    def __init__(self, cron: _Optional[str] = ..., time_zone: _Optional[str] = ..., paused: bool = ...) -> None: ...
+
 class TaskSpec(_message.Message):
-    __slots__ = ("name", "project", "labels", "annotations", "array", "indexes", "matrix", "max_parallel", "depends_on", "allow_failed_members", "connect", "kind", "run", "resources", "gang", "requires", "placement", "latency", "data", "model_weights", "checkpoint", "outputs", "residency", "tolerance", "objective", "budget", "estimate", "priority", "resume_from", "accept_writers", "allow_submit", "submit_limit", "payload", "service", "workspace")
+    __slots__ = ("name", "project", "labels", "annotations", "array", "indexes", "matrix", "max_parallel", "depends_on", "run_if", "start_at", "schedule", "allow_failed_members", "connect", "kind", "run", "resources", "gang", "requires", "placement", "latency", "data", "model_weights", "checkpoint", "outputs", "residency", "tolerance", "objective", "budget", "estimate", "priority", "resume_from", "accept_writers", "allow_submit", "submit_limit", "payload", "service", "workspace")
     class LabelsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -136,6 +157,9 @@ class TaskSpec(_message.Message):
     MATRIX_FIELD_NUMBER: _ClassVar[int]
     MAX_PARALLEL_FIELD_NUMBER: _ClassVar[int]
     DEPENDS_ON_FIELD_NUMBER: _ClassVar[int]
+    RUN_IF_FIELD_NUMBER: _ClassVar[int]
+    START_AT_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
     ALLOW_FAILED_MEMBERS_FIELD_NUMBER: _ClassVar[int]
     CONNECT_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
@@ -171,6 +195,9 @@ class TaskSpec(_message.Message):
     matrix: _containers.RepeatedCompositeFieldContainer[Parameter]
     max_parallel: int
     depends_on: _containers.RepeatedScalarFieldContainer[str]
+    run_if: RunIf
+    start_at: str
+    schedule: ScheduleSpec
     allow_failed_members: bool
     connect: _containers.RepeatedCompositeFieldContainer[Link]
     kind: Kind
@@ -197,7 +224,7 @@ class TaskSpec(_message.Message):
     payload: PayloadRef
     service: ServiceSpec
     workspace: WorkspaceSpec
-    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., annotations: _Optional[_Mapping[str, str]] = ..., array: _Optional[int] = ..., indexes: _Optional[str] = ..., matrix: _Optional[_Iterable[_Union[Parameter, _Mapping]]] = ..., max_parallel: _Optional[int] = ..., depends_on: _Optional[_Iterable[str]] = ..., allow_failed_members: bool = ..., connect: _Optional[_Iterable[_Union[Link, _Mapping]]] = ..., kind: _Optional[_Union[Kind, str]] = ..., run: _Optional[_Union[RunSpec, _Mapping]] = ..., resources: _Optional[_Union[Resources, _Mapping]] = ..., gang: _Optional[_Union[Gang, _Mapping]] = ..., requires: _Optional[_Iterable[str]] = ..., placement: _Optional[_Union[Placement, _Mapping]] = ..., latency: _Optional[_Union[Latency, _Mapping]] = ..., data: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., checkpoint: _Optional[_Union[CheckpointSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[OutputSpec, _Mapping]]] = ..., residency: _Optional[_Union[Residency, _Mapping]] = ..., tolerance: _Optional[_Union[Tolerance, _Mapping]] = ..., objective: _Optional[_Union[Objective, str]] = ..., budget: _Optional[_Union[Budget, _Mapping]] = ..., estimate: _Optional[_Union[Estimate, _Mapping]] = ..., priority: _Optional[_Union[Priority, str]] = ..., resume_from: _Optional[str] = ..., accept_writers: _Optional[_Iterable[str]] = ..., allow_submit: bool = ..., submit_limit: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., payload: _Optional[_Union[PayloadRef, _Mapping]] = ..., service: _Optional[_Union[ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[WorkspaceSpec, _Mapping]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., annotations: _Optional[_Mapping[str, str]] = ..., array: _Optional[int] = ..., indexes: _Optional[str] = ..., matrix: _Optional[_Iterable[_Union[Parameter, _Mapping]]] = ..., max_parallel: _Optional[int] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[RunIf, str]] = ..., start_at: _Optional[str] = ..., schedule: _Optional[_Union[ScheduleSpec, _Mapping]] = ..., allow_failed_members: bool = ..., connect: _Optional[_Iterable[_Union[Link, _Mapping]]] = ..., kind: _Optional[_Union[Kind, str]] = ..., run: _Optional[_Union[RunSpec, _Mapping]] = ..., resources: _Optional[_Union[Resources, _Mapping]] = ..., gang: _Optional[_Union[Gang, _Mapping]] = ..., requires: _Optional[_Iterable[str]] = ..., placement: _Optional[_Union[Placement, _Mapping]] = ..., latency: _Optional[_Union[Latency, _Mapping]] = ..., data: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., checkpoint: _Optional[_Union[CheckpointSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[OutputSpec, _Mapping]]] = ..., residency: _Optional[_Union[Residency, _Mapping]] = ..., tolerance: _Optional[_Union[Tolerance, _Mapping]] = ..., objective: _Optional[_Union[Objective, str]] = ..., budget: _Optional[_Union[Budget, _Mapping]] = ..., estimate: _Optional[_Union[Estimate, _Mapping]] = ..., priority: _Optional[_Union[Priority, str]] = ..., resume_from: _Optional[str] = ..., accept_writers: _Optional[_Iterable[str]] = ..., allow_submit: bool = ..., submit_limit: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., payload: _Optional[_Union[PayloadRef, _Mapping]] = ..., service: _Optional[_Union[ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[WorkspaceSpec, _Mapping]] = ...) -> None: ...
 
 class Parameter(_message.Message):
     __slots__ = ("name", "values")
