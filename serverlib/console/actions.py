@@ -59,11 +59,11 @@ def deadline_of(form: Form) -> int:
     return parse_delay(form["deadline"], "deadline") if "deadline" in form else 0
 
 
-def confirm_doubts(form: Form, field: str, doubts: Sequence[str]) -> None:
-    """Raise CONSENT_REQUIRED unless the user has confirmed these doubts. The form then asks."""
-    question = " ".join(doubts)
-    if doubts and form.get("confirmed") != question:
-        fields = [FieldViolation(field, doubt) for doubt in doubts]
+def confirm_warnings(form: Form, field: str, warnings: Sequence[str]) -> None:
+    """Raise CONSENT_REQUIRED unless the user has confirmed these warnings. The form then asks."""
+    question = " ".join(warnings)
+    if warnings and form.get("confirmed") != question:
+        fields = [FieldViolation(field, warning) for warning in warnings]
         raise error(Reason.CONSENT_REQUIRED, question, fields=fields)
 
 

@@ -161,3 +161,7 @@ def test_a_model_that_no_device_has_needs_a_confirmation(cluster: RealCluster, t
     refused = cluster.cli(*lend)
     assert (refused.returncode != 0, "No device matches 'A10'" in refused.stderr) == (True, True)
     assert cluster.cli(*lend, "--yes").returncode == 0
+    policy.write_text("projects: [vision]")
+    assert cluster.cli(*lend).returncode == 0
+    policy.write_text("projects: [vison]")
+    assert "no recent run of vison" in cluster.cli(*lend).stderr

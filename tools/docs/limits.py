@@ -29,15 +29,16 @@ is refused, with its place and the right spelling.
 
 - **A file** is UTF-8, or UTF-16 with a byte order mark, with any line ends. Only a script that the
   task runs must have LF line ends and no mark.
-- **A text** in an option or in `--set` is taken as typed, also `#` and quotes.
+- **A text** in an option or in `--set` is taken as typed, also `#` and quotes. In YAML,
+  a `#` after a space starts a comment, so write `name: "run #2"`.
 - **A size** is `512MiB`, `1.5Gi`, `64G` or `2GB`. Below 1 MiB it needs its unit, except as a file's
   `size`, `log_bytes` or `spec_bytes`.
 - **A duration** is `90s`, `1h30m`, `01:30:00` or `2-12:00:00`. A deadline cannot have colons,
   because it could be a time of day.
 - **A time** is `2026-11-01T08:00`, in UTC unless it has an offset, or a duration from now.
 - **An amount** is `200 EUR` or `0.04 EUR`. No number has a decimal comma or a thousands separator.
-- **A list** is `vision, chem`, and in YAML `[vision, chem]`. In YAML's brackets, put quotes around
-  a value with a comma, such as `"0,1"`.
+- **A list** is `vision, chem`, and in YAML or `--set` `[vision, chem]`. In brackets, put quotes
+  around a value with a comma, such as `"0,1"`.
 - **A task's name** has words in any script, spaces and `_.#-`.
 - **A table** has commas, semicolons, tabs, bars or fixed columns. Titles, totals and empty rows
   are skipped. Dates and numbers that a spreadsheet has rewritten are refused.

@@ -62,7 +62,7 @@ class TraceTable:
             raise invalid(self.place, f"the header has the column {repeated[0]} twice")
         for number, cells in self._records():
             is_blank = not any(cell.strip("-= ") for cell in cells)
-            if is_blank or _names(cells[:1])[0] in _TOTALS or _names(cells) == self.header:
+            if is_blank or self._is_total(cells) or _names(cells) == self.header:
                 continue
             named = name_cells(self.header, cells, self._delimiter)
             yield TraceRow(
@@ -71,6 +71,11 @@ class TraceTable:
                 is_ragged=not named,
                 has_decimal_comma=self._delimiter == ";",
             )
+
+    def _is_total(self, cells: Sequence[str]) -> bool:
+        """Only an ID cannot be such a word. A job or an account may be called `sum`."""
+        is_id = "id" in self.header[0] or self.header[0] in ("pod", "nodelist")
+        return is_id and _names(cells[:1])[0] in _TOTALS
 
     def _try_header(self, line: str, below: str, known: set[str]) -> bool:
         """Split a line in the way that gives the most known columns. Return True if it has two."""

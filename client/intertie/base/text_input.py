@@ -114,6 +114,6 @@ def _not_text(source: str, first_line: int, exc: UnicodeDecodeError) -> Intertie
     return error(
         Reason.INVALID_FIELD,
         f"{source}:{line}: byte 0x{exc.object[exc.start]:02X} is not valid {exc.encoding.upper()}.",
-        remedy="Save the file with the encoding UTF-8.",
+        remedy="Save the file with the encoding UTF-8. If it is binary, encode it with base64.",
         metadata={"line": str(line)},
     )

@@ -5,7 +5,7 @@ a list with one has too few items. YAML accepts all of these without an error.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
 import yaml
@@ -14,6 +14,9 @@ from intertie.model.lookalikes import lookalike_hint
 
 _WIDE_COMMA = re.compile(r"[!-~] ?[\N{FULLWIDTH COMMA}\N{IDEOGRAPHIC COMMA}] ?(?:[!-~]|$)")
 """Between Chinese words it is part of a sentence."""
+_FIRST_HALF = re.compile(r"(?<![0-9.])[0-9]+\Z")
+_SECOND_HALF = re.compile(r"[0-9]+[A-Za-z%]*")
+_PADDED = re.compile(r"0[0-9]+")
 
 
 def comma_error(events: Sequence[yaml.Event], *, is_mapping: bool) -> tuple[int, str] | None:
@@ -28,22 +31,32 @@ def comma_error(events: Sequence[yaml.Event], *, is_mapping: bool) -> tuple[int,
         if match := _WIDE_COMMA.search(text):
             hint = lookalike_hint(match[0])
             return _line(event), f"{text[:40]!r} is one value{hint}, or put the value in quotes"
-    pairs = list(pairwise(events))
-    if is_mapping:
-        pairs = pairs[1::2]
-    elif all(_touch(*pair) for pair in pairs):  # A list such as [1,2,3] has only one reading.
-        return None
+    for left, right in _split_numbers(events, is_mapping=is_mapping):
+        before, after = _unquoted(left)[-40:], _unquoted(right)[:40]
+        is_thousands = len(after) == 3 and before != "0"
+        number = f"{before}.{after}" + f" or {before}{after}" * is_thousands
+        return _line(left), (
+            f"the comma in {before},{after} ends the value. Write a number as {number}, "
+            f'a text as "{before},{after}", or two values as {before}, {after}'
+        )
+    return None
+
+
+def _split_numbers(
+    events: Sequence[yaml.Event], *, is_mapping: bool
+) -> Iterator[tuple[yaml.Event, yaml.Event]]:
+    """Yield the neighbours that may be the two halves of one number."""
+    pairs = list(pairwise(events))[1::2] if is_mapping else list(pairwise(events))
+    # A list without any space, such as [1,2,3], has one reading, unless it is like [10,000].
+    is_tight = not is_mapping and all(_touch(a, b) for a, b in pairs if _line(a) == _line(b))
+    is_padded = bool(events) and _PADDED.fullmatch(_unquoted(events[0])) is not None
     for left, right in pairs:
         before, after = _unquoted(left), _unquoted(right)
-        is_number_after = after.isdecimal() if is_mapping else after[:1].isdecimal()
-        if before[-1:].isdecimal() and is_number_after and _touch(left, right):
-            text = f"{before[-40:]},{after[:40]}"
-            return _line(left), (
-                f"the comma in {text} ends the value. Write a number as {text.replace(',', '.')} "
-                f'or {text.replace(",", "")}, a text as "{text}", or two values as '
-                f"{text.replace(',', ', ')}"
-            )
-    return None
+        if is_tight and (is_padded or not _PADDED.fullmatch(after)):
+            continue
+        is_end = after.isdecimal() if is_mapping else _SECOND_HALF.fullmatch(after)
+        if is_end and _FIRST_HALF.search(before) and _touch(left, right):
+            yield left, right
 
 
 def _unquoted(event: yaml.Event) -> str:

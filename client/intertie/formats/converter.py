@@ -18,7 +18,7 @@ from typing import Annotated, Any, TypeVar, Union, get_args, get_origin, get_typ
 
 from intertie.base.text_input import read_bytes
 from intertie.base.values import fields, is_value
-from intertie.errors import CallerError, FieldViolation, Reason
+from intertie.errors import CallerError, FieldViolation, Reason, invalid
 from intertie.formats.field_hints import field_hint
 from intertie.formats.strictyaml import Scalar, YamlNode, bare_scalar, parse
 from intertie.model import money, units
@@ -67,6 +67,9 @@ def long_accelerators(node: YamlNode) -> YamlNode:
     if node.value is None or isinstance(node.value, dict | list | bool):
         return node
     models, colon, count = str(node.value).partition(":")
+    if re.fullmatch(r"[0-9]{1,2}(, ?[0-9]{1,2})+", models):
+        remedy = f"For that many devices, write {models.count(',') + 1}. The node chooses which."
+        raise invalid("accelerators", f"{models} looks like device numbers", remedy=remedy)
     if not colon:
         models, count = ("", models) if re.fullmatch(r"[-+.0-9]*", models) else (models, "1")
     count = count.strip()
@@ -108,7 +111,8 @@ def _with_line_numbers(exc: CallerError, root: YamlNode, source: str) -> CallerE
     for violation in exc.fields:
         node = _node_at(root, violation.field)
         key = violation.field.rpartition(".")[2]
-        text = with_lookalike_hint(violation.description, key, node.typed or "")
+        typed = "" if violation.field == "name" else node.typed or ""  # It has few ASCII marks too.
+        text = with_lookalike_hint(violation.description, key, typed)
         place = f"{source}:{node.line}" if node.line else source
         messages.append(f"{place}: {violation.field}: {text}")
         located.append(

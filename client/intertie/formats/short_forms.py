@@ -51,7 +51,7 @@ def _long_array(root: YamlNode) -> YamlNode:
         for name, node in matrix.value.items():
             listed = node.value if isinstance(node.value, list) else [node]
             if len(listed) == 1 and listed[0].is_bare:
-                _refuse_several_values(name, listed[0].typed or "")
+                _refuse_several_values(name, listed[0].typed or "", is_list=listed is node.value)
             values = list(map(as_text, listed))
             parameter = {"name": YamlNode(name, node.line), "values": YamlNode(values, node.line)}
             parameters.append(YamlNode(parameter, node.line))
@@ -73,9 +73,11 @@ def _refuse_thousands(text: str) -> None:
         )
 
 
-def _refuse_several_values(name: str, text: str) -> None:
+def _refuse_several_values(name: str, text: str, *, is_list: bool) -> None:
     """Refuse the only value of a parameter if it looks like several."""
     values = _SEPARATORS.split(text[:200].strip())
+    if is_list and " " in text and not all(value[:1].isdecimal() for value in values):
+        return  # A sentence, such as a prompt.
     if len(values) > 1 or _NUMBER_RANGE.fullmatch(text):
         example = f"[{', '.join(values)}]" if len(values) > 1 else "each value, as in [0, 1, 2]"
         raise invalid(

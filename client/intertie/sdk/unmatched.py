@@ -1,7 +1,7 @@
 """Find the names in a change that match nothing, so that a command or a form can ask about them.
 
 A server cannot refuse them, because a device may be on order and a project may be new. Each
-function returns one sentence for each doubtful name. Without any device, no model is doubtful.
+function returns one sentence for each such name. Without any device, it checks no model.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -43,6 +43,20 @@ async def unmatched_lending(client: PoolClient, policy: Lending) -> list[str]:
     return _unmatched_models(policy.models, models, "it lends nothing")
 
 
+async def mistyped_projects(client: PoolClient, policy: Lending) -> list[str]:
+    """A project may never have run here, so only one that resembles a known one is reported."""
+    named = _projects_of(policy)
+    known = await _known_holders(client, named) if named else set()
+    hints = {name: suggestion(name, tuple(sorted(known))) for name in sorted(named - known)}
+    return [
+        f"The region has no recent run of {name}{hint}." for name, hint in hints.items() if hint
+    ]
+
+
+def _projects_of(policy: Lending) -> set[str]:
+    return {*policy.home_projects, *policy.projects, *(cap.project for cap in policy.caps)}
+
+
 def _unmatched_models(names: Iterable[str], models: Collection[str], effect: str) -> list[str]:
     return [
         f"No device matches {name!r}, so {effect}. The devices are {abbreviated(list(models))}."
@@ -53,15 +67,15 @@ def _unmatched_models(names: Iterable[str], models: Collection[str], effect: str
 
 async def unmatched_token(client: Client, *, project: str = "", region: str = "") -> list[str]:
     """Check that a token's project exists, and that its region does not."""
-    doubts = []
+    warnings = []
     if project:
         known = tuple([each.id async for each in ProjectClient(client.connection).list()])
         if known and project not in known:
             hint = suggestion(project, known)
-            doubts.append(f"There is no project {project}, so this token starts a new one{hint}.")
+            warnings.append(f"There is no project {project}, so this token starts a new one{hint}.")
     if region and region in [each.id async for each in client.list_regions()]:
-        doubts.append(f"The region {region} has already joined. Another region needs another ID.")
-    return doubts
+        warnings.append(f"The region {region} has already joined. Another region needs another ID.")
+    return warnings
 
 
 async def unmatched_holders(client: PoolClient, found: Sequence[NodeReservation]) -> list[str]:
@@ -82,7 +96,7 @@ async def unmatched_holders(client: PoolClient, found: Sequence[NodeReservation]
 async def _known_holders(client: PoolClient, wanted: set[str]) -> set[str]:
     """Return each way to name known projects and users. It stops once it has all `wanted`."""
     policy = await client.get_lending_policy()
-    known = {*policy.home_projects, *policy.projects, *(cap.project for cap in policy.caps)}
+    known = _projects_of(policy)
     examined = 0
     async for run in client.list_runs():
         project = TaskName.parse(run.task).project

@@ -10,7 +10,7 @@ from intertie.sdk.client import Client
 from intertie.sdk.membership.admin import AdminClient
 from intertie.sdk.membership.join_command import join_command
 from intertie.sdk.unmatched import unmatched_token
-from serverlib.console.actions import Form, confirm_doubts, request_id_of
+from serverlib.console.actions import Form, confirm_warnings, request_id_of
 from serverlib.console.visit import Visit
 
 _ROLES = ("region", "client", "admin", "billing", "billing-reader")
@@ -28,10 +28,10 @@ async def create_token(visit: Visit, form: Form) -> Response:
         raise invalid("role", f"must be one of {', '.join(_ROLES)}")
     region, project, member, location = (form.get(name, "") for name in _NAMES)
     if visit.identity.role is Role.ADMIN:  # Others know only their own project.
-        doubts = await unmatched_token(Client(visit.connection), project=project, region=region)
-        confirm_doubts(form, "region" if region else "project", doubts)
-        if project and not doubts:
-            confirm_doubts(form, "member", await _existing_member(visit, project, member))
+        warnings = await unmatched_token(Client(visit.connection), project=project, region=region)
+        confirm_warnings(form, "region" if region else "project", warnings)
+        if project and not warnings:
+            confirm_warnings(form, "member", await _existing_member(visit, project, member))
     is_reader = role == Role.BILLING_READER
     token = await AdminClient(visit.connection).create_token(
         Purpose.BILLING if is_reader else Purpose(role),

@@ -16,10 +16,10 @@ from intertie.model.units import (
     parse_milli,
 )
 from intertie.sdk.pool import PoolClient
-from intertie.sdk.unmatched import unmatched_lending
+from intertie.sdk.unmatched import mistyped_projects, unmatched_lending
 from serverlib.console.actions import (
     Form,
-    confirm_doubts,
+    confirm_warnings,
     deadline_of,
     duration_of,
     gate_of,
@@ -72,7 +72,9 @@ async def _lend(visit: Visit, form: Form) -> None:
         network="internet" if "network" in form else "none",
     )
     if policy.models != current.models:
-        confirm_doubts(form, "models", await unmatched_lending(client, policy))
+        confirm_warnings(form, "models", await unmatched_lending(client, policy))
+    else:  # A form can confirm only one question.
+        confirm_warnings(form, "projects", await mistyped_projects(client, policy))
     await client.set_lending_policy(
         policy,
         form.get("reason", ""),

@@ -63,6 +63,12 @@ def test_a_saved_trace_gives_the_clean_snapshot(rows, saved, tmp_path):
     assert changed(imported(tmp_path, SAVED[saved](rows)), notes=clean.notes) == clean
 
 
+def test_a_job_that_is_called_sum_is_no_total(tmp_path):
+    rows = [[row[1], row[0], *row[2:]] for row in SACCT]
+    rows[2][0] = "sum"
+    assert len(imported(tmp_path, written(rows)).arrivals) == 2
+
+
 @pytest.mark.parametrize("saved", SAVED)
 def test_a_saved_node_list_gives_the_same_nodes(saved, tmp_path):
     (tmp_path / "nodes").write_bytes(SAVED[saved](SINFO))

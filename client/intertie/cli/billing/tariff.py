@@ -13,7 +13,7 @@ from intertie.billing.metering.grant import RateTerms, resources_of
 from intertie.billing.pricing.prices import PriceList
 from intertie.billing.pricing.schedule import WEEK_MINUTES
 from intertie.cli.clients import call_api, open_client, run
-from intertie.cli.doubts import confirm_doubts
+from intertie.cli.name_warnings import confirm_warnings
 from intertie.cli.options import Format, Output, Yes, confirm
 from intertie.cli.printing import (
     print_fields,
@@ -77,7 +77,7 @@ def publish(
     models = call_api(open_client(ctx), lambda client: device_models(client, region))
     for model in models:
         print_notice(f"{model}: {_device_price(tariff, model)} per hour")
-    confirm_doubts(unmatched_rates(tariff, models), f"Publish {tariff.version}?", yes=yes)
+    confirm_warnings(unmatched_rates(tariff, models), f"Publish {tariff.version}?", yes=yes)
 
     def send(*, is_confirmed: bool) -> PublishedPrices:
         return call_api(

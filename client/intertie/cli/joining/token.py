@@ -8,7 +8,7 @@ import typer
 
 from intertie.base.clock import SystemClock
 from intertie.cli.clients import call_api, fetch_all, open_admin, open_operator, region_of, run
-from intertie.cli.doubts import confirm_doubts
+from intertie.cli.name_warnings import confirm_warnings
 from intertie.cli.options import AuditReason, Format, Output, UserLocation, reject_options
 from intertie.cli.printing import (
     Column,
@@ -131,11 +131,11 @@ def create(
 
     async def call() -> JoinToken:
         async with open_admin(ctx) as client:
-            doubts = await unmatched_token(
+            warnings = await unmatched_token(
                 Client(client.connection), project=project, region=region
             )
             # A first token is how a script starts a project, so only a person is asked.
-            confirm_doubts(doubts, "Create the token?", yes=not sys.stdin.isatty())
+            confirm_warnings(warnings, "Create the token?", yes=not sys.stdin.isatty())
             return await client.create_token(
                 role.purpose,
                 read_only=role is TokenRole.BILLING_READER,

@@ -20,9 +20,9 @@ from intertie.cli.clients import (
     region_of,
     run,
 )
-from intertie.cli.doubts import confirm_doubts
 from intertie.cli.gate import GatedChange
 from intertie.cli.homes import format_guest_term, related_homes
+from intertie.cli.name_warnings import confirm_warnings
 from intertie.cli.options import AuditReason, DryRun, Force, Format, NoWait, Output, Rehearse, Yes
 from intertie.cli.printing import (
     Column,
@@ -46,7 +46,7 @@ from intertie.model.lending import Hours, Lending, ProjectCap, Quantity, Reclaim
 from intertie.model.units import format_milli, parse_bytes, parse_delay, parse_milli, parse_millis
 from intertie.sdk.pool import PoolClient
 from intertie.sdk.protojson import json_of
-from intertie.sdk.unmatched import unmatched_lending
+from intertie.sdk.unmatched import mistyped_projects, unmatched_lending
 
 POLL_INTERVAL_S = 0.5
 MAX_INT32, MAX_INT64 = 2**31 - 1, 2**63 - 1
@@ -249,8 +249,10 @@ def lend(
             policy = load_lending(file, current=current) if file else current
             policy = changed(_with_homes(policy, add_home, remove_home), **run_times)
             if policy.models != current.models:
-                doubts = await unmatched_lending(client, policy)
-                confirm_doubts(doubts, "Set this policy?", yes=yes or dry_run)
+                warnings = await unmatched_lending(client, policy)
+                confirm_warnings(warnings, "Set this policy?", yes=yes or dry_run)
+            for warning in await mistyped_projects(client, policy):
+                print_notice(f"warning: {warning}")
             banned = tuple(sorted({*current.banned_users, *policy.banned_users}))
             new = changed(policy, banned_users=banned)
             if file:

@@ -8,7 +8,7 @@ import typer
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.cli.clients import call_api, fetch_all, open_pool
-from intertie.cli.doubts import confirm_doubts
+from intertie.cli.name_warnings import confirm_warnings
 from intertie.cli.options import Format, Output, Yes, confirm
 from intertie.cli.printing import Column, View, print_notice, print_result
 from intertie.errors import invalid
@@ -117,8 +117,8 @@ def create(
 
 def _create_with_consent(ctx: typer.Context, new: NodeReservation, *, yes: bool) -> NodeReservation:
     interrupted = call_api(open_pool(ctx), lambda client: client.plan_reservation(new))
-    doubts = call_api(open_pool(ctx), lambda client: unmatched_holders(client, [new]))
-    confirm_doubts(doubts, "Reserve the nodes for these names?", yes=yes)
+    warnings = call_api(open_pool(ctx), lambda client: unmatched_holders(client, [new]))
+    confirm_warnings(warnings, "Reserve the nodes for these names?", yes=yes)
     for run in interrupted:
         print_notice(_describe_interruption(run))
     if interrupted:
@@ -172,8 +172,8 @@ def list_reservations(ctx: typer.Context, output: Output = Format.TABLE) -> None
     """
     found = call_api(open_pool(ctx), lambda client: client.list_reservations())
     NODE_RESERVATIONS.print_list(found, output)
-    for doubt in call_api(open_pool(ctx), lambda client: unmatched_holders(client, found)):
-        print_notice(f"warning: {doubt}")
+    for warning in call_api(open_pool(ctx), lambda client: unmatched_holders(client, found)):
+        print_notice(f"warning: {warning}")
 
 
 @reservations.command()

@@ -81,7 +81,7 @@ def _script_of(command: ScriptCommand) -> str:
 
 
 def _problem(text: str, *, is_shell_script: bool) -> str:
-    """Of another program, only the line with `#!` is read by something that cannot cope."""
+    """Other interpreters accept CRLF, so only their `#!` line, which the kernel reads, counts."""
     if not (is_shell_script or text.removeprefix("\ufeff").startswith("#!")):
         return ""
     if text.startswith(("\ufeff", "\ufffd\ufffd")):

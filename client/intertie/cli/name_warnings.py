@@ -6,9 +6,9 @@ from intertie.cli.options import confirm
 from intertie.cli.printing import print_notice
 
 
-def confirm_doubts(doubts: Sequence[str], question: str, *, yes: bool) -> None:
-    """Print each doubt as a warning. If there is one, ask as `confirm` does."""
-    for doubt in doubts:
-        print_notice(f"warning: {doubt}")
-    if doubts:
+def confirm_warnings(warnings: Sequence[str], question: str, *, yes: bool) -> None:
+    """Print each warning. If there is one, ask as `confirm` does."""
+    for warning in warnings:
+        print_notice(f"warning: {warning}")
+    if warnings:
         confirm(question, yes=yes)
