@@ -264,7 +264,8 @@ def selects(check: Check, marks: set[str]) -> bool:
 def test_every_test_belongs_to_exactly_one_part() -> None:
     quick = (*SUITES["test"], *SUITES["test-e2e"])
     parts = (*quick, *SUITES["test-all"], *SUITES["test-hosts"])
-    checks = [check for check in parts if check.name != PROPERTIES_PART]
+    repeating = (PROPERTIES_PART, "pgbouncer")
+    checks = [check for check in parts if check.name not in repeating]
     for path in ROOT.glob("tests/**/*.py"):
         is_alone = re.search(r"mark\.alone", path.read_text()) is not None
         if not path.name.startswith("test_"):
