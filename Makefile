@@ -50,10 +50,9 @@ release-check: environment-slow  ## all that a release must pass, on one commit 
 test-parts: environment-test  ## list the parts of the suites; to run some: make test PART="unit mypy"
 	@for suite in test test-e2e test-all test-hosts; do echo "make $$suite"; $(VENV)/python -m tools.check --suite $$suite --list | sed 's/^/  /'; done
 
-record: environment-test  ## publish the commits and the times of the slow parts that have passed
+record: environment-test  ## record the commits and the times of the slow parts that have passed
 	@$(VENV)/python -m tools.durations
 	@$(VENV)/python -m tools.last_passed
-	@$(VENV)/python -m tools.generated
 
 coverage: environment-test  ## run the tests of `make test` and `make test-e2e` under coverage, and check the minimum of each package
 	@$(if $(filter-out 0,$(RESUME)),,rm -rf .tools/coverage;) mkdir -p .tools/coverage

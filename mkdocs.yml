@@ -63,7 +63,7 @@ nav:
       - Web console: start/console.md
       - Troubleshooting: start/troubleshooting.md
       - Comparison with other systems: start/comparison.md
-      - What works today: status.md
+      - Status: status.md
       - Glossary: start/glossary.md
   - Concepts:
       - Overview: concepts/README.md
@@ -228,7 +228,6 @@ nav:
       - How files are stored: internals/trees.md
       - How servers keep and delete data: internals/storage.md
       - What is tested: internals/testing.md
-      - Test results: internals/test-results.md
       - Performance: internals/performance.md
       - Older measurements: internals/performance-history.md
       - Data for the benchmarks: internals/benchmark-data.md

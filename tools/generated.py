@@ -42,7 +42,6 @@ GENERATED = (
     Document("docs/reference/configuration.md", "tools.docs.configuration"),
     Document("docs/reference/authorization.md", "tools.docs.authorization"),
     Document("docs/internals/guarantees.md", "tools.docs.safety"),
-    Document("docs/internals/test-results.md", "tools.docs.results"),
     Document("client/intertie/sdk/sync_methods.py", "tools.sync_methods"),
 )
 

@@ -1,7 +1,7 @@
 """Record the last commit at which each slow part has passed, and choose the parts that are due.
 
 The release gate has only some of the slow parts. The others run in rotation: those that have waited
-longest go first. `tools/docs/results.py` makes a page of the record.
+longest go first.
 """
 
 import argparse
