@@ -33,6 +33,7 @@ COMMANDS: Mapping[str, CommandEntry] = {
         "plan",
         "Show where a task could run, without submitting it.",
         _USERS,
+        takes_command=True,
     ),
     "task": CommandEntry(
         "intertie.cli.tasks.group", "app", "List, inspect, watch and cancel tasks.", _USERS

@@ -6,9 +6,10 @@ import typer
 
 from intertie.cli.clients import call_api, open_client, region_of, run
 from intertie.cli.homes import related_homes
-from intertie.cli.options import Format, Output, RegionId
+from intertie.cli.options import Format, Output, RegionId, reject_options
 from intertie.cli.pools import circuit_breaker, region_admin
 from intertie.cli.pools.drains import DRAINS, wait_for_drain
+from intertie.cli.pools.free_devices import FREE_DEVICES, read_free_devices
 from intertie.cli.pools.rtt import from_here, show_rtts
 from intertie.cli.pools.views import REGIONS
 from intertie.cli.printing import RelatedList
@@ -30,6 +31,9 @@ def list_(
     decided: Annotated[
         bool, typer.Option("--all", help="Include approved and rejected join requests.")
     ] = False,
+    by_model: Annotated[
+        bool, typer.Option("--by-model", help="Show the free GPUs and other devices, with prices.")
+    ] = False,
     output: Output = Format.TABLE,
 ) -> None:
     """List the regions. Administrators also see the pending join requests.
@@ -37,7 +41,13 @@ def list_(
     Administrators and operators see whether the circuit breaker has paused rescheduling.
 
     Example: intertie region list -o wide
+
+    Example: intertie region list --by-model
     """
+    if by_model:
+        reject_options(ctx, "--all", why="with --by-model")
+        FREE_DEVICES.print_list(call_api(open_client(ctx), read_free_devices), output)
+        return
 
     async def call(client: Client) -> None:
         regions = [region async for region in client.list_regions()]

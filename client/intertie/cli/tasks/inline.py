@@ -97,7 +97,8 @@ def inline_changes(
     """
     command = command_of(ctx)
     if not (file or command or fields.get("run.image")):
-        ctx.fail("Give a task file, or a command after --: intertie submit -- python train.py")
+        example = f"intertie {ctx.info_name} -- python train.py"
+        ctx.fail(f"Give a task file, or a command after --: {example}")
     if "--follow" in command:
         print_notice("warning: --follow goes to your program. Write options of submit before --.")
     changes = [f"{path}={text}" for path, text in fields.items() if text]

@@ -5,8 +5,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from intertie.cli.printing import print_notice
+from intertie.errors import invalid
 from intertie.model.spec import TaskSpec
 from intertie.model.texts import abbreviated
+from intertie.sdk.ignore import IgnoreRules
 
 _ENVIRONMENT_FILES = ("uv.lock", "requirements.txt", "environment.yml")
 _SHELL_OPERATORS = frozenset({"&&", "|", ">"})
@@ -23,6 +25,27 @@ def warn_about_mistakes(specs: Sequence[TaskSpec], base: Path) -> None:
     for problem, names in steps.items():
         where = f"{abbreviated(names)}: " if len(specs) > 1 else ""
         print_notice(f"warning: {where}{problem}")
+
+
+def check_not_uploaded(env_files: Sequence[Path], specs: Sequence[TaskSpec], base: Path) -> None:
+    """Refuse to upload a file of `--env-file` that has credentials with a work directory."""
+    workdirs = {(base / spec.run.workdir).resolve() for spec in specs if spec.run.workdir}
+    for file in env_files:
+        path = file.resolve()
+        if any(_is_uploaded(path, workdir) for workdir in workdirs):
+            raise invalid(
+                "--env-file",
+                f"{file} has credentials, and would be uploaded with the work directory",
+                remedy="List it in .intertieignore, or name it .env.",
+            )
+
+
+def _is_uploaded(file: Path, workdir: Path) -> bool:
+    if workdir not in file.parents:
+        return False
+    rules = IgnoreRules(workdir)
+    steps = [path for path in (*reversed(file.parents), file) if workdir in path.parents]
+    return not any(rules.excludes(str(path), is_directory=path != file) for path in steps)
 
 
 def _problems(spec: TaskSpec, base: Path, *, is_step: bool) -> Iterator[str]:

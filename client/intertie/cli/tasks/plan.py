@@ -11,7 +11,7 @@ from intertie.cli.clients import open_client, run
 from intertie.cli.options import Format, Output, Project
 from intertie.cli.printing import print_lines, print_structured
 from intertie.cli.tasks.plan_view import show_plan, suggest_interruptible
-from intertie.cli.tasks.specs import Changes, FromStep, TaskFile, read_tasks, select_steps
+from intertie.cli.tasks.task_options import TaskOptions, with_task_options
 from intertie.formats.policy_file import load_policy
 from intertie.model.arrays import indexes_of
 from intertie.model.dependencies import upstreams_of
@@ -75,11 +75,10 @@ def _unknown(text: str) -> typer.BadParameter:
     return typer.BadParameter(f"{text!r} is not one of {CHANGES}", param_hint="--what-if")
 
 
+@with_task_options
 def plan(
     ctx: typer.Context,
-    file: TaskFile,
-    changes: Changes = None,
-    from_step: FromStep = "",
+    options: TaskOptions,
     project: Project = "",
     what_if: WhatIf = None,
     output: Output = Format.TABLE,
@@ -89,10 +88,12 @@ def plan(
     Each region that cannot run it is listed with the reason. Nothing is submitted. Each task of a
     pipeline is planned as if it could start now.
 
+    Example: intertie plan --gpus H100:1 -- python train.py
+
     Example: intertie plan task.yaml --what-if region-down=eu
     """
-    specs, base = read_tasks(file, changes)
-    specs = select_steps(specs, from_step, changes)
+    tasks = options.read(ctx)
+    specs = tasks.without_secrets()
     what_if_changes = parse_what_if(what_if or [])
 
     async def call() -> list[tuple[TaskSpec, Plan]]:
@@ -102,7 +103,7 @@ def plan(
                     spec,
                     await client.plan_task(
                         standalone(spec) if len(specs) > 1 else spec,
-                        base=base,
+                        base=tasks.base,
                         regions_down=what_if_changes.regions_down,
                         reclaims=what_if_changes.reclaims,
                         policy=what_if_changes.policy,

@@ -11,7 +11,6 @@ from uuid import UUID
 import typer
 
 from intertie.base.background import cancel_and_wait
-from intertie.base.values import changed
 from intertie.cli.clients import call_api, open_client, run
 from intertie.cli.options import (
     Format,
@@ -30,9 +29,7 @@ from intertie.cli.printing import (
     print_structured,
     progress_to_stderr,
 )
-from intertie.cli.tasks import inline
 from intertie.cli.tasks.cost import print_cost
-from intertie.cli.tasks.local_checks import warn_about_mistakes
 from intertie.cli.tasks.merged_logs import all_ranks, print_lines_of, print_logs
 from intertie.cli.tasks.plan_view import (
     print_price,
@@ -42,7 +39,7 @@ from intertie.cli.tasks.plan_view import (
     warn_if_unprotected,
 )
 from intertie.cli.tasks.request_ids import RequestId, derive_request_ids, new_request_id, retry_hint
-from intertie.cli.tasks.specs import Changes, FromStep, TaskFile, read_tasks, select_steps
+from intertie.cli.tasks.task_options import DescribedTasks, TaskOptions, with_task_options
 from intertie.cli.tasks.transfer_progress import transfer_progress
 from intertie.cli.tasks.views import TASK, TASKS
 from intertie.cli.tasks.waiting import (
@@ -55,8 +52,7 @@ from intertie.cli.tasks.waiting import (
 from intertie.errors import CallerError, IntertieError, invalid
 from intertie.model.names import PIPELINE_LABEL
 from intertie.model.schedules import describe_start
-from intertie.model.sharing import describe_sharing
-from intertie.model.spec import CheckpointSpec, Kind, TaskSpec
+from intertie.model.spec import Kind, TaskSpec
 from intertie.model.task import Plan, Task
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.calls.packing import pack
@@ -70,29 +66,6 @@ _LAST_LOGS_TIMEOUT_S = 5
 _STEPS_PER_NOTICE = 100
 _USE_ARRAY = "Use `array` in the task file instead of --count."
 
-ResumeFrom = Annotated[
-    str,
-    typer.Option(
-        "--resume-from",
-        metavar="TASK",
-        help="Start from this task's checkpoint. TASK@RUN, TASK@RUN:previous and "
-        "TASK@RUN:last-disk select another snapshot.",
-    ),
-]
-WithCheckpoint = Annotated[
-    bool,
-    typer.Option(
-        "--checkpoint", help="Restore all its files after an interruption, like `checkpoint: {}`."
-    ),
-]
-MaxRequeues = Annotated[
-    str,
-    typer.Option(
-        "--max-requeues",
-        metavar="N",
-        help="At its time limit, save and queue again, up to N times. Implies --checkpoint.",
-    ),
-]
 Count = Annotated[
     int, typer.Option("--count", min=1, max=100_000, help="Number of copies to submit.")
 ]
@@ -133,28 +106,10 @@ class Submission:
     plans: list[Plan] = field(default_factory=list)
 
 
+@with_task_options
 def submit(
     ctx: typer.Context,
-    file: TaskFile = "",
-    changes: Changes = None,
-    gpus: inline.Gpus = "",
-    cpu: inline.Cpu = "",
-    memory: inline.Memory = "",
-    disk: inline.Disk = "",
-    nodes: inline.Nodes = "",
-    only: inline.OnlyNodes = None,
-    never: inline.NeverNodes = None,
-    image: inline.Image = "",
-    requirements: inline.Requirements = "",
-    env: inline.Env = None,
-    secret: inline.Secrets = None,
-    workdir: inline.Workdir = None,
-    allow_submit: inline.AllowSubmit = False,
-    name: Annotated[str, typer.Option("--name", help="Override the display name.")] = "",
-    checkpoint: WithCheckpoint = False,
-    max_requeues: MaxRequeues = "",
-    resume_from: ResumeFrom = "",
-    from_step: FromStep = "",
+    options: TaskOptions,
     project: Project = "",
     count: Count = 1,
     wait: Wait = False,
@@ -178,19 +133,15 @@ def submit(
     Example: intertie submit --gpus H100:1 --memory 32GiB -- python train.py
     """
     _check_options(ctx, output, validate_only=validate_only, wait=wait or follow, quiet=quiet)
-    secrets = inline.secret_values(secret or ())
-    fields = {"resources.accelerators": gpus, "resources.cpu": cpu, "resources.memory": memory}
-    fields |= {"resources.disk": disk, "gang.nodes": nodes, "run.image": image, "name": name}
-    fields |= {"allow_submit": "true" if allow_submit else "", "run.python.file": requirements}
-    fields |= {"checkpoint.max_requeues": max_requeues, **inline.node_lists(only, never)}
-    tasks, base = _read(ctx, file, fields, env or (), workdir, changes or ())
-    specs = _select(ctx, tasks, base, from_step, changes, resume_from, checkpoint=checkpoint)
+    tasks = options.read(ctx)
+    if tasks.is_pipeline:
+        reject_options(ctx, "--count", why="for a pipeline")
     if validate_only:
-        _validate(ctx, specs, secrets, base, project, output, must_match=fail_if_unmatched)
+        _validate(ctx, tasks, project, output, must_match=fail_if_unmatched)
         return
     submission = Submission(
-        specs,
-        base,
+        tasks.specs,
+        tasks.base,
         count,
         wait or follow,
         follow,
@@ -199,10 +150,11 @@ def submit(
         follow and not verbose,
         fail_if_unmatched,
         request_id or new_request_id(),
-        len(tasks) > 1,
-        secrets,
+        tasks.is_pipeline,
+        tasks.secrets,
     )
-    _submit_and_exit(open_client(ctx, project), file, submission, output, propagate=propagate)
+    client = open_client(ctx, project)
+    _submit_and_exit(client, options.file, submission, output, propagate=propagate)
 
 
 def _submit_and_exit(
@@ -212,45 +164,6 @@ def _submit_and_exit(
     call = _submit_with(client, submission, output)
     ended = run(call, lambda: interrupted_message(submission.names))
     raise typer.Exit(combined_exit_code(ended, propagate=propagate))
-
-
-def _read(
-    ctx: typer.Context,
-    file: str,
-    fields: Mapping[str, str],
-    env: Sequence[str],
-    workdir: str | None,
-    changes: Sequence[str],
-) -> tuple[list[TaskSpec], Path]:
-    """Read the tasks of a file or of the command line. `--set` overrides the other options."""
-    options = inline.inline_changes(ctx, file, fields, env, workdir)
-    return read_tasks(file, [*options, *changes])
-
-
-def _select(
-    ctx: typer.Context,
-    tasks: list[TaskSpec],
-    base: Path,
-    from_step: str,
-    changes: Sequence[str] | None,
-    resume_from: str,
-    *,
-    checkpoint: bool,
-) -> list[TaskSpec]:
-    """Return those tasks of a file that are submitted, and warn about their likely mistakes."""
-    specs = select_steps(tasks, from_step, changes)
-    if len(tasks) > 1:
-        reject_options(ctx, "--count", "--name", "--resume-from", why="for a pipeline")
-    warn_about_mistakes(specs, base)
-    for line in dict.fromkeys(line for spec in specs for line in describe_sharing(spec)):
-        print_notice(line)
-    return [_with_resume_options(spec, resume_from, checkpoint=checkpoint) for spec in specs]
-
-
-def _with_resume_options(spec: TaskSpec, resume_from: str, *, checkpoint: bool) -> TaskSpec:
-    if checkpoint and spec.checkpoint is None:
-        spec = changed(spec, checkpoint=CheckpointSpec())
-    return changed(spec, resume_from=resume_from or spec.resume_from)
 
 
 def _check_kinds(specs: Sequence[TaskSpec], file: str) -> None:
@@ -282,27 +195,15 @@ def _check_options(
         reject_options(ctx, "--timeout", why=why)
 
 
-def _without_secrets(spec: TaskSpec, supplied: Mapping[str, str]) -> TaskSpec:
-    """Drop the names that --secret supplies, because a validation does not store their values."""
-    run = spec.run
-    names = tuple(name for name in run.secrets if name not in supplied)
-    pull_secret = "" if run.image_pull_secret in supplied else run.image_pull_secret
-    return changed(spec, run=changed(run, secrets=names, image_pull_secret=pull_secret))
-
-
 def _validate(
-    ctx: typer.Context,
-    specs: Sequence[TaskSpec],
-    secrets: Mapping[str, str],
-    base: Path,
-    project: str,
-    output: Format,
-    *,
-    must_match: bool,
+    ctx: typer.Context, tasks: DescribedTasks, project: str, output: Format, *, must_match: bool
 ) -> None:
+    specs = tasks.without_secrets()
+    base = tasks.base
+
     async def check(client: Client) -> list[TaskSpec]:
         accepted = []
-        for spec in await client.link_pipeline([_without_secrets(s, secrets) for s in specs]):
+        for spec in await client.link_pipeline(specs):
             spec = standalone(spec) if len(specs) > 1 else spec
             accepted.append(
                 await client.validate_task(spec, base=base, fail_if_unmatched=must_match)

@@ -51,7 +51,7 @@ def credential_steps(spec: TaskSpec, stored: TaskSpec | None = None) -> Iterator
     public = set(spec.run.public_env)
     refused: dict[str, str] = {}
     for field, name, value in _variables(spec, is_new=stored is None):
-        if name not in public and kept.get(name) != value and _is_credential(name, value):
+        if name not in public and kept.get(name) != value and is_credential(name, value):
             refused[field] = name[:80]
         yield
     violations = Violations()
@@ -79,7 +79,8 @@ def _variables(spec: TaskSpec, *, is_new: bool) -> Iterator[tuple[str, str, str]
             yield f"matrix.{parameter.name[:80]}", parameter.name, value
 
 
-def _is_credential(name: str, value: str) -> bool:
+def is_credential(name: str, value: str) -> bool:
+    """Return whether the name or the value of a variable suggests a credential."""
     if _CREDENTIAL_VALUE.search(value):
         return True
     has_credential_name = _CREDENTIAL_NAME.search(name) and not _TOKENIZER_NAME.search(name)
