@@ -185,7 +185,12 @@ def add_services(server: Server, deps: ServiceDeps, trail: AuditTrail) -> None:
     debug = DebugServicer(tasks, deps.egress, tunnels, trail, links, run_calls)
     add_DebugServiceServicer_to_server(debug, server)
     add_MeteringServiceServicer_to_server(_metering_servicer(deps), server)
-    feed = FeedServicer(deps.billing, deps.origins, partial(_check_payer, tasks))
+    feed = FeedServicer(
+        deps.billing,
+        deps.origins,
+        partial(_check_payer, tasks),
+        lambda project: tasks.core.projects.get(project).payer,
+    )
     add_FeedServiceServicer_to_server(feed, server)
     disputes = DisputeServicer(deps.billing, lambda: tasks.core.accounts, deps.commit_loop)
     add_DisputeServiceServicer_to_server(disputes, server)

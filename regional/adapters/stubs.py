@@ -9,6 +9,7 @@ from intertie.api.federation.v1.secret_service_pb2_grpc import SecretServiceStub
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.api.metering.v1.key_service_pb2_grpc import KeyServiceStub
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
+from intertie.api.metering.v1.report_service_pb2_grpc import ReportServiceStub
 from intertie.transport.channels import Channels
 
 
@@ -57,6 +58,10 @@ class FederationStubs:
     def keys(self) -> KeyServiceStub:
         """Return the KeyService stub of the first target."""
         return self._channels.stub(self._endpoints[0], self._server_name, KeyServiceStub)
+
+    def reports(self) -> ReportServiceStub:
+        """Return the ReportService stub of the first target."""
+        return self._channels.stub(self._endpoints[0], self._server_name, ReportServiceStub)
 
     def metering(self) -> MeteringServiceStub:
         """Return the MeteringService stub of the first target. A log has one witness at a time."""

@@ -54,8 +54,8 @@ class PartnerControl(Protocol):
     async def add(self, name: str, token_text: str) -> PartnerStatus:
         """Join a federation with its token, and lend to it."""
 
-    async def statuses(self) -> list[PartnerStatus]:
-        """Return all partners, sorted by name."""
+    async def statuses(self, month: str = "") -> list[PartnerStatus]:
+        """Return all partners, sorted by name. With a month, ask each what it owes."""
 
     async def remove(self, name: str, *, discard: bool) -> PartnerStatus:
         """Begin or continue to leave a partner."""

@@ -142,6 +142,13 @@ async def assert_hours_agree(west: Lab, east: Lab) -> None:
     await eventually(agree, what="equal hours on both sides")
 
 
+async def assert_lender_sees_its_earnings(west: Lab, east: Lab) -> None:
+    (listed,) = (await west.json("pool", "partner", "list"))["partners"]
+    earned = await east.json("bill", "settlement", context=BILLING)
+    (row,) = (each for each in earned["rows"] if each["operator"] == LENT_REGION)
+    assert listed["owes"] == [f"{row['earnings']} {row['currency']}"]
+
+
 async def assert_logs_are_separate(lab: Lab, *, at_home: str, borrowed: str) -> None:
     for region, task in ((REGION, at_home), (lab.partner, borrowed)):
         records = [each for each in await lab.records(region, "run_end") if "task" in each]
@@ -213,6 +220,7 @@ async def test_each_side_verifies_its_bill_and_the_hours_agree(
     await west.agree_on_home()  # The backup is older than the agreement.
     await assert_hours_agree(west, east)
     await asyncio.gather(west.verify_bill(), east.verify_bill())
+    await assert_lender_sees_its_earnings(west, east)
 
     # A dead partner is only a warning, and its hours outlast it.
     east.cluster.crash("federation")

@@ -134,7 +134,9 @@ RPCS = [
     *_rows(
         "ServingService", "UpdateService DeleteService", CONTROL, name=f"{DEMO}/services/$service"
     ),
-    *_rows("BlobService", "UploadBlob", ANYONE, sha256="$blob", size_bytes=1, data="eA=="),
+    *_rows(
+        "BlobService", "UploadBlob", ANYONE, sha256="$blob", size_bytes=1, data="eA==", residency={}
+    ),
     *_rows("BlobService", "StatBlobs", ANYONE, sha256=[DIGEST]),
     *_rows("BlobService", "ReserveSpace", NOBODY),
     AccessRow("BlobService/ReadBlob", MEMBERS, {"sha256": "$uploaded"}, refusal="NOT_FOUND"),
@@ -208,6 +210,7 @@ RPCS = [
     *_rows("MeteringService", "GetWitnessed AddLogCheckpoint PushEntries", NOBODY),
     *_rows("MeteringService", "ArchiveLogs PublishTariff ClosePeriod ImportInvoice", NOBODY),
     *_rows("ReportService", "ReadReport", ANYONE, kind="REPORT_KIND_USAGE", group_by="user"),
+    *_rows("ReportService", "GetEarnings", NOBODY),
 ]
 
 REGION_RPCS = [

@@ -128,7 +128,7 @@ class BilledMonth:
     def rows(self, *arguments: str, identity: str = BILLING) -> list[dict[str, str]]:
         """Run a report with `-o csv` and parse it."""
         text = self.bill(*arguments, "-o", "csv", identity=identity)
-        return list(csv.DictReader(io.StringIO(text)))
+        return list(csv.DictReader(io.StringIO(text.removeprefix("\ufeff"))))
 
     def close_month(self) -> None:
         self.harness.ok("bill", "close", self.month.period, identity=BILLING)

@@ -1,12 +1,13 @@
 """Render an invoice as a table, as JSON and as HTML."""
 
 import json
+from collections.abc import Sequence
 from importlib.resources import files
 
 from msgspec import to_builtins
 
 from intertie.billing.pricing.invoice import Invoice
-from intertie.formats.text import format_time, trim_zeros
+from intertie.formats.text import format_decimal, format_time, trim_zeros
 
 
 def invoice_heading(of: Invoice) -> list[tuple[str, str]]:
@@ -56,6 +57,20 @@ def line_table(of: Invoice, *, wide: bool) -> tuple[list[str], list[list[str]]]:
     return titles[:width], [row[:width] for row in rows]
 
 
+def detail_table(usage: Sequence[dict[str, str]]) -> tuple[list[str], list[list[str]]]:
+    """Return the titles and rows for an invoice's usage that has a device model or is a credit."""
+    rows = [
+        [
+            *(row["project"], row["region"], row["model"], row["reason"]),
+            row["device_hours"] and format_decimal(row["device_hours"]),
+            format_decimal(row["cost"]),
+        ]
+        for row in usage
+        if row["model"] or row["reason"]
+    ]
+    return ["PROJECT", "REGION", "DEVICE MODEL", "REASON OF CREDIT", "DEVICE HOURS", "COST"], rows
+
+
 def invoice_totals(of: Invoice) -> list[tuple[str, str]]:
     """Return the labels and amounts below the lines."""
     amounts = [("before rounding", trim_zeros(of.exact)), ("total", of.total)]
@@ -68,8 +83,8 @@ def document_of(of: Invoice, envelope: bytes) -> dict[str, object]:
     return {"invoice": to_builtins(of), "envelope": json.loads(envelope)}
 
 
-def render_html(of: Invoice, envelope: bytes) -> str:
-    """Return a printable page."""
+def render_html(of: Invoice, envelope: bytes, usage: Sequence[dict[str, str]] = ()) -> str:
+    """Return a printable page. `usage` is the result of `ReportClient.invoice_usage`."""
     from jinja2 import Template  # slow to import
 
     source = files(__package__).joinpath("invoice.html.j2").read_text(encoding="utf-8")
@@ -80,5 +95,6 @@ def render_html(of: Invoice, envelope: bytes) -> str:
         "titles": titles,
         "rows": rows,
         "totals": invoice_totals(of),
+        "detail": detail_table(usage),
     }
     return str(Template(source, autoescape=True).render(parts, invoice=of, signature=signature))

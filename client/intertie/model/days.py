@@ -1,7 +1,9 @@
 """UTC dates as sortable strings. Pure packages must not import `datetime`."""
 
+import re
 from functools import lru_cache
 
+from intertie.errors import invalid
 from intertie.model.units import DAY_MS
 
 
@@ -33,3 +35,9 @@ def format_utc(utc_ms: int) -> str:
     """Format a Unix time in milliseconds as in RFC 3339, such as `2027-01-08T09:00:00Z`."""
     minutes, seconds = divmod(utc_ms // 1000, 60)
     return f"{day_of(utc_ms)}T{minutes // 60 % 24:02d}:{minutes % 60:02d}:{seconds:02d}Z"
+
+
+def check_month(month: str) -> None:
+    """Raise INVALID_FIELD unless the text is a month, as `YYYY-MM`."""
+    if not re.fullmatch(r"2[0-9]{3}-(0[1-9]|1[0-2])", month):
+        raise invalid("month", f"{month[:20]!r} is not a month", remedy="Write it as 2026-11.")

@@ -62,6 +62,7 @@ class PartnerStatus(Value, frozen=True, kw_only=True):
     handover_bytes: int = 0
     unwitnessed_records: int = 0
     problem: str = ""
+    owes: tuple[str, ...] = ()
 
 
 def federation_of(project: str) -> str:

@@ -396,9 +396,12 @@ class PoolClient(ServiceClient):
         )
         return PARTNER_STATUS.from_pb(response)
 
-    async def list_partners(self) -> list[PartnerStatus]:
-        """Return the other federations that the region lends to, ordered by name."""
-        response = await self._unary("ListPartners", partners_pb2.ListPartnersRequest())
+    async def list_partners(self, month: str = "") -> list[PartnerStatus]:
+        """Return the other federations that the region lends to, ordered by name.
+
+        With a `month`, such as `2026-11`, the region asks each of them what it owes.
+        """
+        response = await self._unary("ListPartners", partners_pb2.ListPartnersRequest(month=month))
         return [PARTNER_STATUS.from_pb(each) for each in response.partners]
 
     async def remove_partner(self, name: str, *, discard: bool = False) -> PartnerStatus:

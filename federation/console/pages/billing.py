@@ -14,6 +14,7 @@ from federation.console.pages.sharing import show_sharing
 from intertie.billing.metering.dsse import StatementKey, open_envelope
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.pricing.invoice import PAYLOAD_TYPE, Invoice
+from intertie.billing.reports.table import BYTE_ORDER_MARK
 from intertie.errors import IntertieError, invalid
 from intertie.formats.invoice import document_of, render_html
 from intertie.identity.spiffe import BILLING_READ_ROLES, Role
@@ -34,8 +35,8 @@ _Row = dict[str, str]
 def _usage_query(visit: Visit) -> dict[str, str]:
     """Return the report's request. Grouping by task reads every charge, so only the CLI does it."""
     by = _grouping(visit)
-    if by not in ("project", "user", "name", "region", "label"):
-        raise invalid("by", "must be project, user, name, region or label")
+    if by not in ("project", "user", "name", "region", "model", "label"):
+        raise invalid("by", "must be project, user, name, region, model or label")
     if by == "label":
         check_label_key(visit.query("label"))
     group_by = f"label:{visit.query('label')}" if by == "label" else by
@@ -51,7 +52,7 @@ def _month(visit: Visit) -> str:
 
 
 async def show_spending(visit: Visit) -> Response:
-    """Show a month's cost by day, and by project, user, name, region or label, highest first."""
+    """Show a month's cost by day, and by one other key, highest first."""
     rows = list[_Row]()
     notices = list[str]()
     problem = None
@@ -132,7 +133,7 @@ async def stream_report(visit: Visit, kind: ReportKind, *, month: str, **query: 
 
     async def body() -> AsyncGenerator[str, None]:
         async with aclosing(pages):
-            yield first
+            yield BYTE_ORDER_MARK + first
             async for text in texts:
                 yield text
 
@@ -183,14 +184,19 @@ async def show_invoice(visit: Visit) -> Response:
     """Show an invoice, or send it as a file if the URL has a `format`."""
     client, number = MeteringClient(visit.connection), visit.request.path_params["number"]
     ((invoice, envelope),) = [each async for each in client.invoices(number=number)]
+    reports = ReportClient(visit.connection)
     match visit.query("format"):
         case "json":
             text = json.dumps(document_of(invoice, envelope), indent=2)
         case "html":
-            text = render_html(invoice, envelope)
+            text = render_html(invoice, envelope, await reports.invoice_usage(invoice.number))
         case "":
             is_signed = _is_signed(envelope, await _signing_keys(client))
-            return visit.render("billing/invoice.html", invoice=invoice, is_signed=is_signed)
+            usage = await reports.invoice_usage(invoice.number)
+            detail = [row for row in usage if row["model"] or row["reason"]]
+            return visit.render(
+                "billing/invoice.html", invoice=invoice, is_signed=is_signed, detail=detail
+            )
         case _:
             raise invalid("format", "must be json or html")
     headers = _attachment(f"{invoice.number}.{visit.query('format')}")

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping
 from decimal import Decimal
 
-from intertie.billing.pricing.charges import Charge, ChargeKind
+from intertie.billing.pricing.charges import CREDIT_REASONS, Charge, ChargeKind
 from intertie.billing.pricing.invoice import Invoice
 from intertie.billing.reports.settlement import SettlementTerms
 from intertie.billing.reports.table import Row, columns_of, number
@@ -42,6 +42,7 @@ COLUMNS = columns_of(
         ("CommitmentDiscountQuantity ConsumedQuantity PricingQuantity", *_PRICES, *_COSTS)
     ),
 ) | columns_of(text="x_LogOrigin", integer="x_FirstLeafIndex x_LastLeafIndex x_RecordCount")
+COLUMNS |= columns_of(text="x_DeviceModel x_CreditReason")
 """All columns of FOCUS 1.2, including those that are always empty, because tools expect them."""
 ROUNDING = "Rounding"
 PREPAID = "Paid from prepaid packages"
@@ -154,6 +155,8 @@ def charge_cells(charge: Charge, issuer: str, invoice: Invoice | None) -> dict[s
         "PricingQuantity": quantity,
         "PricingUnit": unit,
         "Tags": json.dumps(dict(charge.labels), ensure_ascii=False) if charge.labels else "",
+        "x_DeviceModel": charge.model,
+        "x_CreditReason": charge.reason,
         "x_LogOrigin": log_origin(issuer, charge.region),
         "x_RecordCount": str(charge.records),
         **dict.fromkeys(_PRICES, number(charge.price)),
@@ -174,7 +177,9 @@ def charge_cells(charge: Charge, issuer: str, invoice: Invoice | None) -> dict[s
 def describe(charge: Charge, invoice: Invoice | None) -> str:
     """Return the ChargeDescription of a charge."""
     text = f"{charge.kind.capitalize()}: {charge.sku}"
-    return f"{text}: {invoice.credit.reason}" if invoice and invoice.credit else text
+    if invoice and invoice.credit:
+        return f"{text}: {invoice.credit.reason}"
+    return f"{text}: {CREDIT_REASONS[charge.reason]}" if charge.reason else text
 
 
 def log_origin(issuer: str, region: str) -> str:

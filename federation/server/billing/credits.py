@@ -15,7 +15,7 @@ from intertie.billing.metering.intervals import month_of
 from intertie.billing.pricing import rating
 from intertie.billing.pricing.charges import Charge, ChargeKind, sum_by_line
 from intertie.billing.pricing.invoice import CreditOrder, Invoice
-from intertie.billing.pricing.packages import HourlyCosts, cover, drawn_after
+from intertie.billing.pricing.packages import HourlyCosts, LateRefund, cover, drawn_after
 from intertie.errors import invalid
 from intertie.model.disputes import Dispute, DisputeState
 from intertie.model.money import NANOS, Money, minor_digits
@@ -40,8 +40,8 @@ def reverse_charges(order: CreditOrder, charges: Sequence[Charge]) -> list[Charg
     net: dict[object, Charge] = {}
     for each in charges:
         if order.start_ms <= each.hour_ms < (order.end_ms or each.hour_ms + 1):
-            charge = changed(each, kind=ChargeKind.CREDIT, records=0)
-            key = (charge.task, charge.hour_ms, charge.line)
+            charge = changed(each, kind=ChargeKind.CREDIT, records=0, reason="")
+            key = (charge.task, charge.hour_ms, charge.line, charge.model)
             net[key] = net[key].plus(charge) if key in net else charge
     selected = cost_of(net.values())
     left = min(selected, cost_of(charges))
@@ -118,7 +118,7 @@ async def issue_credit_note(
     if draft.packages:  # A credit also returns what no invoice has drawn yet.
         uninvoiced = await store.uninvoiced_hours(draft.payer)
         used = drawn_after(used, cover(draft.packages, used, uninvoiced))
-    draws = cover(draft.packages, used, HourlyCosts(charges))
+    draws = cover(draft.packages, used, HourlyCosts(charges), LateRefund(now_ms + 1, now_ms))
     note = changed(draft, credit=order).with_sums(sum_by_line(charges), draws).numbered(serial)
     credited = {(task, c.region) for c in charges for task in (order.task, c.task)}
     state = DisputeState.CREDITED if closes_disputes else DisputeState.OPEN

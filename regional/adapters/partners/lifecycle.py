@@ -26,11 +26,13 @@ from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.join_string import JoinString
 from intertie.identity.requests import JoinState
+from intertie.model.days import check_month
 from intertie.model.partners import PARTNER_NAME, Partner, PartnerState, PartnerStatus
 from intertie.sdk.membership.values import Drain
 from regional.adapters.membership import FederationMembership, Memberships
 from regional.adapters.partners.departure import open_departure
 from regional.adapters.partners.directory import PartnerDirectory, directory_names
+from regional.adapters.partners.earnings import read_owed
 from regional.adapters.partners.joining import (
     PartnerCertificates,
     has_root,
@@ -218,10 +220,16 @@ class PartnerLifecycle:
 
     # --- listing ---------------------------------------------------------------------------------
 
-    async def statuses(self) -> list[PartnerStatus]:
-        """Return the status of each partner, ordered by name."""
+    async def statuses(self, month: str = "") -> list[PartnerStatus]:
+        """Return the status of each partner, ordered by name. With a month, ask what each owes."""
         statuses = [await self.status(name) for name in self._names()]
-        return [each for each in statuses if each.state is not PartnerState.REMOVED]
+        statuses = [each for each in statuses if each.state is not PartnerState.REMOVED]
+        if not month:
+            return statuses
+        check_month(month)
+        asked = (read_owed(self._memberships.get(each.name), month) for each in statuses)
+        owed = await asyncio.gather(*asked)
+        return [changed(each, owes=owes) for each, owes in zip(statuses, owed, strict=True)]
 
     async def status(self, name: str) -> PartnerStatus:
         """Return the status of a partner. It is REMOVED if the region does not know the name."""

@@ -280,7 +280,7 @@ class PoolServicer(LendingMethods, FailureMethods, ReservationMethods, pb_grpc.P
         self, request: partners_pb2.ListPartnersRequest, context: Context
     ) -> partners_pb2.ListPartnersResponse:
         """List the partners, sorted by name."""
-        statuses = await self._partners.statuses()
+        statuses = await self._partners.statuses(request.month)
         return partners_pb2.ListPartnersResponse(partners=map(PARTNER_STATUS.to_pb, statuses))
 
     async def RemovePartner(

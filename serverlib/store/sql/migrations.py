@@ -11,13 +11,18 @@ from sqlalchemy import Connection, inspect, select, update
 from intertie.base.logs import logger
 from intertie.errors import Reason, error
 from serverlib.migrations import Migrations
-from serverlib.store.sql import migration_6, migration_7, schema_1
+from serverlib.store.sql import migration_6, migration_7, migration_8, schema_1
 
 SqlStep = Callable[[Connection, Callable[[int, int], None]], None]
 """Gets an open transaction, and a function to which it reports its finished and total rows."""
 
 MIGRATIONS = Migrations[SqlStep](
-    oldest=5, steps=(migration_6.move_locations, migration_7.create_charge_tables)
+    oldest=5,
+    steps=(
+        migration_6.move_locations,
+        migration_7.create_charge_tables,
+        migration_8.add_device_models,
+    ),
 )
 
 MOVED_TO = "moved_to"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from federation.server.billing.closing import close_period
+from federation.server.billing.closing import Issuer, close_period
 from federation.server.billing.credits import issue_credit_note, reverse_charges
 from intertie.base.codec import encode
 from intertie.base.interfaces import StoreUnavailableError
@@ -21,6 +21,7 @@ from intertie.billing.metering.log.trust import parse_trust
 from intertie.billing.pricing import rating
 from intertie.billing.pricing.charges import ChargeKind, sum_by_line
 from intertie.billing.pricing.invoice import PAYLOAD_TYPE, CreditBearer, CreditOrder, Invoice
+from intertie.billing.pricing.packages import HourlyCosts, cover
 from intertie.billing.reports.settlement import SettlementTerms
 from intertie.errors import IntertieError
 from intertie.model.account import BillingAccount, Package
@@ -462,3 +463,55 @@ async def test_credit_note_returns_to_the_package_that_paid(
     await assert_all_verify(month, store, tmp_path)
     doubled = note.with_sums(sum_by_line(charges * 2), note.draws)
     assert "exceeds the charge" in (await verify(month, doubled, tmp_path)).errors[0]
+
+
+def with_package_of_january(month: Month) -> Issuer:
+    packages = (Package(id="p", unit="EUR", amount=10 * 10**9, expires_ms=FEBRUARY_MS - DAY_MS),)
+    return replace(month.issuer, account_of=lambda id_: BillingAccount(id=id_, packages=packages))
+
+
+@pytest.mark.parametrize("is_closed", [True, False])
+async def test_credit_note_for_an_expired_package_lowers_the_amount_due(
+    store: ChargeStore, tmp_path: Path, is_closed: bool
+) -> None:
+    month = Month(tasks=1, minutes=150)
+    issuer = with_package_of_january(month)
+    await month.rate(store)
+    if is_closed:
+        await close_period(store, "2026-01", issuer, FEBRUARY_MS)
+    order = CreditOrder(
+        task=month.observation(0).grant.task,
+        region="",
+        start_ms=0,
+        end_ms=0,
+        amount=Money("EUR", 3),
+        borne_by=CreditBearer.OPERATOR,
+        reason="slow",
+        request_id="",
+    )
+    charges = reverse_charges(order, [charge async for charge in store.charges()])
+    await issue_credit_note(store, await store.version(), issuer, order, charges, FEBRUARY_MS)
+    await close_period(store, "2026-01", issuer, MARCH_MS)
+    amounts = sorted((each.total, each.due) for each in await issued(store))
+    assert amounts == [("-3.00", "-3.00"), ("3.44", "0.00")]
+    await assert_all_verify(month, store, tmp_path)
+
+
+async def test_late_correction_for_an_expired_package_lowers_the_amount_due(
+    store: ChargeStore, tmp_path: Path
+) -> None:
+    month = Month(tasks=1, minutes=150)
+    issuer = with_package_of_january(month)
+    await month.rate(store)
+    await close_period(store, "2026-01", issuer, FEBRUARY_MS)
+    void = void_record(next(month.leaves("eu")), n=1, reason="stalled")
+    month.tamper = lambda region, bodies: [*bodies, void] if region == "eu" else bodies
+    await month.rate(store)
+    await close_period(store, "2026-02", issuer, MARCH_MS)
+    _, late = await issued(store)
+    assert (late.total, late.due) == ("-0.02", "-0.02")
+    await assert_all_verify(month, store, tmp_path)
+    hours = HourlyCosts([charge async for charge in store.charges("2026-02")])
+    of_version_0_7 = late.with_sums(late.sums(), cover(late.packages, late.drawn_before, hours))
+    assert of_version_0_7.due == "0.00"
+    assert (await verify(month, of_version_0_7, tmp_path)).errors == []

@@ -8,14 +8,14 @@ from decimal import Decimal
 import pytest
 
 from federation.domain.billing import focus
+from federation.domain.billing.usage_query import UsageQuery
 from federation.domain.billing.usage_report import SUM_COLUMNS, Sold, Sums, payback_rows
 from federation.server.billing.closing import close_period
 from federation.server.billing.reports.settlement import read_payback, read_period
 from federation.server.billing.reports.usage import (
     ReportScope,
+    UsageReport,
     focus_rows,
-    usage_rows,
-    usage_rows_of_days,
 )
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.reports.settlement import SettlementTerms, by_operator
@@ -26,6 +26,10 @@ from tests.support.metering import void_record
 from tests.support.month import CPU, DAY_MS, DOMAIN, Month
 
 TERMS = SettlementTerms(Decimal("12.5"), payers={"acme": "eu"})
+
+
+def usage_rows(store: ChargeStore, scope: ReportScope, by: str) -> AsyncIterator[Row]:
+    return UsageReport(store, scope, UsageQuery.parse(by)).month_rows()
 
 
 @pytest.fixture
@@ -78,7 +82,19 @@ async def test_energy_is_reported_without_a_cost(store: ChargeStore) -> None:
     assert {row[4 + SUM_COLUMNS.split().index("energy_kwh")] for row in rows} == {"", "0.5"}
 
 
-@pytest.mark.parametrize("by", ["project", "region", "task", "day", "name", "label:team"])
+@pytest.mark.parametrize(
+    "by",
+    [
+        "project",
+        "region",
+        "task",
+        "day",
+        "name",
+        "label:team",
+        "model,label:team",
+        "day,label:team",
+    ],
+)
 async def test_days_add_up_to_the_billing_periods_with_late_corrections(
     store: ChargeStore, by: str
 ) -> None:
@@ -87,11 +103,11 @@ async def test_days_add_up_to_the_billing_periods_with_late_corrections(
         width = len(SUM_COLUMNS.split())
         for report in reports:
             async for row in report:
-                sums[tuple(row[-width - 3 : -width])] += Decimal(row[-width])
+                sums[tuple(row[-width - 3 - by.count(",") : -width])] += Decimal(row[-width])
         return sums
 
     def days(since: str, until: str) -> AsyncIterator[Row]:
-        return usage_rows_of_days(store, ReportScope(""), by, since, until)
+        return UsageReport(store, ReportScope(""), UsageQuery.parse(by)).day_rows(since, until)
 
     billed = await costs(*(usage_rows(store, ReportScope(f"2026-0{n}"), by) for n in (1, 2)))
     assert billed

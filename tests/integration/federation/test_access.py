@@ -186,7 +186,14 @@ class Scene:
 
     async def uploaded(self) -> str:
         digest = hashlib.sha256(b"y").hexdigest()
-        await self.call("owner", "BlobService/UploadBlob", sha256=digest, size_bytes=1, data="eQ==")
+        await self.call(
+            "owner",
+            "BlobService/UploadBlob",
+            sha256=digest,
+            size_bytes=1,
+            data="eQ==",
+            residency={},
+        )
         return digest
 
     async def credential(self, name: str = "nightly") -> str:

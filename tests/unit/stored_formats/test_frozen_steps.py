@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from devcluster import layout
-from intertie.billing.charges import schema_1
+from intertie.billing.charges import schema_1, schema_2
 from intertie.billing.pricing.charges import Charge
 from serverlib.migrations import Migrations
 from serverlib.store import journal
@@ -30,7 +30,14 @@ FORMATS: dict[str, Migrations[Any]] = {
     "Backup": archive.MIGRATIONS,
 }
 STEPS = {
-    "SQL store": (5, ["migration_6.move_locations", "migration_7.create_charge_tables"]),
+    "SQL store": (
+        5,
+        [
+            "migration_6.move_locations",
+            "migration_7.create_charge_tables",
+            "migration_8.add_device_models",
+        ],
+    ),
     "Agent journal": (4, []),
     "`dev` directory": (5, []),
     "Backup": (5, []),
@@ -38,8 +45,10 @@ STEPS = {
 """The oldest version of each format, and its steps. Only append to this."""
 FROZEN = {
     "intertie.billing.charges.schema_1": "32ceb294f7395e25",
+    "intertie.billing.charges.schema_2": "25836d0bb01b1f6c",
     "serverlib.store.sql.migration_6": "05e94805b1be8efe",
     "serverlib.store.sql.migration_7": "b484eb706d822689",
+    "serverlib.store.sql.migration_8": "b484eb706d822689",
     "serverlib.store.sql.schema_1": "c28479cfb42b3bc4",
 }
 """The digest of each frozen module's code. After its release, add a step instead of editing it."""
@@ -100,7 +109,7 @@ def test_a_step_never_refuses(module: str) -> None:
 def test_the_page_of_formats_has_each_version(name: str) -> None:
     page = (ROOT / "docs/reference/stored-formats.md").read_text()
     (row,) = (line for line in page.splitlines() if line.startswith(f"| {name} |"))
-    versions = {int(cell) for cell in row.split("|") if cell.strip().isdigit()}
+    versions = {int(cell) for cell in row.replace(",", "|").split("|") if cell.strip().isdigit()}
     assert versions == set(range(FORMATS[name].oldest, FORMATS[name].newest + 1))
 
 
@@ -112,7 +121,7 @@ def test_temporary_and_stored_charges_have_the_columns_of_their_class(tmp_path: 
         closing(sqlite3.connect(database.path)) as stored,
         closing(sqlite3.connect(":memory:")) as temporary,
     ):
-        temporary.executescript(";".join(schema_1.STATEMENTS))
+        temporary.executescript(";".join((*schema_1.STATEMENTS, *schema_2.STATEMENTS)))
         for table in schema_1.KEYS:
             for connection in (stored, temporary):
                 columns = connection.execute("SELECT name FROM pragma_table_info(?)", (table,))

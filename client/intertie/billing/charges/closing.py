@@ -1,5 +1,6 @@
 """Compute the amounts of a period's invoices, for the federation and for payers who check them."""
 
+from calendar import timegm
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import replace
@@ -11,7 +12,7 @@ from intertie.billing.pricing.invoice import (
     Invoice,
     PeriodClose,
 )
-from intertie.billing.pricing.packages import HourlyCosts, cover
+from intertie.billing.pricing.packages import HourlyCosts, LateRefund, cover
 
 SETTLED_MS = 60_000
 """The end of a run that was observed this long before a close is certainly known at the close."""
@@ -52,13 +53,21 @@ async def sums_by_payer(store: ChargeStore, close: PeriodClose) -> AsyncIterator
 
 
 async def with_amounts(draft: Invoice, sums: Sequence[Charge], store: ChargeStore) -> Invoice:
-    """Return an invoice with its lines, totals and use of packages computed from a payer's sums."""
+    """Return an invoice with its lines, totals and use of packages computed from a payer's sums.
+
+    Invoices up to 0.7 have returned late corrections also to expired packages. If `draft` is signed
+    with such draws, they are kept.
+    """
     hours = HourlyCosts()
     if draft.packages:
         async for charge in store.charges(draft.close.period, draft.payer):
             if (charge.part, charge.currency) == (draft.close.part, draft.currency):
                 hours.add(charge)
     draws = cover(draft.packages, draft.drawn_before, hours)
+    if not draft.draws or tuple(draws) != draft.draws:
+        year, month = map(int, draft.close.period.split("-"))
+        refund = LateRefund(timegm((year, month, 1, 0, 0, 0)) * 1000, draft.close.closed_ms)
+        draws = cover(draft.packages, draft.drawn_before, hours, refund)
     return draft.with_sums([c for c in sums if c.currency == draft.currency], draws)
 
 

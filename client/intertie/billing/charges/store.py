@@ -1,9 +1,11 @@
 """The SQL tables of charges, closes, invoices and disputes.
 
-`charges` has one row per task, SKU and hour. `charge_totals` sums them without task and hour, once
-for all tasks and once for each label and day. A report that reads it does not depend on the number
-of records or tasks. `charge_grants` holds each grant's `GrantState`. Its `exceeded_ms` is the time
-of the last observation if the grant is over its limit, and otherwise 0.
+`charges` has one row per task, SKU, hour, device model and reason of a credit. `charge_totals` sums
+them without task and hour, once for all tasks and once for each label and day. A report that reads
+it does not depend on the number of records or tasks.
+
+`charge_grants` holds each grant's `GrantState`. Its `exceeded_ms` is the time of the last
+observation if the grant is over its limit, and otherwise 0.
 
 Every commit names the version of the tables that it has read, and fails if that has changed. A
 commit also stores how far each log is rated, so no entry is rated twice or skipped.
@@ -19,12 +21,13 @@ from msgspec.structs import astuple
 
 from intertie.base.codec import decoder, encode
 from intertie.base.values import Value, changed
+from intertie.billing.charges import schema_1, schema_2
 from intertie.billing.charges.database import Database, Write
-from intertie.billing.charges.schema_1 import KEYS, STATEMENTS
+from intertie.billing.charges.schema_2 import KEYS
 from intertie.billing.charges.usage import INFLATED
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.metering.log.merkle import CompactRange
-from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
+from intertie.billing.pricing.charges import BILLED, DAY_LABEL, Charge, ChargeKind
 from intertie.billing.pricing.invoice import Invoice, PeriodClose, decode_invoice
 from intertie.billing.pricing.packages import HourlyCosts, drawn_after
 from intertie.billing.reports.homes import is_device_time
@@ -34,8 +37,6 @@ from intertie.model.disputes import Dispute, DisputeState
 from intertie.model.names import HOME_LABEL
 
 PAGE_ROWS = 2_000
-DAY_LABEL = "intertie:day"
-"""Splits the totals by the day of the usage in UTC, as `YYYY-MM-DD`. No charge has this label."""
 DAY_AND_HOME_LABEL = "intertie:day/home"
 """Splits the totals of device time by `DAY_LABEL` and `HOME_LABEL`, as in `2026-11-01/north`."""
 SignedInvoice = tuple[Invoice, bytes]
@@ -55,8 +56,11 @@ _ADD = """
     quantity = exact_add(t.quantity, excluded.quantity),
     pricing_nanos = exact_add(t.pricing_nanos, excluded.pricing_nanos),
     records = t.records + excluded.records,
-    first_seq = CASE WHEN t.records = 0 THEN excluded.first_seq ELSE t.first_seq END,
-    last_seq = CASE WHEN excluded.records = 0 THEN t.last_seq ELSE excluded.last_seq END
+    first_seq = CASE
+        WHEN t.records = 0 OR (excluded.records > 0 AND excluded.first_seq < t.first_seq)
+        THEN excluded.first_seq ELSE t.first_seq END,
+    last_seq = CASE WHEN excluded.records > 0 AND excluded.last_seq > t.last_seq
+        THEN excluded.last_seq ELSE t.last_seq END
 """
 _decode_close, _decode_tree = decoder(PeriodClose), decoder(CompactRange)
 _decode_terms = decoder(SettlementTerms)
@@ -94,7 +98,7 @@ class ChargeStore:
     @classmethod
     async def create(cls, database: Database) -> Self:
         """Create the tables in an empty, temporary SQLite database, which the store closes."""
-        await database.write([(sql, [()]) for sql in STATEMENTS])
+        await database.write([(sql, [()]) for sql in (*schema_1.STATEMENTS, *schema_2.STATEMENTS)])
         return cls(database)
 
     async def close(self) -> None:
@@ -118,7 +122,7 @@ class ChargeStore:
         equal = {"period": period or None, "payer": payer or None}
         return self._scan("charges", equal, kinds, task_prefix)
 
-    def totals(
+    async def totals(
         self,
         period: str = "",
         payer: str = "",
@@ -130,8 +134,39 @@ class ChargeStore:
 
         With `label`, the sums cover only the tasks with this label, and are split by its value.
         """
+        total = None
+        async for each in self.detailed_totals(period, payer, label=label, kinds=kinds):
+            if total is not None and _total_key(total) == _total_key(each):
+                total = total.plus(each)
+                continue
+            if total is not None:
+                yield total
+            total = changed(each, model="", reason="")
+        if total is not None:
+            yield total
+
+    def detailed_totals(
+        self,
+        period: str = "",
+        payer: str = "",
+        *,
+        label: str = "",
+        kinds: Collection[ChargeKind] = BILLED,
+    ) -> AsyncIterator[Charge]:
+        """Like `totals`, but the sums are also split by device model and reason."""
         equal = {"label": label, "period": period or None, "payer": payer or None}
         return self._scan("charge_totals", equal, kinds)
+
+    async def unattributed(self, after: str, limit: int) -> dict[str, list[tuple[str, str]]]:
+        """Return the payers and periods of the next tasks whose charges may lack their model."""
+        sql = (
+            "SELECT task, payer, period FROM unattributed_tasks WHERE task IN (SELECT DISTINCT task"
+            " FROM unattributed_tasks WHERE task > $1 ORDER BY task LIMIT $2)"
+        )
+        tasks: dict[str, list[tuple[str, str]]] = {}
+        for task, payer, period in await self.database.fetch(sql, after, limit):
+            tasks.setdefault(task, []).append((payer, period))
+        return tasks
 
     async def periods_since(self, month: str) -> list[str]:
         """Return the periods from `month` on that have charges."""
@@ -341,6 +376,26 @@ class ChargeStore:
         for watcher in self.watchers:
             watcher(version, charges)
 
+    async def attribute(
+        self, version: int, tasks: Sequence[str], old: Sequence[Charge], new: Sequence[Charge]
+    ) -> None:
+        """Replace hourly charges of `unattributed` tasks with others that have the same sums."""
+        removed = [
+            changed(c, quantity=-c.quantity, pricing_nanos=-c.pricing_nanos, records=-c.records)
+            for c in old
+        ]
+        delete_empty = (
+            "DELETE FROM charges WHERE period = $1 AND payer = $2 AND task = $3 AND records = 0"
+            " AND quantity = '0' AND pricing_nanos = '0'"
+        )
+        writes = [
+            *_add_charges(removed)[1],
+            (delete_empty, list({(c.period, c.payer, c.task) for c in old})),
+            *_add_charges(new)[1],
+            ("DELETE FROM unattributed_tasks WHERE task = $1", [(task,) for task in tasks]),
+        ]
+        await self._commit(version, writes, ChargeChange())
+
     async def add_close(
         self, version: int, close: PeriodClose, invoices: Sequence[SignedInvoice] = ()
     ) -> None:
@@ -406,7 +461,7 @@ def _add_charges(charges: Sequence[Charge]) -> tuple[list[Charge], list[Write]]:
     hourly: dict[object, Charge] = {}
     totals: dict[tuple[str, str, object], Charge] = {}
     for charge in charges:
-        line = (charge.period, charge.part, charge.payer, charge.line)
+        line = (charge.period, charge.part, charge.payer, charge.line, charge.model, charge.reason)
         _merge(hourly, (line, charge.task, charge.hour_ms), charge)
         day = time.strftime("%Y-%m-%d", time.gmtime(charge.hour_ms // 1000))
         for label in (("", ""), (DAY_LABEL, day), *charge.labels.items()):
@@ -438,6 +493,10 @@ def _put_disputes(disputes: Sequence[Dispute]) -> Write:
         open_in = each.region if each.state is DisputeState.OPEN else ""
         rows.append((each.task, each.number, encode(each).decode(), open_in))
     return sql, rows
+
+
+def _total_key(total: Charge) -> tuple[object, ...]:
+    return total.period, total.part, total.payer, total.currency, total.line, total.labels
 
 
 def _merge(sums: dict[Any, Charge], key: object, charge: Charge) -> None:

@@ -16,7 +16,13 @@ from intertie.billing.metering.audit.runs import SKEW_MS, STEP_MS
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.metering.observation import RunObservation
 from intertie.billing.pricing import rating, skus
-from intertie.billing.pricing.charges import BILLED, LOST_DEVICE_TIME, Charge, ChargeKind
+from intertie.billing.pricing.charges import (
+    BILLED,
+    LOST_DEVICE_TIME,
+    MODEL_METERS,
+    Charge,
+    ChargeKind,
+)
 from intertie.billing.pricing.prices import PriceList, Sku
 from intertie.model.meters import DEVICE_METER, ENERGY_METER, TIME_METERS
 from intertie.model.pool import WHOLE
@@ -41,7 +47,10 @@ _MAX_RUN_MS = 10 * 366 * 24 * HOUR_MS
 
 
 class _Bucket(Struct):
-    """The quantities of one SKU in one month. `hour_ms` is the hour of the latest record."""
+    """The quantities of one SKU in one month.
+
+    `hour_ms` and `model` are those of the latest record, and `reason` that of the latest credit.
+    """
 
     month: str
     meter: str
@@ -50,6 +59,8 @@ class _Bucket(Struct):
     hour_ms: int
     recorded: dict[str, int] = field(default_factory=dict)
     charged: dict[str, int] = field(default_factory=dict)
+    model: str = ""
+    reason: str = ""
 
 
 class GrantState(Struct, omit_defaults=True):
@@ -63,6 +74,7 @@ class GrantState(Struct, omit_defaults=True):
         deferred: The index and JSON of each record with a future date. It is rated when the run
             reaches that date or ends, so that its price does not depend on when it arrives.
         misdated: The number of records whose dates were moved into the run.
+        models: The device model of each rank. Records of compute units name none.
     """
 
     labels: dict[str, str]
@@ -72,6 +84,7 @@ class GrantState(Struct, omit_defaults=True):
     metered_ms: dict[str, int] = field(default_factory=dict)
     deferred: list[tuple[int, str]] = field(default_factory=list)
     misdated: int = 0
+    models: dict[str, str] = field(default_factory=dict)
 
 
 class GrantUsage:
@@ -91,6 +104,7 @@ class GrantUsage:
         self.charges: list[Charge] = []
         self._prices, self._first_open = prices, first_open
         self._pending: dict[tuple[str, str], list[int]] = {}
+        self._last_counted: dict[tuple[str, str], int] = {}
 
     @property
     def is_exceeded(self) -> bool:
@@ -114,6 +128,8 @@ class GrantUsage:
         if moved != dates:
             self.state.misdated += 1
             record = {**record, **moved}
+        if model := record.get("model"):
+            self.state.models[str(record["rank"])] = model
         if record["kind"] == "run_end":
             return self._add_end(seq, record)
         if record["meter"] == ENERGY_METER:
@@ -126,8 +142,13 @@ class GrantUsage:
             if late := self.observed.after_cutoff(record):
                 self.note(ChargeKind.REFUSED, "after_cancel", seq, record, late)
             if not late or late != record["quantity"]:
-                return [self._record(seq, kind, sku, record["start_ms"], record["quantity"] - late)]
+                quantity = record["quantity"] - late
+                model = self._model_of(record, sku.meter)
+                return [self._record(seq, kind, sku, record["start_ms"], quantity, model)]
         return []
+
+    def _model_of(self, record: Record, meter: str) -> str:
+        return self.state.models.get(str(record["rank"]), "") if meter in MODEL_METERS else ""
 
     def _within_run(self, utc_ms: int) -> int:
         """Move a date into the life of the run. A wrong clock must not cost a region its pay."""
@@ -215,8 +236,12 @@ class GrantUsage:
             return []
         if lost := self._lost_device_ms(record):
             self.note(ChargeKind.INFO, LOST_DEVICE_TIME, seq, record, lost)
-        found = skus.credits_of(record, self.observed.grant, self._prices)
-        return [self._record(seq, ChargeKind.CREDIT, c.sku, c.start_ms, c.quantity) for c in found]
+        lines = []
+        for each in skus.credits_of(record, self.observed.grant, self._prices):
+            model = self._model_of(record, each.sku.meter)
+            details = (each.sku, each.start_ms, each.quantity, model, each.reason)
+            lines.append(self._record(seq, ChargeKind.CREDIT, *details))
+        return lines
 
     def _lost_device_ms(self, run_end: Record) -> int:
         """Return what one rank has lost through interruptions, but not through its own errors."""
@@ -230,7 +255,16 @@ class GrantUsage:
         device_millis = device_millis * min(run_end.get("share", WHOLE), WHOLE) // WHOLE
         return int(lost_ms * device_millis // WHOLE)
 
-    def _record(self, seq: int, kind: ChargeKind, sku: Sku, start_ms: int, quantity: int) -> Charge:
+    def _record(
+        self,
+        seq: int,
+        kind: ChargeKind,
+        sku: Sku,
+        start_ms: int,
+        quantity: int,
+        model: str,
+        reason: str = "",
+    ) -> Charge:
         hour_ms = self._hour(start_ms)
         month = month_of(hour_ms)
         key = f"{month}/{sku.id}"
@@ -242,11 +276,17 @@ class GrantUsage:
             )
         elif bucket.hour_ms != hour_ms:
             self._charge_difference()
+            self._last_counted.clear()
             bucket.hour_ms = hour_ms
+        elif bucket.model != model or reason not in ("", bucket.reason):
+            self._charge_difference()
+        bucket.model = model
+        bucket.reason = reason or bucket.reason
         bucket.recorded[kind.value] = bucket.recorded.get(kind, 0) + quantity
-        seqs = self._pending.setdefault((key, kind), [])
-        if seq not in seqs[-1:]:
-            seqs.append(seq)
+        # A record with credits for two reasons counts once in the line of an invoice.
+        if self._last_counted.get((key, kind)) != seq:
+            self._last_counted[key, kind] = seq
+            self._pending.setdefault((key, kind), []).append(seq)
         return self._charge(bucket, kind, sku.id, 0)
 
     def _hour(self, utc_ms: int) -> int:
@@ -286,6 +326,8 @@ class GrantUsage:
             records=len(seqs or ()),
             first_seq=seqs[0] if seqs else -1,
             last_seq=seqs[-1] if seqs else -1,
+            model=bucket.model if kind in BILLED else "",
+            reason=bucket.reason if kind is ChargeKind.CREDIT else "",
             labels=self.state.labels,
         )
 

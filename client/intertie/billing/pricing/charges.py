@@ -9,7 +9,7 @@ from decimal import Decimal
 from enum import StrEnum
 
 from intertie.base.values import Value, changed, field
-from intertie.model.meters import METERS
+from intertie.model.meters import CU_METER, DEVICE_METER, METERS
 
 
 class ChargeKind(StrEnum):
@@ -27,6 +27,17 @@ class ChargeKind(StrEnum):
 BILLED = (ChargeKind.USAGE, ChargeKind.CORRECTION, ChargeKind.CREDIT)
 LOST_DEVICE_TIME = "lost_device_ms"
 """The SKU of class INFO for the device time whose work was lost through an interruption."""
+DAY_LABEL = "intertie:day"
+"""Splits the totals by the day of the usage in UTC, as `YYYY-MM-DD`. No charge has this label."""
+MODEL_METERS = (DEVICE_METER, CU_METER)
+"""The meters that count the time of a device."""
+CREDIT_REASONS = {
+    "reclaim": "the owner took the machine back",
+    "hardware": "the hardware failed",
+    "mismatch": "the device's driver did not fit the task",
+    "abandoned": "the run left for a better region before it started",
+}
+"""Why lost time is credited, by `Charge.reason`."""
 
 
 class Charge(Value, frozen=True, kw_only=True, omit_defaults=False):
@@ -45,6 +56,8 @@ class Charge(Value, frozen=True, kw_only=True, omit_defaults=False):
         records: The number of records. It is 0 if only the limit of a grant has changed.
         first_seq: The index of the first record in the region's log, or -1 without records.
         last_seq: The index of the last record, or -1 without records.
+        model: The device model that the records of a meter in `MODEL_METERS` name.
+        reason: A key of `CREDIT_REASONS` in a credit for lost time.
         labels: The task's labels. A total has only the label that it was grouped by.
     """
 
@@ -67,6 +80,8 @@ class Charge(Value, frozen=True, kw_only=True, omit_defaults=False):
     records: int = 0
     first_seq: int = -1
     last_seq: int = -1
+    model: str = ""
+    reason: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
 
     @property
@@ -112,5 +127,8 @@ def sum_by_line(charges: Iterable[Charge]) -> list[Charge]:
     sums: dict[tuple[str | int, ...], Charge] = {}
     for charge in charges:
         known = sums.get(charge.line)
-        sums[charge.line] = known.plus(charge) if known else changed(charge, task="", hour_ms=0)
+        if known is None:
+            sums[charge.line] = changed(charge, task="", hour_ms=0, model="", reason="")
+        else:
+            sums[charge.line] = known.plus(charge)
     return [c for _, c in sorted(sums.items()) if c.records or c.quantity or c.pricing_nanos]

@@ -66,6 +66,13 @@ class Draw(Value, frozen=True):
     cost: Decimal
 
 
+class LateRefund(Value, frozen=True):
+    """A document that is issued at `issued_ms` refunds usage of the hours before `before_ms`."""
+
+    before_ms: int
+    issued_ms: int
+
+
 def drawn_after(before: Mapping[str, Decimal], draws: Iterable[Draw]) -> dict[str, Decimal]:
     """Return the used amount of each package, by package ID, after further draws."""
     drawn = dict(before)
@@ -75,7 +82,10 @@ def drawn_after(before: Mapping[str, Decimal], draws: Iterable[Draw]) -> dict[st
 
 
 def cover(
-    packages: Sequence[Package], used: Mapping[str, Decimal], costs: Iterable[HourlyCost]
+    packages: Sequence[Package],
+    used: Mapping[str, Decimal],
+    costs: Iterable[HourlyCost],
+    refund: LateRefund | None = None,
 ) -> list[Draw]:
     """Return what each package pays of a period's charges.
 
@@ -86,6 +96,8 @@ def cover(
         packages: `BillingAccount.packages`.
         used: The sum of `Draw.amount` over all earlier periods, by package ID.
         costs: The period's charges, in any order and grouping.
+        refund: What it covers is not returned to a package that has expired meanwhile, where the
+            payer would lose it. It lowers the amount due instead.
     """
     drawn, covered = dict(used), dict[tuple[str, str], tuple[Decimal, Decimal]]()
 
@@ -93,6 +105,8 @@ def cover(
         """Take `amount` from the packages of a unit. Return the cost that is not covered."""
         for package in packages if amount > 0 else reversed(packages):
             is_valid = package.created_ms < hour_ms + HOUR_MS and package.is_valid_at(hour_ms)
+            if amount < 0 and refund and hour_ms < refund.before_ms:
+                is_valid = is_valid and package.is_valid_at(refund.issued_ms)
             before = drawn.get(package.id, Decimal(0))
             # `before` is negative if a credit note precedes the invoice that it corrects.
             part = max(min(-before, Decimal(0)), min(amount, package.amount - before))

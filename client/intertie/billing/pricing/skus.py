@@ -23,7 +23,7 @@ class Credit(Value, frozen=True):
 
     Attributes:
         sku: What the time was billed as.
-        reason: `mismatch`, `reclaim` or `hardware`.
+        reason: A key of `CREDIT_REASONS`.
         start_ms: UTC start of the lost time.
         quantity: In the meter's base unit. It is negative.
     """
@@ -45,6 +45,16 @@ def max_hourly_nanos(grant: Grant, prices: PriceList) -> int:
     return prices.hourly_nanos(grant.resources, grant.terms)
 
 
+def lost_times(run_end: Mapping[str, Any]) -> dict[str, int]:
+    """Return the milliseconds that one rank has lost, by the reason of their credit."""
+    return {
+        "mismatch": run_end.get("mismatch_ms", 0),
+        "abandoned": run_end.get("abandoned_ms", 0),
+        "reclaim": max(0, run_end["reclaimed_ms"] - run_end.get("uncredited_ms", 0)),
+        "hardware": run_end.get("hardware_ms", 0),
+    }
+
+
 def credits_of(run_end: Mapping[str, Any], grant: Grant, prices: PriceList) -> list[Credit]:
     """Return the credits for the time that one rank lost through a reclaim or a hardware failure.
 
@@ -58,13 +68,12 @@ def credits_of(run_end: Mapping[str, Any], grant: Grant, prices: PriceList) -> l
         run_end.get("lost_end_ms", run_end["end_ms"]),
         run_end.get("unbilled_ms", 0),
     )
-    reclaimed_ms = max(0, run_end["reclaimed_ms"] - run_end.get("uncredited_ms", 0))
-    for reason, lost_ms, percent in (
-        ("mismatch", run_end.get("mismatch_ms", 0), 100),
-        ("abandoned", run_end.get("abandoned_ms", 0), 100),
-        ("reclaim", reclaimed_ms, prices.reclaim_credit_percent),
-        ("hardware", run_end.get("hardware_ms", 0), prices.hardware_credit_percent),
-    ):
+    percents = {
+        "reclaim": prices.reclaim_credit_percent,
+        "hardware": prices.hardware_credit_percent,
+    }
+    for reason, lost_ms in lost_times(run_end).items():
+        percent = percents.get(reason, 100)
         # The limit keeps a forged duration from making this loop long.
         start_ms = end_ms - min(max(0, lost_ms - unbilled_ms), _MAX_CREDIT_MS)
         unbilled_ms = max(0, unbilled_ms - lost_ms)

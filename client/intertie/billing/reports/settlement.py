@@ -13,6 +13,7 @@ from intertie.billing.reports.table import Row, columns_of
 
 BY_OPERATOR = columns_of(text="operator currency", decimal="sold fee earnings owed net")
 BY_PAIR = columns_of(text="debtor creditor currency", decimal="borrowed lent net")
+BY_PAYER = columns_of(text="operator region payer currency", decimal="sold")
 BY_CREDIT = columns_of(text="operator region credit_note task reason currency", decimal="sold")
 FEDERATION = "(federation)"
 """The region and operator of the credits that the federation pays from its fee."""
@@ -84,6 +85,14 @@ def by_operator(
         earned = sold[key] - fees[key]
         rows.append([*key, *_amounts(sold[key], fees[key], earned, owed[key], earned - owed[key])])
     return rows
+
+
+def by_payer(sales: Iterable[Sale], terms: SettlementTerms) -> list[Row]:
+    """Return the rows of `BY_PAYER`: what each payer is billed for each region, before the fee."""
+    sold: dict[tuple[str, str, str, str], Decimal] = defaultdict(Decimal)
+    for sale in sales:
+        sold[terms.operator_of(sale.region), sale.region, sale.payer, sale.currency] += sale.amount
+    return [[*key, *_amounts(amount)] for key, amount in sorted(sold.items())]
 
 
 def by_pair(sales: Iterable[Sale], terms: SettlementTerms) -> list[Row]:

@@ -11,7 +11,7 @@ from intertie.base.clock import SystemClock
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.pricing.invoice import Invoice, decode_invoice
-from intertie.cli.clients import call_api, fetch_all, open_client
+from intertie.cli.clients import call_api, fetch_all, open_client, open_reports
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import (
     print_fields,
@@ -22,6 +22,7 @@ from intertie.cli.printing import (
 )
 from intertie.errors import IntertieError, invalid
 from intertie.formats.invoice import (
+    detail_table,
     document_of,
     invoice_heading,
     invoice_totals,
@@ -133,8 +134,11 @@ def invoice(
     if month or payer:
         raise invalid("NUMBER", "cannot be combined with --month or --payer")
     ((found, envelope),) = fetch_all(open_client(ctx), lambda c: c.metering.invoices(number=number))
+    usage = []
+    if html is not None or output in (Format.TABLE, Format.WIDE):
+        usage = call_api(open_reports(ctx), lambda client: client.invoice_usage(found.number))
     if html is not None:
-        html.write_text(render_html(found, envelope), encoding="utf-8")
+        html.write_text(render_html(found, envelope, usage), encoding="utf-8")
         print_notice(f"wrote {html}")
     if output.is_structured:
         print_structured(document_of(found, envelope), output)
@@ -146,6 +150,10 @@ def invoice(
         _print_lines(found, wide=output is Format.WIDE)
         print_lines([""])
         print_fields(invoice_totals(found))
+        titles, rows = detail_table(usage)
+        if rows:
+            print_lines(["", "Devices and credits, included above:"])
+            print_table(titles, rows, wide=output is Format.WIDE)
 
 
 def _print_lines(of: Invoice, *, wide: bool) -> None:

@@ -1,6 +1,7 @@
 """`intertie bill usage|settlement|reconcile` (docs/billing/reports.md)."""
 
-from collections.abc import AsyncIterator
+import sys
+from collections.abc import AsyncIterator, Sequence
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated, BinaryIO
@@ -17,7 +18,13 @@ from intertie.formats.text import format_decimal
 from intertie.formats.times import parse_time
 from intertie.model.days import day_of
 from intertie.model.units import DAY_MS
-from intertie.sdk.metering.reports import ReportClient, ReportKind, to_csv, write_parquet
+from intertie.sdk.metering.reports import (
+    ReportClient,
+    ReportKind,
+    for_spreadsheet,
+    to_csv,
+    write_parquet,
+)
 
 app = typer.Typer()
 
@@ -44,11 +51,20 @@ def usage(
     ctx: typer.Context,
     month: Month = "",
     by: Annotated[
-        str,
+        list[str] | None,
         typer.Option(
-            metavar="GROUP", help="project, user, name, task, region, day, hour, home or label:KEY."
+            metavar="KEY,...",
+            help="project (the default), user, name, task, region, model, reason, day or "
+            "label:KEY. Repeatable. Alone, also hour or home.",
         ),
-    ] = "project",
+    ] = None,
+    where: Annotated[
+        list[str] | None,
+        typer.Option(metavar="KEY=VALUE", help="Only this usage, such as model=H100. Repeatable."),
+    ] = None,
+    invoice: Annotated[
+        str, typer.Option(metavar="NUMBER", help="The usage of this invoice. Replaces --month.")
+    ] = "",
     since: Annotated[
         str,
         typer.Option(
@@ -65,12 +81,14 @@ def usage(
         Path | None, typer.Option(help="File to write: Parquet if it ends in .parquet, else CSV.")
     ] = None,
 ) -> None:
-    """Show a period's hours and cost by project, user, name, task, region, day, hour or label.
+    """Show a period's hours and cost by project, user, device model, label and other keys.
 
     By name, a sweep or a service is one row. By hour, the rows follow FOCUS 1.2, for FinOps tools.
     By home, it shows the device-hours that a lab has used at home, lent, borrowed and lost,
     with a row for each partner.
     By user, it adds the share of the time in which their devices were idle. The table is rounded.
+
+    Example: intertie bill usage --by label:team,model --where region=eu
 
     Example: intertie bill usage --by home --since 14d
 
@@ -78,9 +96,16 @@ def usage(
 
     Example: intertie bill usage --month 2026-11 --by hour --out focus.parquet
     """
-    kind: ReportKind = "focus" if by == "hour" else "usage"
-    query = {"month": month, "payer": payer, "group_by": "" if by == "hour" else by}
-    if by == "hour":
+    keys = ",".join(dict.fromkeys(by or ["project"]))
+    kind: ReportKind = "focus" if keys == "hour" else "usage"
+    query: dict[str, str | Sequence[str]] = {
+        "month": month,
+        "payer": payer,
+        "group_by": "" if kind == "focus" else keys,
+        "where": where or (),
+        "invoice": invoice,
+    }
+    if kind == "focus":
         reject_options(ctx, "--since", "--until", why="with --by hour, which exports one --month")
     else:
         query |= _whole_days(since, until)
@@ -101,13 +126,13 @@ def _whole_days(since: str, until: str) -> dict[str, str]:
     }
 
 
-def _export(ctx: typer.Context, kind: ReportKind, out: Path, **query: str) -> None:
+def _export(ctx: typer.Context, kind: ReportKind, out: Path, **query: str | Sequence[str]) -> None:
     async def write(client: ReportClient, file: BinaryIO) -> None:
         pages = _with_notices(client.read(kind, **query))
         if out.suffix == ".parquet":
             await write_parquet(pages, file)
         else:
-            async for text in to_csv(pages):
+            async for text in for_spreadsheet(to_csv(pages)):
                 file.write(text.encode())
 
     if out.exists() and not out.is_file():
@@ -130,11 +155,12 @@ def settlement(
     ctx: typer.Context,
     month: Month = "",
     by: Annotated[
-        str,
+        list[str] | None,
         typer.Option(
-            metavar="GROUP", help="operator, pair (mutual lending), credit (notes) or month."
+            metavar="GROUP",
+            help="operator (the default), payer, pair (mutual lending), credit (notes) or month.",
         ),
-    ] = "operator",
+    ] = None,
     region: Annotated[str, typer.Option(help="Default: all that you may read.")] = "",
     hardware_cost: Annotated[str, typer.Option(help="Price of the region's hardware.")] = "",
     monthly_cost: Annotated[str, typer.Option(help="Running cost, such as electricity.")] = "",
@@ -150,12 +176,13 @@ def settlement(
     Example: intertie bill settlement --by month --region eu --hardware-cost '240000 EUR'
     """
     payback = {"region": region, "hardware_cost": hardware_cost, "monthly_cost": monthly_cost}
-    if by == "month":
+    group = ",".join(dict.fromkeys(by or ["operator"]))
+    if group == "month":
         _show(ctx, "payback", output, month=month, **payback)
     elif any(payback.values()):
         raise invalid("--by", "must be month with --region, --hardware-cost or --monthly-cost")
     else:
-        _show(ctx, "settlement", output, month=month, group_by=by)
+        _show(ctx, "settlement", output, month=month, group_by=group)
 
 
 @app.command()
@@ -168,8 +195,10 @@ def reconcile(ctx: typer.Context, month: Month = "", output: Output = ReportForm
         raise typer.Exit(1)
 
 
-def _show(ctx: typer.Context, kind: ReportKind, output: ReportFormat, **query: str) -> int:
-    """Print a report and return the number of its rows. CSV is printed as it arrives."""
+def _show(
+    ctx: typer.Context, kind: ReportKind, output: ReportFormat, **query: str | Sequence[str]
+) -> int:
+    """Print a report and return the number of its rows."""
     count = 0
     names = list[str]()
     rows = list[Row]()
@@ -182,7 +211,8 @@ def _show(ctx: typer.Context, kind: ReportKind, output: ReportFormat, **query: s
 
     async def read(client: ReportClient) -> None:
         if output is ReportFormat.CSV:
-            async for text in to_csv(pages(client)):
+            texts = to_csv(pages(client))
+            async for text in texts if sys.stdout.isatty() else for_spreadsheet(texts):
                 print_document(text)
             return
         async for page in pages(client):

@@ -5,10 +5,12 @@ from typing import Annotated
 
 import typer
 
+from intertie.base.clock import SystemClock
 from intertie.cli.clients import call_api, open_pool, run
 from intertie.cli.options import Format, NoWait, Output, Yes, confirm
 from intertie.cli.printing import Column, View, print_notice
 from intertie.errors import Reason, error
+from intertie.model.days import day_of
 from intertie.model.partners import PartnerState, PartnerStatus
 from intertie.model.units import format_size
 from intertie.sdk.pool import PoolClient
@@ -30,6 +32,7 @@ PARTNERS: View[PartnerStatus] = View(
         Column("CONNECTED", lambda partner: "yes" if partner.connected else "no"),
         Column("RUNS", lambda partner: str(partner.runs)),
         Column("STORED", lambda partner: format_size(partner.stored_bytes)),
+        Column("OWES", lambda partner: ", ".join(partner.owes)),
         Column("ADDRESS", lambda partner: ", ".join(partner.endpoints)),
         Column("PROBLEM", lambda partner: partner.problem, brief=True),
         Column("REGION THERE", lambda partner: partner.region, wide=True),
@@ -72,12 +75,20 @@ def add_partner(
 
 
 @partners.command("list")
-def list_partners(ctx: typer.Context, output: Output = Format.TABLE) -> None:
-    """List the other federations that your region lends to.
+def list_partners(
+    ctx: typer.Context,
+    month: Annotated[
+        str, typer.Option(help="Show what each owes for this month. Default: this month in UTC.")
+    ] = "",
+    output: Output = Format.TABLE,
+) -> None:
+    """List the other federations that your region lends to, and what each says that it owes.
 
-    Example: intertie pool partner list -o wide
+    Example: intertie pool partner list --month 2026-11
     """
-    PARTNERS.print_list(call_api(open_pool(ctx), lambda client: client.list_partners()), output)
+    month = month or day_of(SystemClock().now().utc_ms)[:7]
+    listed = call_api(open_pool(ctx), lambda client: client.list_partners(month))
+    PARTNERS.print_list(listed, output)
 
 
 @partners.command("remove")

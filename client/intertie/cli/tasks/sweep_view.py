@@ -4,11 +4,12 @@ import csv
 import io
 import math
 import re
+import sys
 from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Any
 
-from intertie.billing.reports.table import spreadsheet_text
+from intertie.billing.reports.table import BYTE_ORDER_MARK, spreadsheet_text
 from intertie.cli.options import Format
 from intertie.cli.printing import Column, View, print_document
 from intertie.cli.tasks.views import TASKS
@@ -80,11 +81,12 @@ def print_csv(rows: Iterable[Sequence[str]]) -> None:
     """Print CSV that has no control characters, and no cell that a spreadsheet would evaluate."""
     text = io.StringIO()
     csv.writer(text, lineterminator="\n").writerows(map(_safe_cell, row) for row in rows)
-    print_document(text.getvalue())
+    content = text.getvalue()
+    needs_mark = not content.isascii() and not sys.stdout.isatty()
+    print_document(BYTE_ORDER_MARK + content if needs_mark else content)
 
 
 def _safe_cell(cell: str) -> str:
     if _NEGATIVE_NUMBER.fullmatch(cell):
         return cell
-    # In many locales, a spreadsheet also starts a new cell at a semicolon.
-    return ";".join(map(spreadsheet_text, escape(cell).split(";")))
+    return spreadsheet_text(escape(cell))

@@ -5,36 +5,49 @@ See docs/billing/reports.md.
 
 import csv
 import io
-from collections.abc import AsyncGenerator, AsyncIterator
+import tempfile
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing
-from typing import BinaryIO, Literal
+from typing import Any, BinaryIO, Literal
 
 from intertie.api.metering.v1 import report_service_pb2 as pb
 from intertie.api.metering.v1.report_service_pb2_grpc import ReportServiceStub
-from intertie.billing.reports.table import CellType, Page, Row, spreadsheet_row
+from intertie.billing.reports.table import BYTE_ORDER_MARK, CellType, Page, Row, spreadsheet_row
 from intertie.errors import invalid
 from intertie.sdk.calls.client import ServiceClient
 
 ReportKind = Literal["usage", "focus", "settlement", "payback", "reconcile"]
 _ROW_GROUP = 20_000
+_CHUNK_CHARS = 1 << 20
 
 
 class ReportClient(ServiceClient):
     """Reads reports. What they cover depends on the caller's role."""
 
-    async def read(self, kind: ReportKind, **query: str) -> AsyncGenerator[Page, None]:
+    async def read(
+        self, kind: ReportKind, **query: str | Sequence[str]
+    ) -> AsyncGenerator[Page, None]:
         """Yield the pages of a report. There is at least one, even if the report has no rows.
 
         Args:
             kind: The report.
-            query: Fields of `ReadReportRequest`, such as `month="2026-11", group_by="label:team"`.
+            query: Fields of `ReadReportRequest`, such as `group_by="label:team,model"` and
+                `where=["region=eu"]`.
         """
-        request = pb.ReadReportRequest(kind=f"REPORT_KIND_{kind.upper()}", **query)
+        fields: dict[str, Any] = query
+        request = pb.ReadReportRequest(kind=f"REPORT_KIND_{kind.upper()}", **fields)
         stream = self.connection.stream(ReportServiceStub, "ReadReport", request)
         async with aclosing(stream) as responses:
             async for response in responses:
                 columns = {column.name: CellType(column.type) for column in response.columns}
                 yield Page(columns, [list(row.cells) for row in response.rows], response.notice)
+
+    async def invoice_usage(self, number: str) -> list[dict[str, str]]:
+        """Return an invoice's usage by project, region, device model and reason of a credit."""
+        pages = self.read("usage", invoice=number, group_by="project,region,model,reason")
+        return [
+            dict(zip(page.columns, row, strict=True)) async for page in pages for row in page.rows
+        ]
 
 
 async def to_csv(pages: AsyncIterator[Page]) -> AsyncIterator[str]:
@@ -48,6 +61,21 @@ async def to_csv(pages: AsyncIterator[Page]) -> AsyncIterator[str]:
         writer.writerows(spreadsheet_row(page.columns, row) for row in page.rows)
         is_first = False
         yield text.getvalue()
+
+
+async def for_spreadsheet(texts: AsyncIterator[str]) -> AsyncIterator[str]:
+    """Start CSV text with a byte order mark, unless all of it is ASCII and so needs none."""
+    with tempfile.SpooledTemporaryFile(_CHUNK_CHARS, "w+", encoding="utf-8", newline="") as start:
+        async for text in texts:
+            start.write(text)
+            if not text.isascii():
+                yield BYTE_ORDER_MARK
+                break
+        start.seek(0)
+        while text := start.read(_CHUNK_CHARS):
+            yield text
+    async for text in texts:
+        yield text
 
 
 async def write_parquet(pages: AsyncIterator[Page], file: BinaryIO) -> None:

@@ -27,6 +27,8 @@ _CHARGE_COLUMNS = (
     "ResourceId",
     "SkuId",
     "SkuPriceId",
+    "x_CreditReason",
+    "x_DeviceModel",
     "x_LogOrigin",
 )
 """The columns of the FOCUS export that an entry has. The others repeat these, or can change."""

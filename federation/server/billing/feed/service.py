@@ -10,7 +10,7 @@ from federation.server.billing.metering.logs import LogCatalog
 from federation.server.billing.metering.service import readable_payer
 from intertie.api.metering.v1 import feed_service_pb2 as pb
 from intertie.api.metering.v1 import feed_service_pb2_grpc as pb_grpc
-from intertie.errors import invalid
+from intertie.errors import Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import Role
 from serverlib.rpc.call import Context, caller
@@ -18,14 +18,22 @@ from serverlib.rpc.layers.authorization import denied
 
 
 class FeedServicer(pb_grpc.FeedServiceServicer):
-    """Implements FeedService. `check_payer` raises NOT_FOUND for an unknown payer."""
+    """Implements FeedService. `check_payer` raises NOT_FOUND for an unknown payer.
+
+    `payer_of` returns the account that pays for a project.
+    """
 
     def __init__(
-        self, billing: Billing, origins: LogCatalog, check_payer: Callable[[str, Identity], None]
+        self,
+        billing: Billing,
+        origins: LogCatalog,
+        check_payer: Callable[[str, Identity], None],
+        payer_of: Callable[[str], str],
     ) -> None:
         self._billing = billing
         self._origins = origins
         self._check_payer = check_payer
+        self._payer_of = payer_of
 
     async def ReadFeed(
         self, request: pb.ReadFeedRequest, context: Context
@@ -38,6 +46,7 @@ class FeedServicer(pb_grpc.FeedServiceServicer):
             _, size = await self._billing.feed.tables.bounds(feed)
             if not size:
                 self._check_payer(request.payer, caller())
+        await self._check_is_payer(feed, request.cursor, caller())
         reader = FeedReader(self._billing.feed, self._billing.issuer, feed)
         async for envelope, cursor in reader.pages(
             request.cursor,
@@ -46,6 +55,21 @@ class FeedServicer(pb_grpc.FeedServiceServicer):
             accept_void=request.accept_void,
         ):
             yield pb.ReadFeedResponse(envelope=envelope, cursor=cursor)
+
+    async def _check_is_payer(self, feed: str, cursor: str, identity: Identity) -> None:
+        """Refuse to show a project an empty feed, if its charges go to another account."""
+        if identity.role is not Role.PROJECT or not identity.project or cursor:
+            return
+        payer = self._payer_of(identity.project)
+        _, size = await self._billing.feed.tables.bounds(feed)
+        if payer != identity.project and not size:
+            raise error(
+                Reason.PERMISSION_DENIED,
+                f"The account {payer} pays for the project {identity.project}, so the charges are "
+                "in that account's feed.",
+                remedy=f"Read it with the role billing-reader and --payer {payer}. For the "
+                "project's own usage, run: intertie bill usage",
+            )
 
     def _select(self, request: pb.ReadFeedRequest, identity: Identity) -> str:
         """Return the name of the requested feed, if the caller may read it."""

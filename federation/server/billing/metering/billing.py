@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from federation.domain.membership.registry import RegionRecord
 from federation.server.billing.closing import Issuer, check_period, close_period, sign_invoices
 from federation.server.billing.feed.publisher import FeedPublisher
+from federation.server.billing.metering.attribution import ChargeAttributor
 from federation.server.billing.metering.imports import InvoiceImporter
 from federation.server.billing.metering.logs import MeteringLogs
 from federation.server.region.validation import origin_of
@@ -23,6 +24,7 @@ from intertie.model.days import day_of
 from intertie.model.states import RegionState
 
 RATING_INTERVAL_S = 30.0
+_ATTRIBUTED_PAGES = 50
 _INNOCENT_REFUSALS = ("after_cancel", "seq_gap", "below_zero", "over_grant")
 """Honest regions have these too. A large `over_grant` is also reported as `inflated`."""
 _log = logger(__name__)
@@ -65,6 +67,7 @@ class Billing:
         self.issuer = issuer
         self._clock = clock
         self._check_writable = check_writable
+        self._attributor = ChargeAttributor(store, logs, issuer.name)
         self._lock = asyncio.Lock()
 
     async def catch_up(self) -> None:
@@ -97,7 +100,15 @@ class Billing:
         async with self._lock:
             await self._rate_logs()
             await self._rater.recheck(only_exceeded=True)
+        await self.attribute(_ATTRIBUTED_PAGES)
         return 0
+
+    async def attribute(self, max_pages: int) -> None:
+        """Give some older charges their device models (see `ChargeAttributor`)."""
+        for _ in range(max_pages):
+            async with self._lock:
+                if not await self._attributor.run_page():
+                    return
 
     async def close(self, period: str, *, early: bool) -> tuple[int, list[str]]:
         """Close a period (see `close_period`).

@@ -130,7 +130,9 @@ class InvoiceImporter:
             for hour in hours:
                 quantity = rest.quantity * hour.pricing_nanos // weight
                 nanos = rest.pricing_nanos * hour.pricing_nanos // weight
-                share = changed(line, task=hour.task, hour_ms=hour.hour_ms, labels=hour.labels)
+                share = changed(
+                    line, task=hour.task, hour_ms=hour.hour_ms, labels=hour.labels, model=hour.model
+                )
                 charges.append(changed(share, quantity=quantity, pricing_nanos=nanos))
                 rest = rest.plus(changed(share, quantity=-quantity, pricing_nanos=-nanos))
                 weight -= hour.pricing_nanos

@@ -1,11 +1,11 @@
 """The federation's ReportService: validates a request, checks access and pages the rows."""
 
-import re
 from calendar import timegm
 from collections.abc import AsyncIterator
 from decimal import Decimal
 
 from federation.domain.billing import focus
+from federation.domain.billing.usage_query import UsageQuery
 from federation.domain.billing.usage_report import PAYBACK, SUM_COLUMNS
 from federation.domain.membership.registry import region_not_found
 from federation.server.billing.metering.billing import Billing
@@ -13,13 +13,7 @@ from federation.server.billing.metering.logs import LogCatalog
 from federation.server.billing.reports.homes import check_days, home_rows, read_lent, sums_for
 from federation.server.billing.reports.reconcile import Reconciler
 from federation.server.billing.reports.settlement import credit_rows, read_payback, read_period
-from federation.server.billing.reports.usage import (
-    GROUP_LABELS,
-    ReportScope,
-    focus_rows,
-    usage_rows,
-    usage_rows_of_days,
-)
+from federation.server.billing.reports.usage import ReportScope, UsageReport, focus_rows
 from federation.server.billing.reports.users import UserReport
 from federation.server.task.files import RegionReader
 from federation.server.task.reader import TaskReader
@@ -28,19 +22,18 @@ from intertie.api.metering.v1 import report_service_pb2_grpc as pb_grpc
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.billing.metering.intervals import month_of
+from intertie.billing.pricing.invoice import serial_of
 from intertie.billing.reports import settlement
 from intertie.billing.reports.homes import BY_HOME
 from intertie.billing.reports.table import Columns, Page, Row, columns_of
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.spiffe import BILLING_READ_ROLES, Role
 from intertie.model import money
-from intertie.model.days import day_of, month_after
-from intertie.model.names import LABEL_KEY
+from intertie.model.days import check_month, day_of, month_after
 from intertie.model.units import DAY_MS
 from serverlib.rpc.call import Context, caller
 
 PAGE_CHARACTERS = 250_000
-_MONTH = re.compile(r"2[0-9]{3}-(0[1-9]|1[0-2])")
 _ALSO_READ_BY = {
     pb.REPORT_KIND_USAGE: Role.PROJECT,
     pb.REPORT_KIND_FOCUS: Role.PROJECT,
@@ -48,10 +41,18 @@ _ALSO_READ_BY = {
     pb.REPORT_KIND_PAYBACK: Role.OPERATOR,
 }
 """The role that may read its own part of a report. Billing and administrators read everything."""
+_FIELDS = {
+    pb.REPORT_KIND_USAGE: ("group_by", "payer", "since", "until", "where", "invoice"),
+    pb.REPORT_KIND_FOCUS: ("payer", "where"),
+    pb.REPORT_KIND_SETTLEMENT: ("group_by",),
+    pb.REPORT_KIND_PAYBACK: ("region", "hardware_cost", "monthly_cost"),
+    pb.REPORT_KIND_RECONCILE: (),
+}
+"""The fields of the request that each report applies, apart from `kind` and `month`."""
 
 
 class ReportServicer(pb_grpc.ReportServiceServicer):
-    """Implements ReportService. See docs/reference/protocol.md for the method."""
+    """Implements ReportService. See docs/reference/protocol.md for the methods."""
 
     def __init__(
         self,
@@ -83,19 +84,18 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         if report is None:
             raise invalid("kind", "must be given")
         usage_by = request.group_by if request.kind == pb.REPORT_KIND_USAGE else ""
-        if (request.since or request.until) and request.kind != pb.REPORT_KIND_USAGE:
-            raise invalid("since", "applies only to usage reports", remedy="Use --month.")
-        if usage_by == "user":
+        name = pb.ReportKind.Name(request.kind).removeprefix("REPORT_KIND_").lower()
+        _allow_only(request, f"the {name} report", "month", *_FIELDS[request.kind])
+        if usage_by == "user" and not (request.where or request.invoice):
             report = self._users
         if usage_by == "home":
             report = self._homes  # Every role may read its own part.
         elif caller().role not in (*BILLING_READ_ROLES, _ALSO_READ_BY.get(request.kind)):
             raise _denied("this report")
         month = request.month or month_of(self._clock.now().utc_ms)
-        if not _MONTH.fullmatch(month):
-            raise invalid("month", f"{month[:20]!r} is not a month", remedy="Write it as 2026-11.")
+        check_month(month)
         await self._billing.catch_up()
-        notice = await self._notice(month)
+        notice = "" if request.invoice else await self._notice(month)
         async for page in report(request, month):
             yield pb.ReadReportResponse(
                 columns=[pb.ReportColumn(name=n, type=t) for n, t in page.columns.items()],
@@ -103,6 +103,17 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
                 notice="\n".join(filter(None, (notice, page.notice))),
             )
             notice = ""
+
+    async def GetEarnings(
+        self, request: pb.GetEarningsRequest, context: Context
+    ) -> pb.GetEarningsResponse:
+        check_month(request.month)
+        await self._billing.catch_up()
+        period = await read_period(self._store, request.month)
+        sales = [sale for sale in period.sales if sale.region == caller().region]
+        earned = settlement.by_region(sales, period.terms).items()
+        amounts = [f"{sold - fee:f} {currency}" for (_, currency), (sold, fee) in earned]
+        return pb.GetEarningsResponse(amounts=amounts)
 
     async def _notice(self, month: str) -> str:
         last = next(iter(await self._store.closes(1)), None)
@@ -118,23 +129,20 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         return "\n".join(lines)
 
     async def _usage(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
-        by = request.group_by or "project"
-        is_label = by.startswith("label:") and LABEL_KEY.fullmatch(by.partition(":")[2])
-        if by not in ("project", "task", "region", *GROUP_LABELS) and not is_label:
-            remedy = (
-                "Use project, user, name, task, region, day, home or label:KEY, such as label:team."
-            )
-            raise invalid("group_by", f"cannot group by {by[:80]!r}", remedy=remedy)
-        scope = self._scope(request.payer, month)
-        has_days = bool(request.since or request.until)
-        period = "since until" if has_days else "month"
-        columns = columns_of(text=f"{period} payer {by} currency", decimal=SUM_COLUMNS)
-        if has_days:
-            rows = usage_rows_of_days(self._store, scope, by, *self._days(request, month))
+        query = UsageQuery.parse(request.group_by, request.where)
+        if request.invoice:
+            _allow_only(request, "the usage of an invoice", "group_by", "where", "invoice")
+            scope = await self._invoice_scope(request.invoice)
         else:
-            rows = usage_rows(self._store, scope, by)
+            scope = self._scope(request.payer, month)
+        notice = await self._attribute(query)
+        has_days = bool(request.since or request.until)
+        names = ("since until" if has_days else "month", "payer", *query.keys, "currency")
+        columns = columns_of(text=" ".join(names), decimal=SUM_COLUMNS)
+        report = UsageReport(self._store, scope, query)
+        rows = report.day_rows(*self._days(request, month)) if has_days else report.month_rows()
         pages = _pages(columns, rows)
-        if has_days or is_label or by in GROUP_LABELS:
+        if has_days or (query.labels and not query.needs_hours):
             # It subtracts one query from another, so both must see the same charges.
             async with self._billing.snapshot():
                 complete = [page async for page in pages]
@@ -143,10 +151,34 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         else:
             async for page in pages:
                 yield page
+        if notices := [*filter(None, [notice]), *report.unused.notices()]:
+            yield Page(columns, notice="\n".join(notices))
+
+    async def _attribute(self, query: UsageQuery | None = None) -> str:
+        """Return a notice if the query needs device models that some older charges still lack."""
+        if query is not None and {"model", "reason"}.isdisjoint((*query.keys, *query.filters)):
+            return ""
+        await self._billing.attribute(max_pages=2)
+        if not await self._store.unattributed("", 1):
+            return ""
+        return (
+            "Some older charges have no device model or reason yet. The federation is reading them "
+            "from the metering logs and their archive."
+        )
+
+    async def _invoice_scope(self, number: str) -> ReportScope:
+        """Whoever may read an invoice may read the usage of all its projects."""
+        own = caller().project if caller().role is Role.PROJECT else ""
+        async for invoice, _ in self._store.invoices("", own or "", after=serial_of(number) - 1):
+            if invoice.number == number:
+                close = invoice.close
+                return ReportScope(close.period, invoice.payer, "", close.part, invoice.currency)
+            break
+        message = f"There is no invoice {number[:40]}."
+        raise error(Reason.NOT_FOUND, message, remedy="List them: intertie bill invoice")
 
     async def _homes(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
-        if request.payer:
-            raise invalid("payer", "does not apply to usage by home", remedy="Omit it.")
+        _allow_only(request, "usage by home", "month", "group_by", "since", "until")
         since, until = self._days(request, month)
         sums = sums_for(caller(), self._tasks.core)
         notice = await read_lent(self._tasks.core, self._relay, sums, since, until)
@@ -194,8 +226,11 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         exporter = focus.Exporter(
             month, self._origins.trust_domain, terms, self._tasks.core.accounts.get
         )
-        async for page in _pages(focus.COLUMNS, focus_rows(self._store, scope, exporter)):
-            yield page
+        query = UsageQuery.parse("", request.where)
+        notice = await self._attribute()
+        async for page in _pages(focus.COLUMNS, focus_rows(self._store, scope, exporter, query)):
+            yield changed(page, notice=notice)
+            notice = ""
 
     async def _settlement(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:
         if request.group_by == "credit":
@@ -203,15 +238,19 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
             async for page in _pages(settlement.BY_CREDIT, notes):
                 yield page
             return
-        if request.group_by not in ("", "operator", "pair"):
+        if request.group_by not in ("", "operator", "pair", "payer"):
             raise invalid(
-                "group_by", f"expected operator, pair or credit, got {request.group_by[:80]!r}"
+                "group_by",
+                f"expected operator, pair, payer or credit, got {request.group_by[:80]!r}",
             )
         period = await read_period(self._store, month)
         own = period.terms.operator_of(caller().region or "")
         if request.group_by == "pair":
             rows = settlement.by_pair(period.sales, period.terms)
             yield Page(settlement.BY_PAIR, [row for row in rows if not own or own in row[:2]])
+        elif request.group_by == "payer":
+            rows = settlement.by_payer(period.sales, period.terms)
+            yield Page(settlement.BY_PAYER, [row for row in rows if own in ("", row[0])])
         else:
             rows = settlement.by_operator(period.sales, period.due, period.terms)
             yield Page(settlement.BY_OPERATOR, [row for row in rows if own in ("", row[0])])
@@ -248,6 +287,13 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         if payer and not project:
             self._tasks.check_project(payer, caller(), what="payer")
         return ReportScope(month, payer, project or "")
+
+
+def _allow_only(request: pb.ReadReportRequest, report: str, *names: str) -> None:
+    """Raise INVALID_FIELD for a part of a query that the report would ignore."""
+    for field, _ in request.ListFields():
+        if field.name not in ("kind", *names):
+            raise invalid(field.name, f"does not apply to {report}", remedy="Omit it.")
 
 
 async def _pages(columns: Columns, rows: AsyncIterator[Row]) -> AsyncIterator[Page]:

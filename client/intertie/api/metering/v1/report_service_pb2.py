@@ -24,23 +24,27 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n-intertie/api/metering/v1/report_service.proto\x12\x18intertie.api.metering.v1\"\xd2\x01\n\x11ReadReportRequest\x12\x32\n\x04kind\x18\x01 \x01(\x0e\x32$.intertie.api.metering.v1.ReportKind\x12\r\n\x05month\x18\x02 \x01(\t\x12\x10\n\x08group_by\x18\x03 \x01(\t\x12\r\n\x05payer\x18\x04 \x01(\t\x12\x0e\n\x06region\x18\x05 \x01(\t\x12\x15\n\rhardware_cost\x18\x06 \x01(\t\x12\x14\n\x0cmonthly_cost\x18\x07 \x01(\t\x12\r\n\x05since\x18\x08 \x01(\t\x12\r\n\x05until\x18\t \x01(\t\"\x90\x01\n\x12ReadReportResponse\x12\x37\n\x07\x63olumns\x18\x01 \x03(\x0b\x32&.intertie.api.metering.v1.ReportColumn\x12\x31\n\x04rows\x18\x02 \x03(\x0b\x32#.intertie.api.metering.v1.ReportRow\x12\x0e\n\x06notice\x18\x03 \x01(\t\"*\n\x0cReportColumn\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04type\x18\x02 \x01(\t\"\x1a\n\tReportRow\x12\r\n\x05\x63\x65lls\x18\x01 \x03(\t*\xa7\x01\n\nReportKind\x12\x1b\n\x17REPORT_KIND_UNSPECIFIED\x10\x00\x12\x15\n\x11REPORT_KIND_USAGE\x10\x01\x12\x15\n\x11REPORT_KIND_FOCUS\x10\x02\x12\x1a\n\x16REPORT_KIND_SETTLEMENT\x10\x03\x12\x17\n\x13REPORT_KIND_PAYBACK\x10\x04\x12\x19\n\x15REPORT_KIND_RECONCILE\x10\x05\x32z\n\rReportService\x12i\n\nReadReport\x12+.intertie.api.metering.v1.ReadReportRequest\x1a,.intertie.api.metering.v1.ReadReportResponse0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n-intertie/api/metering/v1/report_service.proto\x12\x18intertie.api.metering.v1\"\xf2\x01\n\x11ReadReportRequest\x12\x32\n\x04kind\x18\x01 \x01(\x0e\x32$.intertie.api.metering.v1.ReportKind\x12\r\n\x05month\x18\x02 \x01(\t\x12\x10\n\x08group_by\x18\x03 \x01(\t\x12\r\n\x05payer\x18\x04 \x01(\t\x12\x0e\n\x06region\x18\x05 \x01(\t\x12\x15\n\rhardware_cost\x18\x06 \x01(\t\x12\x14\n\x0cmonthly_cost\x18\x07 \x01(\t\x12\r\n\x05since\x18\x08 \x01(\t\x12\r\n\x05until\x18\t \x01(\t\x12\r\n\x05where\x18\n \x03(\t\x12\x0f\n\x07invoice\x18\x0b \x01(\t\"\x90\x01\n\x12ReadReportResponse\x12\x37\n\x07\x63olumns\x18\x01 \x03(\x0b\x32&.intertie.api.metering.v1.ReportColumn\x12\x31\n\x04rows\x18\x02 \x03(\x0b\x32#.intertie.api.metering.v1.ReportRow\x12\x0e\n\x06notice\x18\x03 \x01(\t\"*\n\x0cReportColumn\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04type\x18\x02 \x01(\t\"\x1a\n\tReportRow\x12\r\n\x05\x63\x65lls\x18\x01 \x03(\t\"#\n\x12GetEarningsRequest\x12\r\n\x05month\x18\x01 \x01(\t\"&\n\x13GetEarningsResponse\x12\x0f\n\x07\x61mounts\x18\x01 \x03(\t*\xa7\x01\n\nReportKind\x12\x1b\n\x17REPORT_KIND_UNSPECIFIED\x10\x00\x12\x15\n\x11REPORT_KIND_USAGE\x10\x01\x12\x15\n\x11REPORT_KIND_FOCUS\x10\x02\x12\x1a\n\x16REPORT_KIND_SETTLEMENT\x10\x03\x12\x17\n\x13REPORT_KIND_PAYBACK\x10\x04\x12\x19\n\x15REPORT_KIND_RECONCILE\x10\x05\x32\xe6\x01\n\rReportService\x12i\n\nReadReport\x12+.intertie.api.metering.v1.ReadReportRequest\x1a,.intertie.api.metering.v1.ReadReportResponse0\x01\x12j\n\x0bGetEarnings\x12,.intertie.api.metering.v1.GetEarningsRequest\x1a-.intertie.api.metering.v1.GetEarningsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.metering.v1.report_service_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_REPORTKIND']._serialized_start=508
-  _globals['_REPORTKIND']._serialized_end=675
+  _globals['_REPORTKIND']._serialized_start=617
+  _globals['_REPORTKIND']._serialized_end=784
   _globals['_READREPORTREQUEST']._serialized_start=76
-  _globals['_READREPORTREQUEST']._serialized_end=286
-  _globals['_READREPORTRESPONSE']._serialized_start=289
-  _globals['_READREPORTRESPONSE']._serialized_end=433
-  _globals['_REPORTCOLUMN']._serialized_start=435
-  _globals['_REPORTCOLUMN']._serialized_end=477
-  _globals['_REPORTROW']._serialized_start=479
-  _globals['_REPORTROW']._serialized_end=505
-  _globals['_REPORTSERVICE']._serialized_start=677
-  _globals['_REPORTSERVICE']._serialized_end=799
+  _globals['_READREPORTREQUEST']._serialized_end=318
+  _globals['_READREPORTRESPONSE']._serialized_start=321
+  _globals['_READREPORTRESPONSE']._serialized_end=465
+  _globals['_REPORTCOLUMN']._serialized_start=467
+  _globals['_REPORTCOLUMN']._serialized_end=509
+  _globals['_REPORTROW']._serialized_start=511
+  _globals['_REPORTROW']._serialized_end=537
+  _globals['_GETEARNINGSREQUEST']._serialized_start=539
+  _globals['_GETEARNINGSREQUEST']._serialized_end=574
+  _globals['_GETEARNINGSRESPONSE']._serialized_start=576
+  _globals['_GETEARNINGSRESPONSE']._serialized_end=614
+  _globals['_REPORTSERVICE']._serialized_start=787
+  _globals['_REPORTSERVICE']._serialized_end=1017
 # @@protoc_insertion_point(module_scope)

@@ -23,7 +23,7 @@ REPORT_KIND_PAYBACK: ReportKind
 REPORT_KIND_RECONCILE: ReportKind
 
 class ReadReportRequest(_message.Message):
-    __slots__ = ("kind", "month", "group_by", "payer", "region", "hardware_cost", "monthly_cost", "since", "until")
+    __slots__ = ("kind", "month", "group_by", "payer", "region", "hardware_cost", "monthly_cost", "since", "until", "where", "invoice")
     KIND_FIELD_NUMBER: _ClassVar[int]
     MONTH_FIELD_NUMBER: _ClassVar[int]
     GROUP_BY_FIELD_NUMBER: _ClassVar[int]
@@ -33,6 +33,8 @@ class ReadReportRequest(_message.Message):
     MONTHLY_COST_FIELD_NUMBER: _ClassVar[int]
     SINCE_FIELD_NUMBER: _ClassVar[int]
     UNTIL_FIELD_NUMBER: _ClassVar[int]
+    WHERE_FIELD_NUMBER: _ClassVar[int]
+    INVOICE_FIELD_NUMBER: _ClassVar[int]
     kind: ReportKind
     month: str
     group_by: str
@@ -42,7 +44,9 @@ class ReadReportRequest(_message.Message):
     monthly_cost: str
     since: str
     until: str
-    def __init__(self, kind: _Optional[_Union[ReportKind, str]] = ..., month: _Optional[str] = ..., group_by: _Optional[str] = ..., payer: _Optional[str] = ..., region: _Optional[str] = ..., hardware_cost: _Optional[str] = ..., monthly_cost: _Optional[str] = ..., since: _Optional[str] = ..., until: _Optional[str] = ...) -> None: ...
+    where: _containers.RepeatedScalarFieldContainer[str]
+    invoice: str
+    def __init__(self, kind: _Optional[_Union[ReportKind, str]] = ..., month: _Optional[str] = ..., group_by: _Optional[str] = ..., payer: _Optional[str] = ..., region: _Optional[str] = ..., hardware_cost: _Optional[str] = ..., monthly_cost: _Optional[str] = ..., since: _Optional[str] = ..., until: _Optional[str] = ..., where: _Optional[_Iterable[str]] = ..., invoice: _Optional[str] = ...) -> None: ...
 
 class ReadReportResponse(_message.Message):
     __slots__ = ("columns", "rows", "notice")
@@ -67,3 +71,15 @@ class ReportRow(_message.Message):
     CELLS_FIELD_NUMBER: _ClassVar[int]
     cells: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, cells: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class GetEarningsRequest(_message.Message):
+    __slots__ = ("month",)
+    MONTH_FIELD_NUMBER: _ClassVar[int]
+    month: str
+    def __init__(self, month: _Optional[str] = ...) -> None: ...
+
+class GetEarningsResponse(_message.Message):
+    __slots__ = ("amounts",)
+    AMOUNTS_FIELD_NUMBER: _ClassVar[int]
+    amounts: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, amounts: _Optional[_Iterable[str]] = ...) -> None: ...

@@ -41,6 +41,11 @@ class ReportServiceStub(object):
                 request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2.ReadReportRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2.ReadReportResponse.FromString,
                 _registered_method=True)
+        self.GetEarnings = channel.unary_unary(
+                '/intertie.api.metering.v1.ReportService/GetEarnings',
+                request_serializer=intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2.GetEarningsRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2.GetEarningsResponse.FromString,
+                _registered_method=True)
 
 
 class ReportServiceServicer(object):
@@ -55,6 +60,13 @@ class ReportServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetEarnings(self, request, context):
+        """Tells a region what it has earned. A region that lends to partners asks each of them.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ReportServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -62,6 +74,11 @@ def add_ReportServiceServicer_to_server(servicer, server):
                     servicer.ReadReport,
                     request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2.ReadReportRequest.FromString,
                     response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2.ReadReportResponse.SerializeToString,
+            ),
+            'GetEarnings': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetEarnings,
+                    request_deserializer=intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2.GetEarningsRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2.GetEarningsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -93,6 +110,33 @@ class ReportService(object):
             '/intertie.api.metering.v1.ReportService/ReadReport',
             intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2.ReadReportRequest.SerializeToString,
             intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2.ReadReportResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetEarnings(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.metering.v1.ReportService/GetEarnings',
+            intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2.GetEarningsRequest.SerializeToString,
+            intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2.GetEarningsResponse.FromString,
             options,
             channel_credentials,
             insecure,

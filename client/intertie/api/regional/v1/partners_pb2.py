@@ -24,23 +24,23 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'intertie/api/regional/v1/partners.proto\x12\x18intertie.api.regional.v1\"\xa2\x02\n\rPartnerStatus\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x35\n\x05state\x18\x02 \x01(\x0e\x32&.intertie.api.regional.v1.PartnerState\x12\x0e\n\x06region\x18\x03 \x01(\t\x12\x14\n\x0ctrust_domain\x18\x04 \x01(\t\x12\x11\n\tendpoints\x18\x05 \x03(\t\x12\x11\n\tconnected\x18\x06 \x01(\x08\x12\x0c\n\x04runs\x18\x07 \x01(\x05\x12\x14\n\x0cstored_bytes\x18\x08 \x01(\x03\x12\x16\n\x0ehandover_tasks\x18\t \x01(\x05\x12\x16\n\x0ehandover_bytes\x18\n \x01(\x03\x12\x1b\n\x13unwitnessed_records\x18\x0b \x01(\x03\x12\x0f\n\x07problem\x18\x0c \x01(\t\"0\n\x11\x41\x64\x64PartnerRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05token\x18\x02 \x01(\t\"\x15\n\x13ListPartnersRequest\"Q\n\x14ListPartnersResponse\x12\x39\n\x08partners\x18\x01 \x03(\x0b\x32\'.intertie.api.regional.v1.PartnerStatus\"5\n\x14RemovePartnerRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07\x64iscard\x18\x02 \x01(\x08*\xcb\x01\n\x0cPartnerState\x12\x1d\n\x19PARTNER_STATE_UNSPECIFIED\x10\x00\x12\x19\n\x15PARTNER_STATE_JOINING\x10\x01\x12\x18\n\x14PARTNER_STATE_ACTIVE\x10\x02\x12\x19\n\x15PARTNER_STATE_LEAVING\x10\x03\x12\x18\n\x14PARTNER_STATE_BROKEN\x10\x04\x12\x19\n\x15PARTNER_STATE_REMOVED\x10\x05\x12\x17\n\x13PARTNER_STATE_ENDED\x10\x06\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\'intertie/api/regional/v1/partners.proto\x12\x18intertie.api.regional.v1\"\xb0\x02\n\rPartnerStatus\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x35\n\x05state\x18\x02 \x01(\x0e\x32&.intertie.api.regional.v1.PartnerState\x12\x0e\n\x06region\x18\x03 \x01(\t\x12\x14\n\x0ctrust_domain\x18\x04 \x01(\t\x12\x11\n\tendpoints\x18\x05 \x03(\t\x12\x11\n\tconnected\x18\x06 \x01(\x08\x12\x0c\n\x04runs\x18\x07 \x01(\x05\x12\x14\n\x0cstored_bytes\x18\x08 \x01(\x03\x12\x16\n\x0ehandover_tasks\x18\t \x01(\x05\x12\x16\n\x0ehandover_bytes\x18\n \x01(\x03\x12\x1b\n\x13unwitnessed_records\x18\x0b \x01(\x03\x12\x0f\n\x07problem\x18\x0c \x01(\t\x12\x0c\n\x04owes\x18\r \x03(\t\"0\n\x11\x41\x64\x64PartnerRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05token\x18\x02 \x01(\t\"$\n\x13ListPartnersRequest\x12\r\n\x05month\x18\x01 \x01(\t\"Q\n\x14ListPartnersResponse\x12\x39\n\x08partners\x18\x01 \x03(\x0b\x32\'.intertie.api.regional.v1.PartnerStatus\"5\n\x14RemovePartnerRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0f\n\x07\x64iscard\x18\x02 \x01(\x08*\xcb\x01\n\x0cPartnerState\x12\x1d\n\x19PARTNER_STATE_UNSPECIFIED\x10\x00\x12\x19\n\x15PARTNER_STATE_JOINING\x10\x01\x12\x18\n\x14PARTNER_STATE_ACTIVE\x10\x02\x12\x19\n\x15PARTNER_STATE_LEAVING\x10\x03\x12\x18\n\x14PARTNER_STATE_BROKEN\x10\x04\x12\x19\n\x15PARTNER_STATE_REMOVED\x10\x05\x12\x17\n\x13PARTNER_STATE_ENDED\x10\x06\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'intertie.api.regional.v1.partners_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_PARTNERSTATE']._serialized_start=574
-  _globals['_PARTNERSTATE']._serialized_end=777
+  _globals['_PARTNERSTATE']._serialized_start=603
+  _globals['_PARTNERSTATE']._serialized_end=806
   _globals['_PARTNERSTATUS']._serialized_start=70
-  _globals['_PARTNERSTATUS']._serialized_end=360
-  _globals['_ADDPARTNERREQUEST']._serialized_start=362
-  _globals['_ADDPARTNERREQUEST']._serialized_end=410
-  _globals['_LISTPARTNERSREQUEST']._serialized_start=412
-  _globals['_LISTPARTNERSREQUEST']._serialized_end=433
-  _globals['_LISTPARTNERSRESPONSE']._serialized_start=435
-  _globals['_LISTPARTNERSRESPONSE']._serialized_end=516
-  _globals['_REMOVEPARTNERREQUEST']._serialized_start=518
-  _globals['_REMOVEPARTNERREQUEST']._serialized_end=571
+  _globals['_PARTNERSTATUS']._serialized_end=374
+  _globals['_ADDPARTNERREQUEST']._serialized_start=376
+  _globals['_ADDPARTNERREQUEST']._serialized_end=424
+  _globals['_LISTPARTNERSREQUEST']._serialized_start=426
+  _globals['_LISTPARTNERSREQUEST']._serialized_end=462
+  _globals['_LISTPARTNERSRESPONSE']._serialized_start=464
+  _globals['_LISTPARTNERSRESPONSE']._serialized_end=545
+  _globals['_REMOVEPARTNERREQUEST']._serialized_start=547
+  _globals['_REMOVEPARTNERREQUEST']._serialized_end=600
 # @@protoc_insertion_point(module_scope)

@@ -25,7 +25,7 @@ PARTNER_STATE_REMOVED: PartnerState
 PARTNER_STATE_ENDED: PartnerState
 
 class PartnerStatus(_message.Message):
-    __slots__ = ("name", "state", "region", "trust_domain", "endpoints", "connected", "runs", "stored_bytes", "handover_tasks", "handover_bytes", "unwitnessed_records", "problem")
+    __slots__ = ("name", "state", "region", "trust_domain", "endpoints", "connected", "runs", "stored_bytes", "handover_tasks", "handover_bytes", "unwitnessed_records", "problem", "owes")
     NAME_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
     REGION_FIELD_NUMBER: _ClassVar[int]
@@ -38,6 +38,7 @@ class PartnerStatus(_message.Message):
     HANDOVER_BYTES_FIELD_NUMBER: _ClassVar[int]
     UNWITNESSED_RECORDS_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    OWES_FIELD_NUMBER: _ClassVar[int]
     name: str
     state: PartnerState
     region: str
@@ -50,7 +51,8 @@ class PartnerStatus(_message.Message):
     handover_bytes: int
     unwitnessed_records: int
     problem: str
-    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[PartnerState, str]] = ..., region: _Optional[str] = ..., trust_domain: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., connected: bool = ..., runs: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., handover_tasks: _Optional[int] = ..., handover_bytes: _Optional[int] = ..., unwitnessed_records: _Optional[int] = ..., problem: _Optional[str] = ...) -> None: ...
+    owes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[PartnerState, str]] = ..., region: _Optional[str] = ..., trust_domain: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., connected: bool = ..., runs: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., handover_tasks: _Optional[int] = ..., handover_bytes: _Optional[int] = ..., unwitnessed_records: _Optional[int] = ..., problem: _Optional[str] = ..., owes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AddPartnerRequest(_message.Message):
     __slots__ = ("name", "token")
@@ -61,8 +63,10 @@ class AddPartnerRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., token: _Optional[str] = ...) -> None: ...
 
 class ListPartnersRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("month",)
+    MONTH_FIELD_NUMBER: _ClassVar[int]
+    month: str
+    def __init__(self, month: _Optional[str] = ...) -> None: ...
 
 class ListPartnersResponse(_message.Message):
     __slots__ = ("partners",)
