@@ -27,6 +27,7 @@ from intertie.wire.canonical import encode_spec
 
 REVIEWED_TEXT = {
     "Link": "task",
+    "ScheduleSpec": "cron time_zone",
     "When": "vendor architecture software requires",
     "Accelerators": "model runtime vendor",
     "Resources": "architecture",
