@@ -103,7 +103,7 @@ class ShortRetention(RealCluster):
         return tables
 
     def start_all(self) -> None:
-        """Start the federation. The second region joins by token, so its node renews as usual."""
+        """Start the federation. The second region joins it later."""
         first, second = REGIONS
         site = {"jurisdiction": "DE", "coordinates": (50.11, 8.68), "agents": 1}
         regions = [site | {"id": first}, site | {"id": second, "later": True}]
@@ -125,7 +125,7 @@ class ShortRetention(RealCluster):
             self.layout.identity("federation"),
             self.layout.joined(region.id) / "identity",
         ]
-        directories += [configs.agent_identity(self.layout, region, each) for each in region.agents]
+        directories += [self.identity(each) for each in region.agents]
         return [directory / "cert.pem" for directory in directories]
 
 

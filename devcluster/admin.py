@@ -8,7 +8,6 @@ from typing import Any, TypeVar
 
 from devcluster.identities import issue_user
 from devcluster.layout import PROJECT, Layout
-from intertie.base.clock import SystemClock
 from intertie.model.project import ProjectSettings
 from intertie.model.spec import Priority
 from intertie.rules.residency import Policy
@@ -42,7 +41,7 @@ async def add_project(layout: Layout, project: str) -> None:
     contexts = load_contexts(layout.context_file)
     async with ProjectClient(contexts.get(ADMIN).federation()) as client:
         await client.set(project, ProjectSettings(), create=True, reason=REASON)
-    identity = issue_user(layout, project, SystemClock())
+    identity = issue_user(layout, project)
     context = replace(contexts.get("dev"), name=project, project=project, identity=str(identity))
     replace(contexts, by_name={**contexts.by_name, project: context}).save()
 

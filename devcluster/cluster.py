@@ -6,12 +6,15 @@ existing state and leave running processes alone.
 
 import contextlib
 import os
+import random
 import signal
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
+
+from tenacity import retry, retry_if_exception_type, stop_after_delay, wait_fixed
 
 from devcluster import configs, database, identities, joining
 from devcluster.admin import create_project, run_blocking, set_initial_policy
@@ -30,12 +33,14 @@ from devcluster.processes import POSTGRES, ClusterProcess, Processes, interprete
 from edge_agent.devices.monitor import discover_devices
 from intertie.base.clock import SystemClock
 from intertie.base.programs import find_program, program
-from intertie.base.timeouts import SCALE_VARIABLE, requested_scale
-from intertie.errors import Reason, error
+from intertie.base.timeouts import SCALE_VARIABLE, requested_scale, scaled
+from intertie.errors import InfrastructureError, Reason, error
 from intertie.formats.policy_file import load_policy
+from intertie.sdk.membership.config_file import CONFIG_FILE
 from serverlib.store.ownership import claim_directory
 
 AGENTS = 2
+JOIN_TIMEOUT_S = scaled(60.0)
 
 OnProgress = Callable[[str], None]
 
@@ -113,7 +118,8 @@ class Cluster:
         self.describe(agents, plan, store)
         self._apply_timeout_scale()
         self._on_progress("issuing identities")
-        identities.issue_all(self.layout, self.description, SystemClock())
+        identities.issue_all(self.layout, self.description)
+        identities.renew(self.layout, self.description, SystemClock(), random.Random())
         configs.write_prices(self.layout, plan)
         configs.write_grid_feeds(self.layout, plan)
         write_contexts(self.layout, self.description)
@@ -230,6 +236,15 @@ class Cluster:
                 remedy="Omit --regions to start it, or choose another --state directory.",
             )
 
+    def identity(self, name: str) -> Path:
+        """Return the identity directory of any process or person."""
+        description = self.description
+        if name in description.regions:
+            return self.layout.scheduler_identity(description.regions[name].id, name)
+        if name in description.agents:
+            return self.layout.agent_identity(description.region_of(name).id, name)
+        return self.layout.identity(name)
+
     def start(self, name: str) -> ClusterProcess:
         """Start one process and wait until it is healthy."""
         self._on_progress(f"starting {name}")
@@ -251,8 +266,8 @@ class Cluster:
         elif name not in {*self.description.etcds, "renewal"}:
             if name in self.description.replicas:
                 write_latencies(self.layout, self.description)
-            if name in self.description.agents:
-                self._enroll(name)
+            elif not self.layout.generated(name).exists():
+                self._join(name)
             if name not in self.processes.alive():
                 self.layout.update(lambda description: with_free_telemetry(description, name))
             configs.write(self.layout, name, self._config(name))
@@ -293,7 +308,6 @@ class Cluster:
         entry = self._region(region)
         if not entry.joins or not entry.is_pending:
             return True
-        self.layout.joined(region).mkdir(mode=0o700, parents=True, exist_ok=True)
         # `intertie join` may have written the region's directory already.
         if not joining.is_certified(self.layout, entry):
             run_blocking(joining.request_join(self.layout, self.description, entry))
@@ -341,12 +355,22 @@ class Cluster:
             )
         return entry
 
-    def _enroll(self, agent: str) -> None:
-        """Enroll an agent with a token if its region joined by token and it has no identity."""
-        entry = self.description.region_of(agent)
-        identity = configs.agent_identity(self.layout, entry, agent)
-        if entry.joins and not (identity / "cert.pem").exists():
-            run_blocking(joining.enroll(self.layout, entry, agent))
+    @retry(
+        retry=retry_if_exception_type(InfrastructureError),
+        stop=stop_after_delay(JOIN_TIMEOUT_S),
+        wait=wait_fixed(0.2),
+        reraise=True,
+    )
+    def _join(self, name: str) -> None:
+        """Join a region or an agent before its first start. Retries until a leader is elected."""
+        description = self.description
+        if name in description.agents:
+            region = description.region_of(name)
+            if not (self.layout.joined(region.id) / name / CONFIG_FILE).exists():
+                run_blocking(joining.enroll(self.layout, region, name))
+        elif not joining.is_certified(self.layout, description.regions[name]):
+            run_blocking(joining.request_join(self.layout, description, description.regions[name]))
+            write_contexts(self.layout, description)
 
     def down(self) -> None:
         """Stop all processes gracefully, and wait until they and their tasks have exited."""

@@ -1,4 +1,8 @@
-"""Generate the configuration files of a development cluster from its description."""
+"""Generate the configuration files of a development cluster from its description.
+
+A region or an agent gets the settings that joining wrote, with those for development on top. Paths
+are always set here, so that the directory can be moved.
+"""
 
 import json
 import os
@@ -10,7 +14,7 @@ from typing import Any
 import tomli_w
 
 from devcluster import database, sandbox, timing
-from devcluster.identities import operator, replica_id
+from devcluster.identities import replica_id
 from devcluster.layout import PROJECT, TRUST_DOMAIN, Description, DevRegion, Layout, Ports
 from devcluster.plan import ClusterPlan, PricesPlan
 from devcluster.processes import interpreter
@@ -19,6 +23,7 @@ from intertie.base.text_input import decode_text
 from intertie.errors import Reason, error
 from intertie.identity.files import write_private
 from intertie.model.units import parse_bytes
+from intertie.sdk.membership.config_file import CONFIG_FILE
 from serverlib.setup.node_setup import find_private_path
 from serverlib.setup.selftest import host_problems
 
@@ -109,34 +114,42 @@ def _region_prices(layout: Layout, description: Description) -> Table:
 
 
 def region(layout: Layout, description: Description, name: str) -> dict[str, Table]:
-    """Return the configuration of a region. The federation must have generated its keys."""
-    keys = layout.process("federation") / "keys"
+    """Return the configuration of a region."""
     region_info = description.regions[name]
+    joined = _joined_settings(layout, layout.joined(region_info.id), name)
+    uplinks = [f"127.0.0.1:{port}" for port in region_info.uplinks.values()]
+    ca_dir = str(layout.regional_ca(region_info.id))
     return {
+        **joined,
         "": {
-            "region": region_info.id,
-            "jurisdiction": region_info.jurisdiction,
+            **joined[""],
             "coordinates": ",".join(str(degrees) for degrees in region_info.coordinates or ()),
-            "trust_domain": TRUST_DOMAIN,
             "state_dir": str(layout.process(name)),
-            "identity_dir": str(region_identity(layout, region_info, name)),
-            "listen": f"127.0.0.1:{region_info.ports.grpc}",
+            "identity_dir": str(layout.scheduler_identity(region_info.id, name)),
             "metrics_port": region_info.ports.telemetry,
         },
-        "federation": {
-            "endpoints": [f"127.0.0.1:{port}" for port in region_info.uplinks.values()]
-            or description.endpoints,
-            "grant_keys": [_line(keys / "grant.pub")],
-            "witnesses": [_line(keys / "witness.vkey")],
-        },
+        "federation": {**joined["federation"], "endpoints": uplinks or description.endpoints},
+        "enrollment": {**joined["enrollment"], "ca_dir": ca_dir},
         "timing": timing.scale_durations(timing.REGION, description.timeout_scale),
         "log": {"heartbeat": "10s"},
         "gateway": {**_gateway(region_info), "public_services": True},
         "console": {"listen": f"127.0.0.1:{description.consoles[name]}"},
         **_grid(layout.grid_file(region_info.id).absolute()),
         **_beacon(region_info, description.timeout_scale),
-        **_region_enrollment(layout, region_info),
     }
+
+
+def _joined_settings(layout: Layout, directory: Path, name: str) -> dict[str, Table]:
+    """Read the settings that joining wrote into `directory`, by table.
+
+    A member that was set up by 0.7 without joining has the same ones among its generated settings.
+    """
+    file = directory / CONFIG_FILE
+    settings = _read(file if file.exists() else layout.generated(name))
+    # The cluster decides itself whether there are such tables.
+    kept = {key: value for key, value in settings.items() if key not in ("grid", "network")}
+    tables = {key: value for key, value in kept.items() if isinstance(value, dict)}
+    return {"": {key: value for key, value in kept.items() if key not in tables}, **tables}
 
 
 def _gateway(region_info: DevRegion) -> Table:
@@ -145,31 +158,6 @@ def _gateway(region_info: DevRegion) -> Table:
         name: f"127.0.0.1:{port}" if port and region_info.gateway else ""
         for name, port in ports.items()
     }
-
-
-def region_identity(layout: Layout, region_info: DevRegion, name: str) -> Path:
-    """Return the identity directory of a region's scheduler."""
-    return (
-        layout.joined(region_info.id) / "identity" if region_info.joins else layout.identity(name)
-    )
-
-
-def agent_identity(layout: Layout, region_info: DevRegion, agent: str) -> Path:
-    """Return the identity directory of an agent."""
-    return (
-        layout.joined(region_info.id) / agent / "identity"
-        if region_info.joins
-        else layout.identity(agent)
-    )
-
-
-def operator_identity(layout: Layout, region_info: DevRegion, name: str) -> Path:
-    """Return the identity directory of a region's operator."""
-    return (
-        layout.joined(region_info.id) / "operator"
-        if region_info.joins
-        else layout.identity(operator(name))
-    )
 
 
 def _shared(layout: Layout, description: Description) -> Table:
@@ -201,15 +189,6 @@ def _federation_enrollment(layout: Layout, description: Description, name: str) 
     }
 
 
-def _region_enrollment(layout: Layout, region_info: DevRegion) -> dict[str, Table]:
-    ca = (
-        layout.joined(region_info.id) / "ca"
-        if region_info.joins
-        else layout.regional_ca(region_info.id)
-    )
-    return {"enrollment": {"ca_dir": str(ca), "listen": f"127.0.0.1:{region_info.join}"}}
-
-
 def _beacon(region_info: DevRegion, scale: int) -> dict[str, Table]:
     """Return a region's beacon address and its proxied routes to the other beacons."""
     if not region_info.beacon:
@@ -225,16 +204,14 @@ def agent(layout: Layout, description: Description, name: str) -> dict[str, Tabl
     """Return the configuration of an agent, with its own capacity and range of user IDs."""
     number = list(description.agents).index(name)
     region = description.region_of(name)
+    joined = _joined_settings(layout, layout.joined(region.id) / name, name)
     return {
+        **joined,
         "": {
-            "node": name,
-            "region": region.id,
-            "trust_domain": TRUST_DOMAIN,
+            **joined[""],
             "site": region.agents[name].site,
-            "scheduler": f"127.0.0.1:{region.ports.grpc}",
             "state_dir": str(layout.process(name)),
-            "identity_dir": str(agent_identity(layout, region, name)),
-            "renew": region.joins,
+            "identity_dir": str(layout.agent_identity(region.id, name)),
             "metrics_port": description.agents[name].telemetry,
             "task_path": str(Path(interpreter()).parent),
             "uid_base": first_uid(number),
@@ -346,7 +323,7 @@ def write(layout: Layout, name: str, tables: Mapping[str, Table]) -> None:
     """
     settings = {**tables[""], **{key: table for key, table in tables.items() if key}}
     path = layout.config(name)
-    copy = path.with_name("generated.toml")
+    copy = layout.generated(name)
     path.parent.mkdir(mode=0o711, parents=True, exist_ok=True)
     path.parent.chmod(0o711)  # An agent needs this mode, whatever the umask is.
     base, current = (_read(copy), _read(path)) if path.exists() and copy.exists() else ({}, {})
@@ -386,7 +363,3 @@ def _etcd(layout: Layout, description: Description) -> Table:
         "key": str(identity / "key.pem"),
         "ttl_seconds": timing.ETCD_TTL_S * description.timeout_scale,
     }
-
-
-def _line(path: Path) -> str:
-    return path.read_text(encoding="ascii").strip()

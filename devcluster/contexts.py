@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 
-from devcluster.configs import operator_identity
 from devcluster.layout import PROJECT, TRUST_DOMAIN, Description, Layout
 from intertie.sdk.contexts import Context, RegionAccess, load_contexts
 
@@ -37,7 +36,7 @@ def write_contexts(layout: Layout, description: Description) -> None:
             region=RegionAccess(
                 id=region.id,
                 endpoint=f"127.0.0.1:{region.ports.grpc}",
-                identity=str(operator_identity(layout, region, process)),
+                identity=str(layout.operator_identity(region.id, process)),
             ),
             beacons={other: f"127.0.0.1:{port}" for other, port in place.beacon_routes.items()},
         )
@@ -56,7 +55,7 @@ def write_contexts(layout: Layout, description: Description) -> None:
         # The federation knows an operator only by the operator's identity, for example to publish
         # a tariff. `intertie join` gives its context the same name.
         name = f"{description.regions[process].id}-operator"
-        operator = operator_identity(layout, description.regions[process], process)
+        operator = layout.operator_identity(description.regions[process].id, process)
         contexts.append(replace(context(name, "user", process), identity=str(operator), project=""))
     existing = load_contexts(layout.context_file, missing_ok=True)
     merged = {**existing.by_name, **{new.name: new for new in contexts}}

@@ -1,4 +1,4 @@
-"""Join a deferred region to a running development cluster with tokens.
+"""Join the regions and nodes of a development cluster with tokens.
 
 These are the steps that `intertie admin token create`, `intertie join` and
 `intertie region approve` perform on real hosts. All files go into one directory per region.
@@ -9,9 +9,9 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from devcluster.admin import ADMIN
-from devcluster.layout import Description, DevRegion, Layout
+from devcluster.layout import HOSTS, Description, DevRegion, Layout
 from intertie.errors import IntertieError, Reason, error
-from intertie.identity.files import read_private, write_private
+from intertie.identity.files import make_private_directory, read_private, write_private
 from intertie.identity.join_string import Purpose
 from intertie.sdk.contexts import load_contexts
 from intertie.sdk.membership.admin import AdminClient
@@ -20,9 +20,8 @@ from intertie.sdk.membership.operator import OperatorClient
 from intertie.sdk.membership.values import Join
 from serverlib.setup.features import MemberFeatures
 from serverlib.setup.node_setup import join_node
-from serverlib.setup.region_setup import RegionSettings, join_region
+from serverlib.setup.region_setup import RegionSettings, join_region, operator_context
 
-HOST = "localhost"
 TOKEN = "token"  # noqa: S105 - the name of a file
 
 
@@ -34,11 +33,15 @@ def is_certified(layout: Layout, region: DevRegion) -> bool:
 async def request_join(layout: Layout, description: Description, region: DevRegion) -> None:
     """Request to join, and write the region's files if it is approved.
 
+    Only a region that the plan defers has to wait for approval.
+
     Raises:
         IntertieError: JOIN_REJECTED; JOIN_TOKEN_INVALID if the token has expired, in which case the
             next call creates a new one.
     """
     directory = layout.joined(region.id)
+    make_private_directory(directory.parent)
+    make_private_directory(directory)
     token = await _region_token(layout, region)
     try:
         async with await _connect_to_leader(description, token) as joiner:
@@ -64,7 +67,7 @@ async def approve(layout: Layout, region: DevRegion, reason: str) -> Join:
 
 async def enroll(layout: Layout, region: DevRegion, agent: str) -> None:
     """Obtain an agent's identity from its region, which must be running."""
-    access = load_contexts(layout.context_file).get(region.id).pool()
+    access = load_contexts(layout.context_file).get(operator_context(region.id)).pool()
     async with OperatorClient(access) as operator:
         created = await operator.create_node_token(node=agent)
     async with await JoinClient.open(f"127.0.0.1:{region.join}", created.token) as joiner:
@@ -92,7 +95,9 @@ async def _region_token(layout: Layout, region: DevRegion) -> str:
     path = layout.joined(region.id) / TOKEN
     if not path.exists():
         async with _admin(layout) as admin:
-            created = await admin.create_token(Purpose.REGION, region=region.id)
+            created = await admin.create_token(
+                Purpose.REGION, region=region.id, pre_approved=not region.joins
+            )
         await asyncio.to_thread(write_private, path, created.token.encode())
     return (await asyncio.to_thread(read_private, path)).decode()
 
@@ -105,7 +110,7 @@ def _plan(directory: Path, region: DevRegion) -> RegionSettings:
     return RegionSettings(
         directory=directory,
         jurisdiction=region.jurisdiction,
-        hosts=(HOST,),
+        hosts=HOSTS,
         listen=f"127.0.0.1:{region.ports.grpc}",
         join_listen=f"127.0.0.1:{region.join}",
         wait=False,

@@ -26,6 +26,7 @@ REGION = "suzhou-core"
 JURISDICTION = "CN/CN-JS/suzhou-park"
 TRUST_DOMAIN = "intertie.example"
 PROJECT = "demo"
+HOSTS = ("127.0.0.1", "localhost")
 MIGRATIONS = Migrations[JsonStep](oldest=5)
 """The steps of the description. Each process migrates its own state."""
 ETCD_MEMBERS = 3
@@ -282,7 +283,20 @@ class Layout:
 
     def regional_ca(self, region: str) -> Path:
         """Return the directory of a region's CA."""
-        return self.root / "ca" / region
+        return _joined_or_earlier(self.joined(region) / "ca", self.root / "ca" / region)
+
+    def scheduler_identity(self, region: str, process: str) -> Path:
+        """Return the identity directory of a region's scheduler."""
+        return _joined_or_earlier(self.joined(region) / "identity", self.identity(process))
+
+    def operator_identity(self, region: str, process: str) -> Path:
+        """Return the identity directory of a region's operator."""
+        name = "operator" if process == "region" else f"operator-{process}"
+        return _joined_or_earlier(self.joined(region) / "operator", self.identity(name))
+
+    def agent_identity(self, region: str, agent: str) -> Path:
+        """Return the identity directory of an agent."""
+        return _joined_or_earlier(self.joined(region) / agent / "identity", self.identity(agent))
 
     def process(self, name: str) -> Path:
         """Return the directory with a process's state, configuration and log."""
@@ -290,20 +304,24 @@ class Layout:
 
     @property
     def identities(self) -> Path:
-        """The private directory that contains all identities."""
+        """The private directory with the identities of replicas, people and etcd."""
         return self.root / "identities"
 
     def identity(self, name: str) -> Path:
-        """Return the identity directory of a process or user."""
+        """Return the identity directory of a replica, a person or etcd."""
         return self.identities / name
 
     def joined(self, region: str) -> Path:
-        """Return the directory with the CA and identities of a region that joined by token."""
+        """Return the directory that joining has filled for a region, and for each of its nodes."""
         return self.root / "joined" / region
 
     def config(self, name: str) -> Path:
         """Return the configuration file of a process."""
         return self.process(name) / "config.toml"
+
+    def generated(self, name: str) -> Path:
+        """Return the file with a process's settings as generated, without the user's changes."""
+        return self.process(name) / "generated.toml"
 
     def log(self, name: str) -> Path:
         """Return the log file of a process."""
@@ -340,6 +358,11 @@ class Layout:
     def at(cls, path: Path) -> Self:
         """Return the layout rooted at the absolute form of `path`."""
         return cls(path.expanduser().resolve())
+
+
+def _joined_or_earlier(joined: Path, earlier: Path) -> Path:
+    """Find a member's files. Until 0.7, most members did not join, and had them elsewhere."""
+    return earlier if earlier.exists() and not joined.exists() else joined
 
 
 def write_json(path: Path, value: object) -> None:

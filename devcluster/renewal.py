@@ -32,7 +32,7 @@ def main() -> None:
     while not stop.wait(INTERVAL_S):
         renewed = renew(layout, layout.load(), clock, random.Random())
         if renewed:
-            log.info("renewed identities", names=renewed)
+            log.info("renewed identities", directories=renewed)
 
 
 if __name__ == "__main__":

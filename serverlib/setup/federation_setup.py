@@ -10,18 +10,14 @@ DIR/state/        the replica's state
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
-from intertie.base.clock import SystemClock, SystemIds
+from intertie.base.clock import SystemIds
 from intertie.errors import Reason, error
-from intertie.identity.authority import create_intermediate, create_root, new_key
-from intertie.identity.ca_files import write_authority
 from intertie.identity.files import FEDERATION_KEYS, load_or_create_secret, make_private_directory
-from intertie.identity.issue import issue
-from intertie.identity.load import write_identity
-from intertie.identity.spiffe import parse
 from intertie.sdk.membership.config_file import write_config
+from serverlib.setup.certificates import create_authorities, issue_identity
 
 REPLICA, ADMIN = "fed-1", "root"
 
@@ -58,28 +54,23 @@ def create_federation(settings: FederationSettings) -> Path:
         IntertieError: ALREADY_EXISTS if the directory is not empty.
     """
     base = settings.directory.absolute()
-    domain = settings.trust_domain
-    now = SystemClock().now()
     if base.exists() and any(base.iterdir()):
         raise error(
             Reason.ALREADY_EXISTS,
             f"--dir: {settings.directory} is not empty.",
             remedy="Use a new directory. A new root CA would lock out all existing members.",
         )
-    root = create_root(domain, now)
-    ca = create_intermediate(root, now)
     make_private_directory(base)
-    write_authority(base / "root", root)
-    write_authority(base / "ca", ca)
+    ca = create_authorities(settings.trust_domain, base / "root", base / "ca")
     # The administrator renews an expired certificate at the join port.
-    join_endpoints = (settings.join_endpoint,)
-    for directory, path, hosts, location in (
-        ("identity", f"federation/{REPLICA}", tuple(settings.hosts), ""),
-        ("admin", f"admin/{ADMIN}", (), settings.jurisdiction),
+    endpoints = (settings.join_endpoint,)
+    for name, path, location in (
+        ("identity", f"federation/{REPLICA}", ""),
+        ("admin", f"admin/{ADMIN}", settings.jurisdiction),
     ):
-        key, subject = new_key(), parse(f"spiffe://{domain}/{path}", domain)
-        issued = issue(ca, subject, key.public_key(), now, hosts=hosts, location=location)
-        write_identity(base / directory, key, replace(issued, join_endpoints=join_endpoints))
+        issue_identity(
+            base / name, ca, path, settings.hosts, location=location, join_endpoints=endpoints
+        )
     make_private_directory(base / "keys")
     for name in FEDERATION_KEYS:
         load_or_create_secret(base / "keys" / f"{name}.key", SystemIds())

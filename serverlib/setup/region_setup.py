@@ -16,16 +16,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from intertie.base.clock import SystemClock
 from intertie.base.text_input import read_text
 from intertie.errors import IntertieError, Reason, error
 from intertie.formats.toml_edit import nest_settings
-from intertie.identity.authority import Authority, new_key
+from intertie.identity.authority import Authority
 from intertie.identity.files import read_public, write_private
-from intertie.identity.issue import create_csr, issue
-from intertie.identity.load import CERT, JOIN_ENDPOINTS, write_identity
+from intertie.identity.issue import create_csr
+from intertie.identity.load import CERT, JOIN_ENDPOINTS
 from intertie.identity.requests import JoinState
-from intertie.identity.spiffe import SERVING_ROLES, parse
 from intertie.identity.sudo import call_as_owner
 from intertie.sdk.contexts import RegionAccess
 from intertie.sdk.membership.config_file import flatten_settings, write_config
@@ -33,6 +31,7 @@ from intertie.sdk.membership.identity_files import load_or_create_ca_key, write_
 from intertie.sdk.membership.join_client import JoinClient
 from intertie.sdk.membership.values import FederationAccess, Join
 from intertie.transport.renewal import hosts_of
+from serverlib.setup.certificates import issue_identity
 from serverlib.setup.features import MemberFeatures
 from serverlib.setup.site_network import network_settings
 
@@ -219,19 +218,9 @@ def issue_identities(directory: Path, ca: Authority, hosts: Sequence[str], only:
 
     `only` selects one of them by its subdirectory, `identity` or `operator`.
     """
-    subjects = {
-        "identity": f"spiffe://{ca.trust_domain}/scheduler",
-        "operator": f"spiffe://{ca.trust_domain}/operator/{OPERATOR}",
-    }
-    for subdirectory in [only] if only else subjects:
-        subject = subjects[subdirectory]
-        spiffe_id = parse(subject, ca.federation)
-        key = new_key()
-        advertised = tuple(hosts) if spiffe_id.role in SERVING_ROLES else ()
-        now = SystemClock().now()
-        issued = issue(ca, spiffe_id, key.public_key(), now, hosts=advertised)
-        identity = directory / subdirectory
-        call_as_owner(identity, write_identity, identity, key, issued)
+    paths = {"identity": "scheduler", "operator": f"operator/{OPERATOR}"}
+    for subdirectory in [only] if only else paths:
+        issue_identity(directory / subdirectory, ca, paths[subdirectory], hosts)
 
 
 def current_hosts(directory: Path, trust_domain: str) -> list[str]:

@@ -10,7 +10,7 @@ import pytest
 from devcluster.layout import TRUST_DOMAIN
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
-from intertie.identity.load import JOIN_ENDPOINTS, load
+from intertie.identity.load import load
 from intertie.model.spec import CheckpointSpec, Placement, Tolerance
 from intertie.model.task import Task
 from intertie.model.units import DAY_MS
@@ -90,14 +90,11 @@ async def test_a_run_at_home_outlives_its_head_and_all_certificates(
         cluster.processes.stop("region")
         cluster.processes.stop("federation")
         ids = {"federation": "federation/fed-1", "region": f"{REGION}:scheduler"}
-        ids[first.node] = f"{REGION}:node/{first.node}"
         cluster.crash(first.node)
         for name, id_ in ids.items():
-            pki_of(cluster, tmp_path).directory(id_, life_ms=20_000, path=layout.identity(name))
-        expiry_ms = load(layout.identity(first.node), TRUST_DOMAIN).identity.not_after_ms
-        (region,) = cluster.description.regions.values()
-        (layout.identity(first.node) / JOIN_ENDPOINTS).write_text(f"127.0.0.1:{region.join}")
-        cluster.change(first.node, "", renew=True)
+            pki_of(cluster, tmp_path).directory(id_, life_ms=20_000, path=cluster.identity(name))
+        pki_of(cluster, tmp_path).shorten(cluster.identity(first.node), 20_000)
+        expiry_ms = load(cluster.identity(first.node), TRUST_DOMAIN).identity.not_after_ms
         cluster.spawn(first.node)
         await let_pass(BEYOND_LEASES_S, "the leases and the certificates expire")
         assert SystemClock().now().utc_ms > expiry_ms

@@ -42,13 +42,14 @@ async def test_task_cannot_access_other_runs_identities_or_stores(
         f"{work}/secret",
         str(layout.root / "identities"),
         str(layout.root / "ca"),
+        str(layout.root / "joined"),
     ]
     for name in ("federation", "region", *cluster.description.agents):
         state = layout.process(name)
         assert state.exists()
         targets += [str(path) for path in state.iterdir() if path.name not in ("runs", "bin")]
         targets += [str(path) for path in state.glob("keys")]
-        targets += [str(path) for path in layout.identity(name).iterdir()]
+        targets += [str(path) for path in cluster.identity(name).iterdir()]
         targets += [str(state / "runs")]
     assert len(targets) > 40
     spy = await user.submit(SPY, *targets)

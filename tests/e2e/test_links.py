@@ -280,7 +280,7 @@ async def test_a_hostile_node_or_region_reaches_only_the_declared_port(
         {"source": pb.LinkSource(task=str(foreign.name), run=1)},
     ]
     region, node = (
-        Channels(IdentityDirectory(regions.layout.identity(name), TRUST_DOMAIN), SystemClock())
+        Channels(IdentityDirectory(regions.identity(name), TRUST_DOMAIN), SystemClock())
         for name in ("nat", "nat-1")
     )
     try:

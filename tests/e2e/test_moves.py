@@ -229,7 +229,7 @@ async def test_preparation_gets_only_the_secrets_for_staging(
     await eventually(lambda: origin.requests_seen > before, what="the preparation's download")
 
     pool = load_contexts(cluster.layout.context_file).get("west-operator").pool()
-    node = Connection(replace(pool, identity=cluster.layout.identity("west-1")))
+    node = Connection(replace(pool, identity=cluster.identity("west-1")))
     try:
         request = GetRunSecretsRequest(task=str(task.name), run=1)
         with pytest.raises(IntertieError, match="holds no such run"):

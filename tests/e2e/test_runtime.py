@@ -41,10 +41,11 @@ class RestrictedCluster(RealCluster):
         if name not in self.description.agents:
             return super()._argv(name)
         if self.mode == "non-root":
-            for root in (self.layout.process(name), self.layout.identity(name)):
+            for root in (self.layout.process(name), self.identity(name)):
                 for path in (root, *root.iterdir()):
                     os.chown(path, unprivileged.NOBODY, unprivileged.NOBODY)
-            self.layout.identity(name).parent.chmod(0o711)
+            for parent in self.identity(name).parents[:3]:
+                parent.chmod(0o711)
         return [*WRAPPERS[self.mode], *super()._argv(name)]
 
 

@@ -85,7 +85,7 @@ async def test_secret_reaches_only_the_run_and_is_masked(
     holder = (await user.wait_running(task)).node
     other = next(name for name in ("agent-1", "agent-2") if name != holder)
     region = load_contexts(cluster.layout.context_file).get("dev").pool()
-    connection = Connection(replace(region, identity=cluster.layout.identity(other)))
+    connection = Connection(replace(region, identity=cluster.identity(other)))
     try:
         with pytest.raises(IntertieError, match="holds no such run"):
             await connection.unary(SecretServiceStub, "GetRunSecrets", request)

@@ -213,9 +213,9 @@ async def test_an_operator_has_the_listed_methods_until_the_run_ends(
     await user.wait_running(parent)
     await user.wait_running(plain)
     context = load_contexts(cluster.layout.context_file).get("dev")
-    region = Connection(replace(context.federation(), identity=cluster.layout.identity("region")))
+    region = Connection(replace(context.federation(), identity=cluster.identity("region")))
     nodes = [
-        Connection(replace(context.pool(), identity=cluster.layout.identity(name)))
+        Connection(replace(context.pool(), identity=cluster.identity(name)))
         for name in cluster.description.agents
     ]
     try:

@@ -46,8 +46,7 @@ async def test_no_member_can_write_to_etcd(cluster: RealCluster) -> None:
     layout = cluster.layout
     assert "[etcd]" not in layout.config("region").read_text()
 
-    def tls_of(name: str) -> Tls | None:
-        own = layout.identity(name)
+    def tls_of(own: Path) -> Tls | None:
         return read_tls(layout.identity("etcd") / "trust.pem", own / "cert.pem", own / "key.pem")
 
     async def can_write(port: int, tls: Tls | None, timeout_s: float = 2) -> bool:
@@ -61,8 +60,9 @@ async def test_no_member_can_write_to_etcd(cluster: RealCluster) -> None:
         return True
 
     client_port, peer_port, _ = cluster.description.etcd
-    assert await can_write(client_port, tls_of("etcd-client"), WAIT_TIMEOUT_S)
-    members = [None, *map(tls_of, ("region", "operator", "user"))]
+    assert await can_write(client_port, tls_of(layout.identity("etcd-client")), WAIT_TIMEOUT_S)
+    operator = layout.operator_identity(REGION, "region")
+    members = [None, *map(tls_of, (cluster.identity("region"), operator, layout.identity("user")))]
     attempts = [can_write(port, tls) for port in (client_port, peer_port) for tls in members]
     assert not any(await asyncio.gather(*attempts))
 
@@ -80,7 +80,7 @@ def test_a_replica_refuses_an_etcd_that_members_could_use(cluster: RealCluster) 
 
 def test_an_operator_cannot_lift_an_administrators_cordon(cluster: RealCluster) -> None:
     contexts = load_contexts(cluster.layout.context_file)
-    identity = str(cluster.layout.identity("operator"))
+    identity = str(cluster.layout.operator_identity(REGION, "region"))
     operator = replace(contexts.get("dev"), name="operator", identity=identity)
     contexts.with_context(operator, use=False).save()
 
@@ -133,7 +133,6 @@ async def test_services_survive_renewal_and_start_with_long_certificates(
     cluster, layout = own_cluster, own_cluster.layout
     pki = pki_of(cluster, tmp_path)
     (agent,) = cluster.description.agents
-    cluster.change(agent, "", renew=True)
     long_lived = Forgery(
         [f"spiffe://{TRUST_DOMAIN}/federation/fed-1"],
         [f"federation.{TRUST_DOMAIN}"],
@@ -146,9 +145,9 @@ async def test_services_survive_renewal_and_start_with_long_certificates(
     etcd_pki.directory("federation/client", life_ms=2 * TTL_MS, path=layout.identity("etcd-client"))
     cluster.start("federation")
     etcd_pki.directory("federation/client", path=layout.identity("etcd-client"))
-    for name, id_ in (("region", "scheduler"), (agent, f"node/{agent}")):
+    for name in ("region", agent):
         cluster.crash(name)
-        pki.directory(f"{REGION}:{id_}", life_ms=2 * TTL_MS, path=layout.identity(name))
+        pki.shorten(cluster.identity(name), 2 * TTL_MS)
         cluster.start(name)
     expiry_ms = SystemClock().now().utc_ms + 2 * TTL_MS
     async with connect(cluster) as user:

@@ -166,7 +166,7 @@ async def test_trust_is_withdrawn_during_a_run() -> None:
         service = await user.client.wait_for_service("web", (await user.create(spec)).id)
         east = next(site for site in service.regions if site.region == "east")
         context = ssl.create_default_context(cadata=east.trust_pem)
-        identity = cluster.layout.identity("abroad")
+        identity = cluster.identity("abroad")
         context.load_cert_chain(identity / "cert.pem", identity / "key.pem")
 
         async def abroad_gets(status: int) -> bool:

@@ -25,7 +25,7 @@ from intertie.identity.authority import (
     utc,
 )
 from intertie.identity.issue import Issued, issue
-from intertie.identity.load import IdentityDirectory, write_identity
+from intertie.identity.load import IdentityDirectory, load, load_tls_key, write_identity
 from intertie.identity.profile import BACKDATE_MS
 from intertie.identity.spiffe import SERVING_ROLES, SpiffeId, parse
 from intertie.model.units import HOUR_MS
@@ -106,6 +106,15 @@ class FederationPki:
             ttl_ms=life_ms,
         )
         return self._write(key, issued, path)
+
+    def shorten(self, path: Path, life_ms: int) -> None:
+        """Let an identity expire soon. Its key and serial stay, so its issuer still renews it."""
+        credentials = load(path, self.trust_domain)
+        key, old = load_tls_key(path, credentials.key_pem), credentials.identity
+        assert old.spiffe_id is not None
+        ca, now = self.authority(old.spiffe_id), self.clock.now()
+        issued = issue(ca, old.spiffe_id, key.public_key(), now, ttl_ms=life_ms, serial=old.serial)
+        self._write(key, issued, path)
 
     def identity(self, text: str) -> IdentityDirectory:
         """Issue an identity and load it."""

@@ -13,9 +13,17 @@ from typer.testing import CliRunner, Result
 
 from devcluster import configs
 from devcluster.cluster import Cluster, supervisor_pids
-from devcluster.layout import describe
+from devcluster.layout import REGION, TRUST_DOMAIN, describe
+from intertie.base.clock import SystemClock
+from intertie.base.values import changed
 from intertie.cli.app import app
 from intertie.errors import Exit
+from intertie.identity.authority import new_key
+from intertie.identity.ca_files import load_authority
+from intertie.identity.issue import issue
+from intertie.identity.load import load, write_identity
+from intertie.model.units import DAY_MS
+from intertie.sdk.membership.config_file import edit_config, read_config
 from serverlib.etcd.channels import read_tls
 from serverlib.etcd.client import EtcdClient
 from serverlib.etcd.interface import WriteKey
@@ -98,3 +106,48 @@ async def test_dev_up_continues_after_failure_and_keeps_etcd_data(
     await client.close()
     assert entry is not None
     assert entry.value == b"kept"
+
+
+def arrange_as_in_0_7(cluster: Cluster) -> None:
+    """Move the files to where a release without joining had them."""
+    layout = cluster.layout
+    joined = layout.joined(REGION)
+    (joined / "ca").rename(layout.root / "ca" / REGION)
+    (joined / "identity").rename(layout.identity("region"))
+    (joined / "operator").rename(layout.identity("operator"))
+    (joined / "agent-1" / "identity").rename(layout.identity("agent-1"))
+    shutil.rmtree(joined.parent)
+    for file in (layout.config("agent-1"), layout.generated("agent-1")):
+        edit_config(file, {"renew": False})
+
+
+def expire(directory: Path, ca_directory: Path) -> None:
+    identity = load(directory, TRUST_DOMAIN).identity
+    assert identity.spiffe_id is not None
+    ca = load_authority(ca_directory, TRUST_DOMAIN, identity.region)
+    now, key = SystemClock().now(), new_key()
+    long_ago = changed(now, utc_ms=now.utc_ms - 100 * DAY_MS)
+    write_identity(directory, key, issue(ca, identity.spiffe_id, key.public_key(), long_ago))
+
+
+@pytest.mark.heavy
+def test_members_join_and_those_of_0_7_start_without_joining(cluster: Cluster) -> None:
+    layout = cluster.layout
+    assert up(cluster, "--agents", "1").exit_code == 0
+    written_by_join = read_config(layout.joined(REGION) / "agent-1" / "config.toml")
+    for key in ("node", "region", "scheduler", "identity_dir", "renew"):
+        assert read_config(layout.config("agent-1"))[key] == written_by_join[key]
+    cluster.down()
+
+    expire(cluster.identity("agent-1"), layout.regional_ca(REGION))
+    after_a_pause = up(cluster)
+    assert after_a_pause.exit_code == 0, after_a_pause.output
+    cluster.down()
+
+    arrange_as_in_0_7(cluster)
+    expire(layout.identity("admin"), layout.ca)
+    for name in ("operator", "agent-1"):
+        expire(layout.identity(name), layout.regional_ca(REGION))
+    again = up(cluster)
+    assert again.exit_code == 0, again.output
+    assert not layout.joined(REGION).exists()

@@ -13,12 +13,11 @@ from devcluster import configs
 from devcluster.cluster import Cluster
 from devcluster.contexts import write_contexts
 from devcluster.delays import write_delays
-from devcluster.identities import identity_specs, issue_all, self_renewing_processes
+from devcluster.identities import issue_all
 from devcluster.layout import Layout, describe, describe_plan, with_free_telemetry
 from devcluster.plan import PricesPlan, read_plan
 from federation.adapters.prices import read_prices
 from federation.config import Config as FederationConfig
-from intertie.base.clock import SystemClock
 from intertie.cli.workspaces import DEFAULT_SIZES
 from intertie.errors import IntertieError, Reason
 from intertie.formats.specfile import load_spec
@@ -149,14 +148,6 @@ def test_single_region_has_no_proxy_and_the_format_of_0_3_is_refused(tmp_path: P
         layout.load()
 
 
-def test_region_identities_use_region_ca(tmp_path: Path) -> None:
-    description = describe_plan(read_plan(plan_of(tmp_path, TWO)))
-    by_name = {spec.name: spec for spec in identity_specs(description)}
-    assert by_name["south"].authority == "south"
-    assert by_name["south-1"].spiffe_id == "spiffe://south.intertie.example/node/south-1"
-    assert by_name["operator-north"].authority == "north"
-
-
 def test_deferred_region_has_no_identities_before_joining(tmp_path: Path) -> None:
     layout = Layout.at(tmp_path)
     text = TWO.replace('id = "south"', 'id = "south"\nlater = true')
@@ -167,14 +158,8 @@ def test_deferred_region_has_no_identities_before_joining(tmp_path: Path) -> Non
     layout.save(description)
     assert layout.load() == description
     assert list(description.present) == ["north"]
-    assert not {spec.name for spec in identity_specs(description)} & {
-        "south",
-        "south-1",
-        "operator-south",
-    }
     assert not {"south", "south-1"} & set(Cluster(tmp_path).names)
-    issue_all(layout, description, SystemClock())
-    assert layout.regional_ca("north").exists()
+    issue_all(layout, description)
     assert not layout.regional_ca("south").exists(), "the region creates its own CA"
     write_contexts(layout, description)
     assert "south" not in load_contexts(layout.context_file).by_name
@@ -214,11 +199,6 @@ def test_busy_telemetry_port_is_replaced(
         assert moved.with_telemetry(name, ports.telemetry) == description
 
 
-def test_processes_with_ca_renew_themselves(tmp_path: Path) -> None:
-    description = describe_plan(read_plan(plan_of(tmp_path, TWO)))
-    assert self_renewing_processes(description) == {"federation", "north", "south"}
-
-
 def test_uplinks_get_half_the_round_trip_each_way(tmp_path: Path) -> None:
     layout = Layout.at(tmp_path)
     description = describe_plan(read_plan(plan_of(tmp_path, TWO)))
@@ -245,10 +225,8 @@ def test_beacon_probes_go_through_delay_proxy(tmp_path: Path) -> None:
         ("north", "south"): (north.beacon_routes["south"], f"127.0.0.1:{south.beacon}"),
         ("south", "north"): (south.beacon_routes["north"], f"127.0.0.1:{north.beacon}"),
     }
-    keys = layout.process("federation") / "keys"
-    keys.mkdir(parents=True)
-    for name in ("grant.pub", "witness.vkey"):
-        (keys / name).write_text("key\n")
+    layout.joined("north").mkdir(parents=True)
+    (layout.joined("north") / "config.toml").write_text("[federation]\n[enrollment]\n")
     tables = configs.region(layout, description, "north")
     assert tables["beacon"]["listen"] == f"127.0.0.1:{north.beacon}"
     assert tables["beacon"]["via"] == {"south": f"127.0.0.1:{north.beacon_routes['south']}"}

@@ -6,6 +6,7 @@ import pytest
 
 from devcluster import configs
 from devcluster.cluster import Cluster
+from devcluster.layout import REGION
 from edge_agent.config import CapacitySection
 from tests.support.captures import ReplayedMachine, gpu_xml
 
@@ -21,6 +22,9 @@ def test_only_the_first_agent_has_the_machine(
     cluster.count_real_devices()
 
     def offered(name: str) -> tuple[int, int, int]:
+        joined = cluster.layout.joined(REGION) / name
+        joined.mkdir(parents=True, exist_ok=True)
+        (joined / "config.toml").touch()
         table = configs.agent(cluster.layout, cluster.description, name)["capacity"]
         limits = CapacitySection.model_validate(table)
         for variable, value in configs.environment(cluster.description, name).items():
