@@ -20,7 +20,6 @@ def test_a_dead_proxy_spares_loopback_and_is_named_otherwise(
 ) -> None:
     monkeypatch.setenv("grpc_proxy", "http://me:hunter2@127.0.0.1:9")
     cluster = make_cluster(agents=2)
-    cluster.per_task_users = False
     cluster.change("agent-2", "", scheduler="region.invalid:7171")
 
     def only_the_remote_agent_fails() -> bool:
