@@ -185,13 +185,13 @@ async def test_every_variable_is_honoured_or_refused_by_name(user: User) -> None
     [
         ("pyhton", "'pyhton' does not exist on the node in PATH=/"),
         ("run.sh", "write ./run.sh"),
-        ("./run.sh", r"interpreter '/bin/sh\r' does not exist"),
+        ("./run.sh", "interpreter '/bin/shh' does not exist"),
     ],
 )
 async def test_a_start_failure_names_what_is_missing(
     user: User, tmp_path: Path, program: str, message: str
 ) -> None:
-    (tmp_path / "run.sh").write_bytes(b"#!/bin/sh\r\n")
+    (tmp_path / "run.sh").write_bytes(b"#!/bin/shh\n")
     (tmp_path / "run.sh").chmod(0o755)
     spec = changed(shell(""), run=RunSpec(command=(program,), workdir="."))
     assert message in (await user.wait(await user.create(spec, base=tmp_path))).message
