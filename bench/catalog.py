@@ -23,7 +23,7 @@ from federation.domain.timing import Timing
 from federation.server.catalog_reader import CatalogReader
 from federation.server.rows import DECODERS, UNCACHED_KINDS
 from intertie.base.codec import encode_body
-from intertie.base.interfaces import NS_PER_S, Put, Row, ShardCommit, Store
+from intertie.base.interfaces import NS_PER_S
 from intertie.model.names import SHARDS, order_of_id, task_id
 from intertie.model.spec import CheckpointSpec, Placement
 from intertie.model.task import CheckpointRef, OutputTree, Task
@@ -31,6 +31,7 @@ from intertie.model.token import Token
 from intertie.wire.canonical import spec_sha256
 from serverlib.model.copies import CopyRequest, CopyStatus
 from serverlib.model.federation_session import FederationHello
+from serverlib.model.store import Put, Row, ShardCommit, Store
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.effects import Tick
 from serverlib.runtime.runtime import Runtime

@@ -20,11 +20,11 @@ from pathlib import Path
 from bench.harness import Figure, Report
 from devcluster.plan import ClusterPlan
 from intertie.base.background import cancel_and_wait
-from intertie.base.interfaces import Put, ShardCommit, Store
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.sdk.client import Client
 from intertie.sdk.pool import PoolClient
 from serverlib.blobs.references import BLOB, MEMBER, SHARD, References, StorageClass
+from serverlib.model.store import Put, ShardCommit, Store
 from serverlib.store.open import open_store
 from tests.support.blob_table import open_table, stored_digests
 from tests.support.cluster import RealCluster, User, last_run, make_cluster

@@ -73,7 +73,7 @@ from federation.server.task.lists import decode_event
 from federation.server.task.payloads import rank_regions
 from federation.server.task.reader import TaskReader
 from intertie.base.codec import encode_body
-from intertie.base.interfaces import Clock, IdSource, Now, Store
+from intertie.base.interfaces import Clock, IdSource, Now
 from intertie.base.logs import logger
 from intertie.billing.charges.rater import Rater
 from intertie.billing.charges.store import ChargeStore
@@ -104,6 +104,7 @@ from serverlib.gate.settings import RuntimeSettings
 from serverlib.gate.store import GateStore
 from serverlib.identity.bans import ETCD, Bans
 from serverlib.identity.peer_check import PeerCheck
+from serverlib.model.store import Store
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.conditions.service import Source
 from serverlib.rpc.server import Server

@@ -41,7 +41,7 @@ from federation.server.standby.forwarding import Forwarder
 from federation.server.standby.replicas import replica_conditions, session_body
 from intertie.base.background import cancel_and_wait, wait_first
 from intertie.base.clock import SystemClock, SystemIds
-from intertie.base.interfaces import Clock, FencedError, IdSource, Store, StoreUnavailableError
+from intertie.base.interfaces import Clock, FencedError, IdSource, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError, Reason
 from intertie.identity.authority import Authority
@@ -52,6 +52,7 @@ from intertie.transport.versions import software
 from serverlib.enrollment.ca_directory import CaDirectory
 from serverlib.etcd.client import EtcdClient
 from serverlib.identity.bans import Bans
+from serverlib.model.store import Store
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.channels import monitored_channels
 from serverlib.rpc.conditions.service import Source

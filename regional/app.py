@@ -12,7 +12,7 @@ from functools import partial
 from typing import TYPE_CHECKING, assert_never
 
 from intertie.base.codec import encode_body
-from intertie.base.interfaces import Clock, IdSource, Now, Store
+from intertie.base.interfaces import Clock, IdSource, Now
 from intertie.base.logs import logger
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.load import IdentityDirectory
@@ -92,6 +92,7 @@ from serverlib.identity.bans import Bans
 from serverlib.identity.peer_check import PeerCheck
 from serverlib.model.federation_session import RegionHello
 from serverlib.model.service_routes import ServiceLoadReport
+from serverlib.model.store import Store
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.methods import REGION_METHODS
 from serverlib.rpc.server import Server

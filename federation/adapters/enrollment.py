@@ -9,7 +9,6 @@ from cryptography import x509
 from federation.adapters.etcd import connect_etcd
 from federation.adapters.restore.etcd_monitor import KEY as HIGH_WATER_KEY
 from federation.config import Config
-from intertie.base.interfaces import Delete, ShardCommit, Store
 from intertie.base.logs import logger
 from intertie.errors import Reason, error
 from intertie.identity.authority import Authority, root_pin
@@ -20,6 +19,7 @@ from serverlib.enrollment.bans import BanStore
 from serverlib.enrollment.ledger import EnrollmentLedger, StoreLedger
 from serverlib.etcd.interface import Membership, WriteKey
 from serverlib.identity.bans import Bans
+from serverlib.model.store import Delete, ShardCommit, Store
 from serverlib.store.ledger_rows import LEDGER_KIND, read_ledger
 
 _KEYS_PER_TXN = 32

@@ -7,8 +7,9 @@ from federation.domain.effects import ReadGrant
 from federation.domain.events import GrantRead
 from federation.domain.rows import GRANT
 from intertie.base.background import cancel_and_wait
-from intertie.base.interfaces import Store, StoreUnavailableError
+from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.logs import logger
+from serverlib.model.store import Store
 
 _log = logger(__name__)
 

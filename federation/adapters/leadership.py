@@ -9,9 +9,10 @@ from contextlib import suppress
 
 from federation.domain.events import PlannedStop
 from intertie.base.background import wait_first
-from intertie.base.interfaces import FencedError, ShardCommit, StoreUnavailableError
+from intertie.base.interfaces import FencedError, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.errors import IntertieError
+from serverlib.model.store import ShardCommit
 from serverlib.runtime.commit_loop import CommitLoop
 
 _log = logger(__name__)

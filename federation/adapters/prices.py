@@ -12,7 +12,6 @@ from federation.domain.billing.ceiling import NO_CEILING, PriceCeiling
 from federation.domain.billing.price_changes import SIGNED_TARIFF
 from federation.domain.effects import GLOBAL_SHARD
 from federation.domain.routing.prices import NO_PRICES, Prices
-from intertie.base.interfaces import Put, ShardCommit, Store
 from intertie.base.text_input import read_bytes
 from intertie.billing.metering import canonical
 from intertie.billing.metering.dsse import StatementSigner, open_envelope
@@ -21,6 +20,7 @@ from intertie.errors import IntertieError, Reason, error
 from intertie.formats.tariff_file import parse_tariff
 from intertie.model.money import minor_digits
 from intertie.model.shards import MIRROR_SHARD
+from serverlib.model.store import Put, ShardCommit, Store
 
 PRICES = "prices"
 DEFAULT_SETTING = "prices_file"

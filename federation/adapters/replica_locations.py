@@ -5,8 +5,9 @@ leader and load every task.
 """
 
 from federation.config import Config
-from intertie.base.interfaces import FencedError, Put, ShardCommit, Store, StoreUnavailableError
+from intertie.base.interfaces import FencedError, StoreUnavailableError
 from intertie.model.shards import AUDIT_SHARD
+from serverlib.model.store import Put, ShardCommit, Store
 
 _KIND = "replica"
 _MAX_TRIES = 10

@@ -13,10 +13,11 @@ from federation.domain.routing.decisions import DECISION, DECISION_RETENTION_MS
 from federation.domain.rows import DONE, INDEX, REQUESTS, SPEC
 from federation.domain.tasks.purge import created_ms_of
 from intertie.base.codec import decoder
-from intertie.base.interfaces import Clock, Row
+from intertie.base.interfaces import Clock
 from intertie.model.decision import Decision
 from intertie.model.task import Task
 from serverlib.model.federation_session import DeleteData
+from serverlib.model.store import Row
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.request_ids import Retention
 from serverlib.store.sweeper import Sweeper

@@ -12,11 +12,11 @@ from intertie.model.circuit_breaker import CircuitBreakerChanged
 from intertie.model.names import shard_of_id
 from intertie.model.queueing import QueueInfo
 from intertie.model.run_record import GIT_COMMIT_ANNOTATION
-from intertie.model.run_variables import run_variables
 from intertie.model.states import Outcome, Party
 from intertie.model.task import FIRST_EPOCH, CheckpointRef, Run, Task
 from intertie.model.token import Epoch, Token
 from serverlib.model.federation_session import Assignment, FromFederation, HighWater, LastSeenRun
+from serverlib.model.run_variables import run_variables
 from serverlib.runtime.effects import CheckOwnership, Durable, Erase, Fail, Reply, Write
 
 GLOBAL_SHARD = 0

@@ -10,12 +10,13 @@ from federation.domain.rows import CATALOG, DONE, SPEC
 from federation.domain.task_state.catalog_entries import CatalogEntry, with_entry
 from intertie.base.background import cancel_and_wait
 from intertie.base.codec import decoder
-from intertie.base.interfaces import Store, StoreUnavailableError
+from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.model.names import shard_of_id
 from intertie.model.spec import TaskSpec
 from intertie.model.task import Task
+from serverlib.model.store import Store
 from serverlib.runtime.commit_loop import CommitLoop
 
 RETRY_S = 2.0

@@ -19,7 +19,6 @@ from intertie.billing.metering.schema import MAX_TEXT
 from intertie.errors import IntertieError, PeerError, Reason, error
 from intertie.model.names import TaskName
 from intertie.model.partners import OWN_FEDERATION, federation_of_task, unqualified_project
-from intertie.model.run_variables import are_run_variables
 from intertie.model.spec import PayloadRef, TaskSpec
 from intertie.model.validate import limits, resource_requests, validate, validation_steps
 from intertie.wire.canonical import decode_spec
@@ -29,6 +28,7 @@ from regional.adapters.payloads import PayloadStore
 from regional.domain.events import Assigned, AssignRefused
 from regional.storage.peers import Peers
 from serverlib.model.federation_session import Assign, Assignment
+from serverlib.model.run_variables import are_run_variables
 from serverlib.rpc.slices import Slices
 
 MAX_RETRIES = 1_000

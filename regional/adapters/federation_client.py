@@ -22,7 +22,7 @@ from intertie.api.federation.v1 import session_service_pb2 as pb
 from intertie.api.federation.v1.session_service_pb2_grpc import FederationSessionServiceStub
 from intertie.base.background import cancel_and_wait
 from intertie.base.backoff import Backoff
-from intertie.base.interfaces import Clock, Store, StoreUnavailableError
+from intertie.base.interfaces import Clock, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error
@@ -68,6 +68,7 @@ from serverlib.model.federation_session import (
     ResyncRequest,
 )
 from serverlib.model.service_routes import ServiceRoutes
+from serverlib.model.store import Store
 from serverlib.rpc.outbox import Outbox
 from serverlib.rpc.session_stream import MAX_BACKLOG, EventSink
 from serverlib.wire.federation_session import (

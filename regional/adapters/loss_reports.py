@@ -12,13 +12,13 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable, Seque
 
 from intertie.api.federation.v1.task_service_pb2 import StoredRun
 from intertie.base.codec import decoder, encode_body
-from intertie.base.interfaces import Delete, Put, Row
 from intertie.base.logs import logger
 from intertie.model.partners import OWN_FEDERATION, federation_of, qualified_project
 from regional.adapters.data_review import DAY_MS, CheckRuns
 from regional.storage.task_data import LAST_DISK, LOG, OF_RUN, RESULTS, SAVED, SNAPSHOT, task_of
 from serverlib.blobs.references import BATCH, SHARD, Reference, References, StorageClass
 from serverlib.blobs.scrub import Scrubber, by_project
+from serverlib.model.store import Delete, Put, Row
 
 DROPPED = "dropped_reference"
 """The kind and the scope of the rows that wait for their report."""

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from intertie.base.codec import decoder, encode
-from intertie.base.interfaces import NS_PER_MS, Clock, Put, ShardCommit
+from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.days import day_of
@@ -27,6 +27,7 @@ from regional.domain.overview.builder import OverviewBuilder, week_start_ms
 from regional.domain.overview.history import IdleTimes, sample_pool, sum_histories, sum_users
 from regional.metering.lent import read_lent
 from serverlib.model.federation_session import ReadBytes
+from serverlib.model.store import Put, ShardCommit
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error
 from serverlib.store.sweeper import Sweeper

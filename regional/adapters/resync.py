@@ -7,7 +7,6 @@ but is never missed. A page token consists of the row kind and the last sort key
 import msgspec
 
 from intertie.base.codec import decoder
-from intertie.base.interfaces import Store
 from intertie.billing.metering.grant import SignedGrant
 from intertie.model.partners import OWN_FEDERATION
 from intertie.model.report_limits import within_limits
@@ -15,6 +14,7 @@ from regional.domain.rows import DONE, GRANT, LISTED, RUN, SHARD
 from regional.domain.runs.redaction import redacted_update
 from regional.domain.runs.run import RegionRank, key_of
 from serverlib.model.federation_session import ResyncPage, ResyncRequest, ResyncRun
+from serverlib.model.store import Store
 
 PAGE_ROWS = 200
 PAGE_BYTES = 256 << 10

@@ -15,7 +15,7 @@ from functools import partial
 
 import msgspec
 
-from intertie.base.interfaces import Store, StoreUnavailableError
+from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -54,6 +54,7 @@ from serverlib.blobs.root import blob_not_found
 from serverlib.blobs.store import BlobStore
 from serverlib.blobs.usage import storage_report
 from serverlib.model.federation_session import ByteChunk, ReadBytes
+from serverlib.model.store import Store
 from serverlib.runtime.fair_limit import FairLimit
 
 MAX_CHUNK = 512 << 10

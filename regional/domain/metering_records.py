@@ -12,9 +12,9 @@ from typing import Any
 
 from intertie.billing.metering import canonical, schema
 from intertie.billing.metering.intervals import RunTime
-from intertie.billing.metering.record_ids import run_rid, usage_rid
 from intertie.billing.metering.records import parse_record
 from intertie.model.states import FailureClass, Outcome, Party
+from serverlib.metering.record_ids import run_rid, usage_rid
 
 Body = dict[str, Any]
 """A pending body: a canonical object without the fields of `schema.SEALED`."""

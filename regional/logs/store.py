@@ -11,7 +11,6 @@ from functools import partial
 from weakref import WeakValueDictionary
 
 from intertie.base.codec import decoder, encode_body
-from intertie.base.interfaces import Change, Delete, Put, Row
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.names import project_of
@@ -38,6 +37,7 @@ from regional.storage.task_data import LOG, RESULTS, id_of, task_of
 from serverlib.blobs.references import Reference, StorageClass
 from serverlib.blobs.space import SMALL_BYTES, StoreSpace
 from serverlib.blobs.store import uninterrupted
+from serverlib.model.store import Change, Delete, Put, Row
 
 HEAD, BLOCK, SEGMENT = "log_head", "log_block", "log_segment"
 """Row kinds. The scope of blocks and segments is the key of their rank."""

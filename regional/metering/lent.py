@@ -9,11 +9,11 @@ import json
 from collections import Counter
 from collections.abc import Iterable
 
-from intertie.base.interfaces import Put, Store
 from intertie.model.days import day_of
 from intertie.model.meters import DEVICE_METER
 from intertie.model.shards import METERING_LOG_SHARD
 from regional.domain.rows import PARTNERS_PENDING, PENDING, SHARD, federation_of_pending
+from serverlib.model.store import Put, Store
 
 LENT = "lent"
 """The kind of the rows. A key is `<day>/<partner>`, and a body is device-milliseconds."""

@@ -15,9 +15,9 @@ from intertie.billing.metering.log import checkpoint
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import CompactRange, leaf_hash
 from intertie.billing.metering.log.note import Signer
-from intertie.billing.metering.record_ids import parse_rid, unique_key
 from intertie.errors import InfrastructureError, Reason
 from regional.domain import metering_records
+from serverlib.metering.record_ids import parse_rid, unique_key
 from serverlib.metering.tiles import TileWrite, TreeEdge, tiles_after_append
 
 Spans = Mapping[str, tuple[int, int]]

@@ -12,13 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from intertie.base.background import cancel_and_wait
-from intertie.base.interfaces import (
-    Clock,
-    ConflictError,
-    FencedError,
-    IdSource,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import Clock, FencedError, IdSource, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.billing.metering.log.note import NoteKey
 from regional.metering.sequence import (
@@ -29,6 +23,7 @@ from regional.metering.sequence import (
     sequence,
 )
 from regional.metering.store import LogStore, Pending
+from serverlib.model.store import ConflictError
 
 MAX_BATCH_RECORDS = 1_000
 SALT_BYTES = 16

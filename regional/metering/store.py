@@ -21,27 +21,19 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
-from intertie.base.interfaces import (
-    Change,
-    Delete,
-    FencedError,
-    NameClaim,
-    Put,
-    ShardCommit,
-    ShardHead,
-    Store,
-)
+from intertie.base.interfaces import FencedError
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.merkle import CompactRange, consistency_proof
 from intertie.billing.metering.log.note import Note
 from intertie.billing.metering.log.tiles import WIDTH, Tile, encode_bundle, parse_bundle
-from intertie.billing.metering.record_ids import unique_key
 from intertie.model.partners import OWN_FEDERATION
 from intertie.model.shards import METERING_LOG_SHARD
 from regional.domain.rows import PENDING, SHARD, federation_of_pending, pending_key
 from regional.metering.lent import lent_updates
 from regional.metering.sequence import LogState, SequencedBatch
+from serverlib.metering.record_ids import unique_key
 from serverlib.metering.tiles import TileReader, load_edge, load_range, stored_nodes, with_tiles
+from serverlib.model.store import Change, Delete, NameClaim, Put, ShardCommit, ShardHead, Store
 
 LEAVES, TILE, HEAD, SPAN, COSIGNED, REJECTED = (
     "leaves",

@@ -18,7 +18,6 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from intertie.base.codec import decoder
-from intertie.base.interfaces import Store
 from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.names import TaskName, order_of_id, project_of
@@ -29,6 +28,7 @@ from regional.domain.rows import DONE, LISTED, RUN, SHARD
 from regional.domain.runs.checkpoints import last_disk_of, newest_checkpoint
 from regional.domain.runs.run import RegionRank
 from serverlib.blobs.references import UNKNOWN_OWNER, Reference, References, StorageClass
+from serverlib.model.store import Store
 from serverlib.runtime.commit_loop import CommitLoop
 
 UPLOAD, SNAPSHOT, RESULTS = "upload/", "snapshot/", "results/"

@@ -8,9 +8,10 @@ so that the remaining entries can still be verified.
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
 
-from intertie.base.interfaces import Clock, Store
+from intertie.base.interfaces import Clock
 from intertie.model.shards import AUDIT_SHARD
 from intertie.rules.audit.entry import AuditEntry, AuditEntryKind, AuditHead
+from serverlib.model.store import Store
 from serverlib.rpc.log import AuditLog
 
 BATCH_SIZE = 1_000

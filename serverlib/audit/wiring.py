@@ -3,10 +3,11 @@
 from collections.abc import Awaitable, Callable, Sequence
 
 from intertie.api.federation.v1.audit_service_pb2_grpc import add_AuditServiceServicer_to_server
-from intertie.base.interfaces import Clock, Store
+from intertie.base.interfaces import Clock
 from serverlib.audit.heads import HeadRecorder, LogRetention
 from serverlib.audit.service import AuditServicer
 from serverlib.config import AuditSection
+from serverlib.model.store import Store
 from serverlib.rpc.audit_trail import AuditTrail
 from serverlib.rpc.log import AuditLog
 from serverlib.rpc.server import Server

@@ -27,12 +27,13 @@ from itertools import islice
 from typing import TypeVar
 
 from intertie.base.codec import decoder, encode_body
-from intertie.base.interfaces import Change, Clock, Delete, Put, Row, ShardCommit, Store
+from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.base.values import Value, changed
 from intertie.errors import IntertieError
 from serverlib.blobs.store import BlobStore, uninterrupted
 from serverlib.config import UPLOAD_TIMEOUT_MS
+from serverlib.model.store import Change, Delete, Put, Row, ShardCommit, Store
 
 SHARD = 0
 REFERENCE, REVIEW, MEMBER, BLOB, USAGE = (

@@ -14,7 +14,7 @@ from itertools import islice
 from pathlib import Path
 
 from intertie.base.codec import decoder, encode_body
-from intertie.base.interfaces import Delete, Now, Put, StoreUnavailableError
+from intertie.base.interfaces import Now, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.sqlite_errors import translate_errors
 from intertie.base.timeouts import scaled
@@ -22,6 +22,7 @@ from intertie.base.values import Value, changed
 from intertie.model.condition import Condition
 from serverlib.blobs.references import BATCH, BLOB, SHARD, References, StorageClass, StoredBlob
 from serverlib.blobs.store import BlobHealth, in_thread
+from serverlib.model.store import Delete, Put
 from serverlib.store.sweeper import Sweeper
 from serverlib.telemetry.metrics import BLOBS_DAMAGED, BLOBS_FOUND_DAMAGED, SCRUB_ENDED
 from serverlib.telemetry.registry import Sample

@@ -7,9 +7,7 @@ The etcd client is already an `EnrollmentLedger`. Regions, and federations witho
 import asyncio
 from typing import Protocol
 
-from intertie.base.interfaces import Delete as DeleteRow
-from intertie.base.interfaces import FencedError, ShardCommit, Store, StoreUnavailableError
-from intertie.base.interfaces import Put as PutRow
+from intertie.base.interfaces import FencedError, StoreUnavailableError
 from intertie.errors import Reason, error
 from serverlib.etcd.interface import (
     Absent,
@@ -21,6 +19,9 @@ from serverlib.etcd.interface import (
     Unchanged,
     WriteKey,
 )
+from serverlib.model.store import Delete as DeleteRow
+from serverlib.model.store import Put as PutRow
+from serverlib.model.store import ShardCommit, Store
 from serverlib.store.ledger_rows import LEDGER_KIND
 
 

@@ -6,7 +6,7 @@ from typing import Generic
 
 from intertie.api.federation.v1 import change_service_pb2 as pb
 from intertie.api.federation.v1 import change_service_pb2_grpc as pb_grpc
-from intertie.base.interfaces import Clock, NameClaim
+from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.rules.scheduling.rehearsal import Change
@@ -15,6 +15,7 @@ from intertie.wire.changes import REHEARSAL, SETTING
 from serverlib.config import S
 from serverlib.gate.gate import ChangeGate
 from serverlib.gate.settings import Overrides, RuntimeSettings
+from serverlib.model.store import NameClaim
 from serverlib.rpc.call import Context
 from serverlib.rpc.server import Server
 

@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Generic
 
 from intertie.base.codec import decoder, encode
-from intertie.base.interfaces import NameClaim, Put
 from intertie.base.values import Value, changed, field
 from intertie.errors import Reason, error, invalid
 from intertie.model.changes import Setting
@@ -14,6 +13,7 @@ from intertie.model.shards import GATE_SHARD
 from intertie.model.tags import suggestion
 from serverlib.config import S, explain_removal, with_overrides
 from serverlib.gate.store import GateStore
+from serverlib.model.store import NameClaim, Put
 
 OVERRIDES = "overrides"
 MAX_VALUE_LENGTH = 500

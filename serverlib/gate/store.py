@@ -3,10 +3,10 @@
 import asyncio
 
 from intertie.base.codec import decoder, encode
-from intertie.base.interfaces import Change, Delete, NameClaim, Put, ShardCommit, Store
 from intertie.base.values import Value
 from intertie.model.changes import Rehearsal
 from intertie.model.shards import GATE_SHARD
+from serverlib.model.store import Change, Delete, NameClaim, Put, ShardCommit, Store
 from serverlib.rpc.call import caller
 from serverlib.runtime.runtime import request_id_reused
 

@@ -8,17 +8,11 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 
 from intertie.base.codec import decoder, encode
-from intertie.base.interfaces import (
-    Event,
-    FencedError,
-    ShardCommit,
-    ShardHead,
-    Store,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import FencedError, StoreUnavailableError
 from intertie.base.values import changed
 from intertie.model.shards import AUDIT_SHARD
 from intertie.rules.audit.entry import AuditEntry
+from serverlib.model.store import Event, ShardCommit, ShardHead, Store
 
 MAX_ATTEMPTS = 10
 """Attempts to acquire the shard before an append fails."""

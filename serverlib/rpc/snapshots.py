@@ -8,9 +8,9 @@ import msgspec
 
 from intertie.api.federation.v1 import snapshot_service_pb2 as pb
 from intertie.api.federation.v1 import snapshot_service_pb2_grpc as pb_grpc
-from intertie.base.interfaces import Store
 from intertie.errors import Reason, error, invalid
 from intertie.rules.scheduling.snapshot import TwinSnapshot
+from serverlib.model.store import Store
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.server import Server
 from serverlib.scheduling.capture import DEFAULT_SINCE_MS

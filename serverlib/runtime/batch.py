@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from intertie.base.interfaces import Change, Delete, Event, NameClaim, Put, ShardCommit, ShardHead
 from intertie.base.values import Value
+from serverlib.model.store import Change, Delete, Event, NameClaim, Put, ShardCommit, ShardHead
 from serverlib.runtime.effects import Durable, Erase, Record, Reserve, Write
 
 

@@ -7,16 +7,9 @@ from typing import Generic, TypeVar, cast
 
 import structlog
 
-from intertie.base.interfaces import (
-    Clock,
-    FencedError,
-    Row,
-    ShardCommit,
-    ShardHead,
-    Store,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import Clock, FencedError, StoreUnavailableError
 from intertie.errors import IntertieError, Reason, error
+from serverlib.model.store import Row, ShardCommit, ShardHead, Store
 from serverlib.runtime.bulkhead import BatchFailedError, Origin, request_failed_error
 from serverlib.runtime.effects import Fail, Reply, Request
 from serverlib.runtime.ownership import AcquireShards, ShardOwnership

@@ -8,8 +8,9 @@ This module does no I/O. `serverlib.runtime.commit_loop` and the simulator execu
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from intertie.base.interfaces import FencedError, ShardHead
+from intertie.base.interfaces import FencedError
 from intertie.base.values import Value
+from serverlib.model.store import ShardHead
 
 MIN_BACKOFF_MS, MAX_BACKOFF_MS = 200, 5_000
 

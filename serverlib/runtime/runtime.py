@@ -27,9 +27,10 @@ from typing import Any, Generic, Protocol, cast
 
 from typing_extensions import TypeVar
 
-from intertie.base.interfaces import NameClaim, Now, ShardCommit, ShardHead
+from intertie.base.interfaces import Now
 from intertie.base.values import Value
 from intertie.errors import REUSED_ID_REMEDY, IntertieError, Reason, error
+from serverlib.model.store import NameClaim, ShardCommit, ShardHead
 from serverlib.runtime.batch import Batch
 from serverlib.runtime.batch import LogEntry as LogEntry
 from serverlib.runtime.bulkhead import BatchFailedError, CoreBulkhead, request_failed_error

@@ -7,16 +7,9 @@ entry body, with the link in a separate field.
 
 from collections.abc import AsyncIterator, Mapping, Sequence
 
-from intertie.base.interfaces import (
-    Event,
-    NameClaim,
-    Row,
-    ShardCommit,
-    ShardHead,
-    Store,
-    StoredEvent,
-)
+from intertie.base.interfaces import StoredEvent
 from intertie.rules.audit.chain import GENESIS, join_link, link, split_link
+from serverlib.model.store import Event, NameClaim, Row, ShardCommit, ShardHead, Store
 
 
 class ChainedStore:

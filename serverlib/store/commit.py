@@ -2,7 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 
-from intertie.base.interfaces import ConflictError, Delete, FencedError, NameClaim, Put, ShardCommit
+from intertie.base.interfaces import FencedError
+from serverlib.model.store import ConflictError, Delete, NameClaim, Put, ShardCommit
 
 
 def check_fences(

@@ -24,18 +24,10 @@ from typing import Any
 
 import msgspec
 
-from intertie.base.interfaces import (
-    Change,
-    Delete,
-    Event,
-    NameClaim,
-    Put,
-    ShardCommit,
-    ShardHead,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import Reason, error
 from serverlib.migrations import Migrations
+from serverlib.model.store import Change, Delete, Event, NameClaim, Put, ShardCommit, ShardHead
 from serverlib.store.commit import claims_of, last_changes
 from serverlib.store.durable import sync_directory, write_all
 from serverlib.store.lock import StateDirLock

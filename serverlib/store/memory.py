@@ -7,18 +7,8 @@ method suspends, so code without an event loop can run one with `send(None)`.
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from intertie.base.interfaces import (
-    Delete,
-    Event,
-    FencedError,
-    NameClaim,
-    Put,
-    Row,
-    ShardCommit,
-    ShardHead,
-    StoredEvent,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import FencedError, StoredEvent, StoreUnavailableError
+from serverlib.model.store import Delete, Event, NameClaim, Put, Row, ShardCommit, ShardHead
 from serverlib.store.commit import check_claims, check_fences, claims_of
 
 
@@ -57,7 +47,7 @@ class _Contents:
 
 
 class MemoryStore:
-    """Implements `intertie.base.interfaces.Store` with dictionaries."""
+    """Implements `serverlib.model.store.Store` with dictionaries."""
 
     def __init__(self) -> None:
         self._contents = _Contents()

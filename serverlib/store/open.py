@@ -4,9 +4,9 @@ from importlib import import_module
 from pathlib import Path
 from types import ModuleType
 
-from intertie.base.interfaces import Store
 from intertie.base.sqlite_errors import translate_errors
 from intertie.errors import Reason, error
+from serverlib.model.store import Store
 from serverlib.store.chained import ChainedStore
 from serverlib.store.lock import StateDirLock
 from serverlib.store.memory import MemoryStore

@@ -2,9 +2,10 @@
 
 from contextlib import suppress
 
-from intertie.base.interfaces import FencedError, Put, ShardCommit, Store, StoreUnavailableError
+from intertie.base.interfaces import FencedError, StoreUnavailableError
 from intertie.errors import Reason, error
 from intertie.model.shards import AUDIT_SHARD
+from serverlib.model.store import Put, ShardCommit, Store
 
 OWNER_ROW = (AUDIT_SHARD, "owner", "federation")
 """Shard, kind and key. The body is the federation's public key for grants, in hex."""

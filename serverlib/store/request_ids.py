@@ -5,7 +5,8 @@ The API guarantees idempotency for seven days. One more day allows for clock dif
 
 import asyncio
 
-from intertie.base.interfaces import Clock, Store
+from intertie.base.interfaces import Clock
+from serverlib.model.store import Store
 
 KEEP_MS = 8 * 24 * 3_600_000
 BATCH_SIZE = 1_000

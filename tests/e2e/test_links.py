@@ -108,12 +108,13 @@ async def test_a_name_means_the_hub_that_has_not_ended(user: User) -> None:
 
 async def test_a_file_that_cannot_work_is_refused_as_a_whole(user: User) -> None:
     worker = offline(user, "", hub="b", name="a", residency=Residency(within=("DE",)))
+    foreign = "projects/other/tasks/01-01890000-0000-7000-8000-000000000000"
     targets = {
         "connect: dependency cycle": offline(user, "", hub="a"),
         "no place satisfies": offline(user, "", residency=Residency(within=("FR",))),
         "already uses port": user.spec("", connect=(Link(task="c", port=1),) * 2),
         "b is an array": offline(user, "", array=2),
-        "another project": offline(user, "", hub="projects/other/tasks/hub"),
+        "another project": offline(user, "", hub=foreign),
     }
     for message, target in targets.items():
         with pytest.raises(IntertieError, match=message):

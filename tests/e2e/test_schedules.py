@@ -33,11 +33,31 @@ def test_a_nightly_evaluation_is_cleaned_up_after_it_fails(cluster):
     assert "'accuracy': 0.75" in cluster.cli("task", "logs", "evaluate[0]").stdout
     assert ":00Z: FAILED, exit code 3" in cluster.cli("task", "logs", "clean-up[0]").stdout
 
+    cluster.cli("task", "rerun", "evaluate[0]", "--set", "name=same-night", "--wait")
+    first, again = (cluster.cli("task", "logs", name) for name in ("evaluate[0]", "same-night"))
+    assert first.stdout == again.stdout, again.stderr
+
     paused = cluster.cli("task", "update", "evaluate", "--set", "schedule.paused=true")
     assert paused.returncode == 0, paused.stderr
     assert "paused" in show(cluster, "evaluate")["wait"]["detail"]
     assert cluster.cli("task", "cancel", "evaluate").returncode == 0
     assert cluster.cli("task", "wait", "clean-up").returncode == Exit.TASK_CANCELLED
+
+
+def test_a_schedule_survives_clearing_the_queue(cluster, tmp_path):
+    common = "labels: {case: yearly}\nrun: {command: ['true']}"
+    file = write(
+        tmp_path,
+        f"name: yearly\nschedule: {{cron: '@yearly', time_zone: Asia/Shanghai}}\n{common}",
+        f"name: after-yearly\ndepends_on: [yearly]\nrun_if: always\n{common}",
+    )
+    assert "-01-01 00:00 CST" in cluster.cli("submit", file).stderr
+    cluster.cli("task", "cancel", "--label", "case=yearly", "--state", "PENDING", "--yes")
+    schedule, step = show(cluster, "yearly"), show(cluster, "after-yearly")
+    assert schedule["state"] == step["state"] == "TASK_STATE_PENDING"
+    assert "submit its file again" in cluster.cli("task", "rerun", "yearly").stderr
+    assert cluster.cli("task", "cancel", "yearly").returncode == 0
+    assert show(cluster, "after-yearly")["state"] == "TASK_STATE_CANCELLED"
 
 
 def test_a_task_starts_at_its_time(cluster, tmp_path):

@@ -90,18 +90,18 @@ async def test_servers_answer_health_checks_and_reflection(
     name, user, port = {
         "federation": (
             federation_dns_name(TRUST_DOMAIN),
-            "user",
+            cluster.layout.identity("user"),
             cluster.description.federation.grpc,
         ),
         "region": (
             parse(
                 f"spiffe://{region_trust_domain(REGION, TRUST_DOMAIN)}/scheduler", TRUST_DOMAIN
             ).dns_name,
-            "operator",
+            cluster.layout.operator_identity(REGION, "region"),
             cluster.description.region.grpc,
         ),
     }[server]
-    credentials = channel_credentials(load(cluster.layout.identity(user), TRUST_DOMAIN), name)
+    credentials = channel_credentials(load(user, TRUST_DOMAIN), name)
     channel = open_channel(f"127.0.0.1:{port}", name, credentials, SystemClock())
     async with channel:
         health = health_pb2_grpc.HealthStub(channel)

@@ -13,7 +13,7 @@ from federation.domain.effects import ReadGrant, Send, SendAssignment
 from federation.domain.events import GrantRead, MessageReceived, SessionClosed, SessionOpened
 from federation.domain.routing.prices import NO_PRICES, Prices
 from federation.domain.timing import Timing as FederationTiming
-from intertie.base.interfaces import Delete, Now, Put, ShardHead
+from intertie.base.interfaces import Now
 from intertie.billing.metering.grant import parse_grant
 from intertie.billing.pricing.prices import PriceList
 from intertie.model.features import declared_features
@@ -54,6 +54,7 @@ from serverlib.model.federation_session import (
     ResyncPage,
     ResyncRequest,
 )
+from serverlib.model.store import Delete, Put, ShardHead
 from serverlib.runtime.effects import Fail, Reply, Request, Tick
 from serverlib.runtime.runtime import LoadedRow, Runtime
 from tests.simulation.scripted_node import ScriptedNode

@@ -2,11 +2,12 @@
 
 from dataclasses import dataclass, replace
 
-from intertie.base.interfaces import Event, ShardCommit, StoredEvent
+from intertie.base.interfaces import StoredEvent
 from intertie.model.shards import AUDIT_SHARD
 from intertie.rules.audit.entry import AuditEntry, AuditEntryKind, AuditHead
 from intertie.rules.audit.verify import AuditReport, AuditVerifier
 from serverlib.audit.heads import HeadRecorder, LogRetention, heads_of
+from serverlib.model.store import Event, ShardCommit
 from serverlib.rpc.log import AuditLog
 from serverlib.store.chained import ChainedStore
 from serverlib.store.memory import MemoryStore

@@ -18,7 +18,6 @@ from federation.domain.rows import DONE
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.codec import encode
-from intertie.base.interfaces import Put, ShardCommit, Store
 from intertie.billing.metering.intervals import month_of
 from intertie.billing.metering.observation import RunObservation
 from intertie.billing.pricing.invoice import Invoice
@@ -29,6 +28,7 @@ from intertie.model.states import Outcome, RunState, TaskState
 from intertie.model.task import Run, Task
 from intertie.model.token import Token
 from serverlib.config import load
+from serverlib.model.store import Put, ShardCommit, Store
 from serverlib.store.open import open_store
 from tests.support.cli_harness import BackgroundLoop, CliHarness
 from tests.support.federation_harness import FederationHarness, make_spec

@@ -7,12 +7,13 @@ from typing import Any
 
 from intertie.api.federation.v1 import blob_service_pb2 as pb
 from intertie.base.clock import SystemClock
-from intertie.base.interfaces import Clock, Store
+from intertie.base.interfaces import Clock
 from intertie.model.manifest import Manifest, encode_manifest
 from intertie.model.spec import FileRef
 from serverlib.blobs.references import SHARD, References
 from serverlib.blobs.service import BlobCaller, BlobServicer
 from serverlib.blobs.store import BlobStore
+from serverlib.model.store import Store
 from serverlib.store.memory import MemoryStore
 
 

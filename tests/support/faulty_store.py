@@ -12,15 +12,8 @@ from collections import deque
 from collections.abc import AsyncIterator, Mapping, Sequence
 from enum import Enum, auto
 
-from intertie.base.interfaces import (
-    NameClaim,
-    Row,
-    ShardCommit,
-    ShardHead,
-    Store,
-    StoredEvent,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import StoredEvent, StoreUnavailableError
+from serverlib.model.store import NameClaim, Row, ShardCommit, ShardHead, Store
 
 
 class Fault(Enum):

@@ -17,10 +17,10 @@ from intertie.billing.metering.log.note import ED25519_COSIGNATURE, Signer
 from intertie.billing.metering.log.tiles import LEVELS, WIDTH, Tile
 from intertie.billing.metering.log.trust import Trust
 from intertie.billing.metering.observation import RunObservation
-from intertie.billing.metering.record_ids import unique_key
 from regional.domain import metering_records
 from regional.metering import sequence
 from regional.metering.sequence import LogState
+from serverlib.metering.record_ids import unique_key
 from serverlib.metering.tiles import TreeEdge
 
 DATA = Path(__file__).parents[1] / "data" / "metering"

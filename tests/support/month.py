@@ -16,7 +16,6 @@ from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.base.clock import SystemClock
 from intertie.base.codec import encode
-from intertie.base.interfaces import Change, Put, ShardCommit, Store
 from intertie.billing.charges.rater import Rater
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.metering import canonical
@@ -40,6 +39,7 @@ from intertie.sdk.metering import grants as pulled
 from intertie.sdk.metering.directory import GRANTS, TRUST, LogDirectory
 from regional.domain import metering_records
 from serverlib.metering.witness import build_request
+from serverlib.model.store import Change, Put, ShardCommit, Store
 from tests.support.metering import nodes_of
 
 DOMAIN = "intertie.example"

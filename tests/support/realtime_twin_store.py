@@ -1,4 +1,4 @@
-"""Implements `intertie.base.interfaces.Store` on the simulated database, for the contract suite.
+"""Implements `serverlib.model.store.Store` on the simulated database, for the contract suite.
 
 The simulator indexes rows by kind and key only, so this adapter adds the shard to the key. Queries
 that the simulator does not support (lists and change logs) are computed from the committed rows and
@@ -7,19 +7,9 @@ events.
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 
-from intertie.base.interfaces import (
-    Change,
-    Delete,
-    Event,
-    NameClaim,
-    Put,
-    Row,
-    ShardCommit,
-    ShardHead,
-    StoredEvent,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import StoredEvent, StoreUnavailableError
 from intertie.base.values import changed
+from serverlib.model.store import Change, Delete, Event, NameClaim, Put, Row, ShardCommit, ShardHead
 from tests.simulator.engine.disk import Disk, Rows, wrap_body
 from tests.simulator.engine.host import Host
 from tests.simulator.replicas.database import Database, SharedStorage

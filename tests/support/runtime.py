@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from intertie.base.interfaces import NameClaim, Now, ShardCommit, ShardHead
+from intertie.base.interfaces import Now
+from serverlib.model.store import NameClaim, ShardCommit, ShardHead
 from serverlib.runtime.effects import Request
 from serverlib.runtime.runtime import Released, Runtime
 from tests.support.bank import SHARDS, SPACE, Bank, Move, digest_of

@@ -10,10 +10,10 @@ from typing import Any
 from typer.testing import CliRunner
 
 from federation.config import Config
-from intertie.base.interfaces import Put, ShardCommit
 from intertie.cli.app import app
 from intertie.formats.toml_edit import edit_toml
 from serverlib.config import load
+from serverlib.model.store import Put, ShardCommit
 from serverlib.store.open import open_store
 
 SHARD = 3

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from intertie.base.interfaces import Store
+from serverlib.model.store import Store
 from serverlib.store.journal import JournalStore
 from serverlib.store.memory import MemoryStore
 from serverlib.store.open import open_store

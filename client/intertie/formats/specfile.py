@@ -126,6 +126,8 @@ def parse_settings(spec: TaskSpec, changes: Mapping[str, str]) -> UpdateSettings
         if not names:
             problem = f"an update can change only {', '.join(SETTING_PATHS.values())}"
             remedy = "For other changes, cancel the task, and use task rerun with --set."
+            if spec.schedule is not None:
+                remedy = "For other changes, cancel the schedule and submit its file again."
             raise invalid(path, problem, remedy=remedy)
         if names[0] == "paused" and spec.schedule is None:
             raise invalid(path, "the task has no schedule", remedy="Name the step that has it.")

@@ -10,6 +10,7 @@ import yaml
 
 from intertie.base.partial import check_complete
 from intertie.base.values import changed, fallback, fields, is_value
+from intertie.base.wall_times import format_iso_time
 from intertie.model.dependencies import for_member
 from intertie.model.money import Money
 from intertie.model.names import PIPELINE_LABEL, rerun_name
@@ -53,7 +54,8 @@ def for_new_task(task: Task, spec: TaskSpec) -> TaskSpec:
     spec = without_merge_options(spec)
     labels = {key: value for key, value in spec.labels.items() if key != PIPELINE_LABEL}
     if task.group and is_repeated(spec):
-        spec = changed(for_member(spec, task.index), start_at="", schedule=None)
+        start_at = format_iso_time(task.scheduled_ms)  # The program may choose its data by it.
+        spec = changed(for_member(spec, task.index), start_at=start_at, schedule=None)
         spec = changed(spec, name=rerun_name(spec.name, task.id))
     elif task.group and not task.is_service:
         spec = changed(spec, name=rerun_name(spec.name, task.id), indexes=str(task.index))

@@ -137,6 +137,8 @@ def _yaml_error(exc: yaml.MarkedYAMLError, lines: list[str], source: str) -> Int
     problem = exc.problem or "invalid YAML"
     if lines[line - 1].lstrip(" ").startswith("\t"):
         return _syntax_error(source, line, "found a tab; indent with spaces")
+    if re.search(r": +[*@]", lines[line - 1]):
+        return _syntax_error(source, line, "a value that starts with * or @ needs quotes")
     first = min(line - 1, marks[-1].line + 1) if marks else line
     for number in range(line, max(1, first) - 1, -1):
         if hint := lookalike_hint(lines[number - 1].partition("#")[0]):

@@ -15,9 +15,11 @@ from intertie.model.spec import ScheduleSpec, TaskSpec
 from intertie.model.task import Task
 from intertie.model.units import parse_delay
 
+_TIMES_SHOWN = 3
+
 
 def start_time_ms(text: str, submitted_ms: int) -> int:
-    """Return the time (UTC ms) that a `start_at` means, which is never before the submission.
+    """Return the time (UTC ms) that a `start_at` means. It can be before the submission.
 
     Raises:
         ValueError: It is no time. The message is for the user.
@@ -25,7 +27,7 @@ def start_time_ms(text: str, submitted_ms: int) -> int:
     """
     if text.startswith("+"):
         return submitted_ms + parse_delay(text[1:], "start_at")
-    return max(submitted_ms, wall_time_ms(text, submitted_ms))
+    return max(1, wall_time_ms(text, submitted_ms))
 
 
 def times_from(schedule: ScheduleSpec, first_ms: int) -> Iterator[int]:
@@ -38,18 +40,18 @@ def is_repeated(spec: TaskSpec) -> bool:
     return spec.schedule is not None or (bool(counterpart_arrays(spec)) and not is_array(spec))
 
 
-def next_times(task: Task, count: int = 3) -> list[str]:
-    """Return the next times of a live schedule, in its own time zone. Other tasks have none."""
+def next_times(task: Task, now_ms: int) -> list[str]:
+    """Return the next times of a live schedule, in its own time zone. A paused one has none."""
     schedule = task.spec.schedule if task.spec else None
-    if schedule is None or task.members is None or task.is_final:
+    if schedule is None or schedule.paused or task.members is None or task.is_final:
         return []
-    times = islice(times_from(schedule, task.members.next_ms), count)
+    times = islice(times_from(schedule, max(now_ms, task.members.next_ms)), _TIMES_SHOWN)
     return [format_wall_time(at_ms, schedule.time_zone) for at_ms in times]
 
 
 def describe_start(task: Task) -> str:
     """Say when a new task will start, so that a wrong zone is noticed. Empty if it has no time."""
-    if times := next_times(task):
+    if times := next_times(task, task.created_ms):
         return f"runs on {', '.join(times)}, ..."
     if not task.scheduled_ms:
         return ""

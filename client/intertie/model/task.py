@@ -546,7 +546,7 @@ class Task(Value, frozen=True, kw_only=True):
     @property
     def begin_ms(self) -> int:
         """The time from which its deadline counts."""
-        return self.scheduled_ms or self.created_ms
+        return max(self.scheduled_ms, self.created_ms)
 
     @property
     def payload(self) -> PayloadRef | None:

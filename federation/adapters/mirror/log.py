@@ -27,15 +27,7 @@ from federation.adapters.mirror.rows import (
     tile_key,
 )
 from intertie.base.codec import encode
-from intertie.base.interfaces import (
-    Change,
-    Clock,
-    Delete,
-    FencedError,
-    Put,
-    ShardCommit,
-    Store,
-)
+from intertie.base.interfaces import Clock, FencedError
 from intertie.base.logs import logger
 from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log.merkle import CompactRange, leaf_hash, verify_consistency
@@ -53,6 +45,7 @@ from serverlib.metering.witness import (
     decide,
     request_origin,
 )
+from serverlib.model.store import Change, Delete, Put, ShardCommit, Store
 
 PAGE = 500
 MAX_UNCOSIGNED = 100_000

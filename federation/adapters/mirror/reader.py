@@ -6,7 +6,6 @@ from typing import TypeVar
 
 from federation.adapters.mirror.rows import ENTRY, HEAD, TILE, LogHead, sort_key, tile_key
 from intertie.base.codec import decoder
-from intertie.base.interfaces import Store
 from intertie.billing.metering.errors import ErrorCode, MeteringError
 from intertie.billing.metering.log.merkle import CompactRange, consistency_proof, inclusion_proof
 from intertie.billing.metering.log.tiles import WIDTH, Tile, parse_bundle
@@ -20,6 +19,7 @@ from serverlib.metering.tiles import (
     stored_nodes,
     with_tiles,
 )
+from serverlib.model.store import Store
 
 T = TypeVar("T")
 

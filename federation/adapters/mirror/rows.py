@@ -2,11 +2,11 @@
 
 from dataclasses import dataclass
 
-from intertie.base.interfaces import Change, Delete, Put
 from intertie.billing.metering.log.merkle import EMPTY_ROOT
 from intertie.billing.metering.log.tiles import Tile
 from serverlib.metering.tiles import TileWrite
 from serverlib.metering.witness import WitnessState
+from serverlib.model.store import Change, Delete, Put
 
 HEAD, ENTRY, TILE = "log", "entry", "tile"
 

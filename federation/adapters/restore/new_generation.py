@@ -22,7 +22,7 @@ from federation.domain.restore.generation import (
 from federation.domain.rows import REGION
 from intertie.base.clock import SystemClock
 from intertie.base.codec import decoder, encode
-from intertie.base.interfaces import Clock, Put, ShardCommit, Store
+from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError
@@ -31,6 +31,7 @@ from intertie.model.states import RegionState
 from intertie.rules.audit.entry import AuditEntry, AuditEntryKind
 from serverlib.enrollment.registry import Registry
 from serverlib.model.federation_session import HighWater
+from serverlib.model.store import Put, ShardCommit, Store
 from serverlib.rpc.log import AuditLog
 from serverlib.store.backup.archive import RESTORED
 from serverlib.store.durable import sync_directory

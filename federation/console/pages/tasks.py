@@ -21,6 +21,7 @@ from intertie.formats.task_record import current_spec, format_command
 from intertie.identity.spiffe import Role
 from intertie.model.arrays import parameters_of
 from intertie.model.run_record import git_commit
+from intertie.model.schedules import next_times
 from intertie.model.states import TaskState
 from intertie.model.task import Run, Task
 from intertie.model.variants import variant_name
@@ -46,6 +47,7 @@ async def show_task(visit: Visit) -> Response:
         command=format_command(spec),
         commit="" if task.members and task.members.has_changed_code else git_commit(spec),
         bars=timeline(task, visit.connection.clock.now().utc_ms),
+        next_times=next_times(task, visit.connection.clock.now().utc_ms),
         failures=[failure for each in task.runs for failure in each.failures],
         may_change=may_change,
         can_retry=await _can_retry(client, task),

@@ -6,6 +6,7 @@ from typing import Self
 
 from intertie.billing.pricing.charges import CREDIT_REASONS, DAY_LABEL, Charge
 from intertie.errors import invalid
+from intertie.model.arrays import array_id_of
 from intertie.model.days import day_of
 from intertie.model.names import LABEL_KEY, NAME_LABEL, USER_LABEL
 from intertie.rules.capability.matching import model_matches
@@ -87,7 +88,7 @@ class UnusedTerms:
             self._filters = [each for each in self._filters if not _matches(*each, charge)]
 
     def notices(self) -> Iterable[str]:
-        """Yield one sentence for each."""
+        """Yield a notice for each label or filter that matched no charge."""
         if self._has_charges:
             for key in self._labels:
                 yield f"No usage in this period has the label {label_of(key)}."
@@ -115,6 +116,8 @@ def _matches(key: str, wanted: str, charge: Charge) -> bool:
     value = value_of(charge, key)
     if key == "model" and any(map(str.isalnum, wanted)):
         return model_matches([wanted], value)
+    if key == "task" and value and wanted == array_id_of(value):
+        return True  # An array's charges are those of its members.
     return wanted == value or (key == "reason" and bool(wanted) and wanted == charge.reason)
 
 

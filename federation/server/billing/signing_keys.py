@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from federation.domain.key_pair import KeyPair
 from intertie.base.codec import decoder, encode
-from intertie.base.interfaces import IdSource, Put, ShardCommit, Store
+from intertie.base.interfaces import IdSource
 from intertie.base.logs import logger
 from intertie.base.values import Value
 from intertie.billing.metering.dsse import StatementKey, StatementSigner
@@ -22,6 +22,7 @@ from intertie.errors import Reason, error, invalid
 from intertie.identity.sealing import seal, unseal
 from intertie.model.shards import SIGNING_KEYS_SHARD
 from serverlib.metering.witness import WitnessKeys
+from serverlib.model.store import Put, ShardCommit, Store
 
 SIGNING_KEYS = "signing_keys"
 MAX_STATEMENTS = 2 * MAX_ROTATIONS

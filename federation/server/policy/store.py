@@ -13,14 +13,7 @@ from dataclasses import dataclass
 
 from intertie.base.background import cancel_and_wait
 from intertie.base.codec import decoder, encode
-from intertie.base.interfaces import (
-    Clock,
-    FencedError,
-    Put,
-    ShardCommit,
-    Store,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import Clock, FencedError, StoreUnavailableError
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.errors import IntertieError, Reason, error
@@ -39,6 +32,7 @@ from serverlib.etcd.interface import (
     WriteKey,
 )
 from serverlib.model.federation_session import PolicyUpdate
+from serverlib.model.store import Put, ShardCommit, Store
 
 BODY, VERSION = "policy_body", "policy_version"
 PREFIX = "policy/"

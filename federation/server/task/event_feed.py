@@ -9,8 +9,8 @@ from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 
-from intertie.base.interfaces import ShardHead, Store
 from intertie.model.task import TaskEvent
+from serverlib.model.store import ShardHead, Store
 from serverlib.runtime.runtime import LogEntry
 
 MAX_CACHED = 512

@@ -20,7 +20,6 @@ from federation.server.task.filters import (
 from federation.server.task.reader import TaskReader, parse_project
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.base.codec import decoder
-from intertie.base.interfaces import Store
 from intertie.base.values import changed
 from intertie.errors import CallerError, Reason, error, invalid
 from intertie.model.arrays import index_of, indexes_of, new_member
@@ -28,6 +27,7 @@ from intertie.model.names import RunName, TaskName, order_at_ms, order_of_id
 from intertie.model.tags import suggestion
 from intertie.model.task import Run, Task, TaskEvent
 from intertie.wire.tasks import event_to_pb, run_to_pb
+from serverlib.model.store import Store
 from serverlib.rpc.call import calling_run
 from serverlib.rpc.outbox import take_batch
 from serverlib.wire.tokens import Tokens

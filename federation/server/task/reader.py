@@ -16,7 +16,7 @@ from federation.server.task.abridged import abridged
 from federation.server.task.filters import shared_spec_term
 from intertie.api.federation.v1 import task_pb2
 from intertie.base.codec import decoder
-from intertie.base.interfaces import Clock, Row
+from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import FieldViolation, IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
@@ -32,6 +32,7 @@ from intertie.model.task import Run, Task
 from intertie.rules.residency.trust import TRUST_REMEDY
 from intertie.wire.tasks import task_to_pb
 from serverlib.model.copies import COPY_CONSUMERS
+from serverlib.model.store import Row
 from serverlib.rpc.call import calling_run
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.runtime import commit_unconfirmed_error

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from intertie.base.values import changed
-from intertie.billing.metering.record_ids import parse_rid
 from intertie.model.meters import METERS
 from intertie.model.names import TaskName
 from intertie.model.partners import OWN_FEDERATION, federation_of, qualified_project
@@ -20,6 +19,7 @@ from intertie.model.token import Token
 from regional.domain.runs import lifecycle
 from regional.domain.runs.classify import Cause
 from regional.domain.runs.run import RegionRank, StopIntent, UsageInterval, key_of
+from serverlib.metering.record_ids import parse_rid
 
 MAX_ENDED_RUNS = 10_000
 """How many of the latest ended runs outside the backup are kept. The federation has the rest."""

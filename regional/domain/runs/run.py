@@ -131,7 +131,7 @@ class RunRequest(Value, frozen=True, kw_only=True):
     git_commit: str = ""
     """The federation sends it beside the spec, from which it removes the annotations."""
     variables: Mapping[str, str] = field(default_factory=dict)
-    """Those that only the federation knows (see `intertie.model.run_variables`)."""
+    """Those that only the federation knows (see `serverlib.model.run_variables`)."""
     uncounted_runs: int = 0
     """How many earlier runs of the task an owner ended, or never had a node."""
     queue: QueueInfo = QueueInfo()

@@ -5,7 +5,7 @@ from functools import partial
 from intertie.api.regional.v1 import lending_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.base.codec import decoder
-from intertie.base.interfaces import IdSource, Store
+from intertie.base.interfaces import IdSource
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.lending import (
@@ -27,6 +27,7 @@ from regional.domain.rows import LENDING, POLICY, RECLAIM, RECLAIMS, SHARD, SING
 from regional.server.pool.requests import submit_request
 from regional.server.validation import check_reason, page_size
 from serverlib.gate.gate import ChangeGate
+from serverlib.model.store import Store
 from serverlib.rpc.call import Context
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.runtime.effects import Replayed

@@ -14,7 +14,7 @@ from intertie.api.regional.v1 import partners_pb2, queue_pb2
 from intertie.api.regional.v1 import pool_service_pb2 as pb
 from intertie.api.regional.v1 import pool_service_pb2_grpc as pb_grpc
 from intertie.base.codec import decoder
-from intertie.base.interfaces import IdSource, Store
+from intertie.base.interfaces import IdSource
 from intertie.billing.metering import records
 from intertie.billing.metering.schema import MAX_TEXT
 from intertie.errors import Reason, error, invalid
@@ -48,6 +48,7 @@ from regional.server.validation import check_reason, page_size
 from serverlib.blobs.client_uploads import ClientUploads
 from serverlib.config import UPLOAD_TIMEOUT_MS
 from serverlib.gate.gate import ChangeGate
+from serverlib.model.store import Store
 from serverlib.rpc.call import Context, caller
 from serverlib.rpc.outbox import take_batch
 from serverlib.rpc.slices import Slices

@@ -5,7 +5,7 @@ import shutil
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from intertie.base.interfaces import Now, Store, StoreUnavailableError
+from intertie.base.interfaces import Now, StoreUnavailableError
 from intertie.base.values import changed
 from intertie.identity.identity import Identity
 from intertie.identity.load import IdentityDirectory
@@ -22,6 +22,7 @@ from intertie.model.units import (
 )
 from intertie.transport.versions import are_compatible, software
 from serverlib.identity.clock_trust import ClockTrust
+from serverlib.model.store import Store
 from serverlib.rpc.conditions.service import Source
 from serverlib.runtime.commit_loop import CommitLoop
 from serverlib.store.backup.record import BackupRecord, read_record

@@ -4,7 +4,8 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
-from intertie.base.interfaces import Row, StoredEvent
+from intertie.base.interfaces import StoredEvent
+from serverlib.model.store import Row
 from serverlib.store.sql.statements import Statements
 
 SCAN_PAGE_ROWS = 1000

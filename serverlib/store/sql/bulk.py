@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from intertie.base.interfaces import Put, ShardCommit
+from serverlib.model.store import Put, ShardCommit
 from serverlib.store.commit import claims_of, last_changes
 
 COMMIT = "INSERT INTO batch VALUES (?, ?, ?, ?, ?, ?)"

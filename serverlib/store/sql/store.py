@@ -5,7 +5,7 @@ import sqlite3
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from intertie.base.interfaces import NameClaim, ShardCommit, ShardHead
+from serverlib.model.store import NameClaim, ShardCommit, ShardHead
 from serverlib.store.commit import check_claims, check_fences, claims_of, fenced_error
 from serverlib.store.lock import StateDirLock
 from serverlib.store.sql import bulk
@@ -16,7 +16,7 @@ from serverlib.store.sql.threads import Readers, Writer, transaction
 
 
 class SqliteStore(SqlStore[Statements]):
-    """Implements `intertie.base.interfaces.Store` on a database file that only this process uses.
+    """Implements `serverlib.model.store.Store` on a database file that only this process uses.
 
     A cancelled `commit` may still be applied, because the writer thread is not interrupted.
     """

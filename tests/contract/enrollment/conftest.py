@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from intertie.base.interfaces import Store
 from serverlib.enrollment.ledger import EnrollmentLedger, StoreLedger
 from serverlib.enrollment.registry import Registry
+from serverlib.model.store import Store
 from serverlib.store.memory import MemoryStore
 from serverlib.store.open import open_store
 from tests.support.clock import FakeClock

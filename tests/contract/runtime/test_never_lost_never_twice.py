@@ -12,8 +12,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from intertie.base.interfaces import FencedError, ShardCommit, StoreUnavailableError
+from intertie.base.interfaces import FencedError, StoreUnavailableError
 from intertie.errors import Reason
+from serverlib.model.store import ShardCommit
 from serverlib.runtime.effects import Fail, Replayed, Reply, Request
 from serverlib.runtime.runtime import LoadedRow, LogEntry, Released
 from serverlib.store.memory import MemoryStore

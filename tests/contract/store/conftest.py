@@ -10,7 +10,7 @@ from devcluster.postgres import (
     LocalPostgres,
     postgres_programs,
 )
-from intertie.base.interfaces import Store
+from serverlib.model.store import Store
 from tests.support.postgres import running_postgres
 from tests.support.store_contract import (
     BACKENDS,

@@ -6,12 +6,12 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from devcluster.postgres import LocalPostgres
-from intertie.base.interfaces import (
+from intertie.base.interfaces import FencedError
+from serverlib.model.store import (
     Change,
     ConflictError,
     Delete,
     Event,
-    FencedError,
     NameClaim,
     Put,
     ShardCommit,

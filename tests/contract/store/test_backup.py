@@ -16,10 +16,10 @@ import pytest
 
 from devcluster.postgres import LocalPostgres
 from federation.app import Application
-from intertie.base.interfaces import Put, ShardCommit
 from intertie.errors import IntertieError, Reason
 from intertie.sdk.contexts import load_contexts
 from serverlib.config import BackupSection
+from serverlib.model.store import Put, ShardCommit
 from serverlib.store.backup.archive import MANIFEST, RESTORED, BackupManifest
 from serverlib.store.backup.encryption import create_key, decrypt, encrypt
 from serverlib.store.backup.restore import restore

@@ -4,15 +4,9 @@ from collections.abc import Awaitable, Callable, Sequence
 
 import pytest
 
-from intertie.base.interfaces import (
-    Event,
-    FencedError,
-    ShardCommit,
-    Store,
-    StoredEvent,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import FencedError, StoredEvent, StoreUnavailableError
 from intertie.rules.audit.chain import GENESIS, link
+from serverlib.model.store import Event, ShardCommit, Store
 from serverlib.store.chained import ChainedStore
 from serverlib.store.memory import MemoryStore
 from tests.support.faulty_store import Fault, FaultyStore

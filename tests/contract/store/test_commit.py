@@ -2,12 +2,12 @@
 
 import pytest
 
-from intertie.base.interfaces import (
+from intertie.base.interfaces import FencedError
+from serverlib.model.store import (
     Change,
     ConflictError,
     Delete,
     Event,
-    FencedError,
     NameClaim,
     Put,
     ShardCommit,

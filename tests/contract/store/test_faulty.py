@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from intertie.base.interfaces import Event, FencedError, Put, ShardCommit, StoreUnavailableError
+from intertie.base.interfaces import FencedError, StoreUnavailableError
+from serverlib.model.store import Event, Put, ShardCommit
 from serverlib.store.memory import MemoryStore
 from tests.support.faulty_store import Fault, FaultyStore
 

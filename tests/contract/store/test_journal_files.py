@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from intertie.base.interfaces import Delete, Put, ShardCommit, StoreUnavailableError
+from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import IntertieError, Reason
+from serverlib.model.store import Delete, Put, ShardCommit
 from serverlib.store import journal
 from serverlib.store.journal import JournalStore
 

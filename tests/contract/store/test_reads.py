@@ -5,16 +5,8 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from intertie.base.interfaces import (
-    Change,
-    Delete,
-    Event,
-    NameClaim,
-    Put,
-    ShardCommit,
-    Store,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import StoreUnavailableError
+from serverlib.model.store import Change, Delete, Event, NameClaim, Put, ShardCommit, Store
 
 Reopen = Callable[[], Awaitable[Store]]
 

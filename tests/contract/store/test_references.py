@@ -14,7 +14,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from intertie.base.interfaces import Store, StoreUnavailableError
+from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason
 from intertie.model.arrays import array_id_of, member_id
@@ -30,6 +30,7 @@ from serverlib.blobs.references import (
 from serverlib.blobs.space import IDLE_MS, StoreSpace
 from serverlib.blobs.store import BlobStore
 from serverlib.blobs.usage import storage_report
+from serverlib.model.store import Store
 from serverlib.store.memory import MemoryStore
 from tests.support.blob_table import digest, manifest_of, open_table, stored_digests
 from tests.support.clock import FakeClock

@@ -9,15 +9,8 @@ from typing import Any
 
 import pytest
 
-from intertie.base.interfaces import (
-    Change,
-    Event,
-    NameClaim,
-    Put,
-    ShardCommit,
-    Store,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import StoreUnavailableError
+from serverlib.model.store import Change, Event, NameClaim, Put, ShardCommit, Store
 from serverlib.store.open import open_store
 
 _ROWS = 7

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Connection, text
 
-from intertie.base.interfaces import Put, ShardCommit
 from intertie.errors import IntertieError, Reason
 from serverlib.migrations import Migrations
+from serverlib.model.store import Put, ShardCommit
 from serverlib.store.erase import RowEraser
 from serverlib.store.lock import StateDirLock
 from serverlib.store.open import open_store

@@ -12,7 +12,6 @@ from federation.domain.services.scaling.history import RegionDemand
 from federation.domain.services.scaling.store import _SAVE_STEPS
 from intertie.base.clock import SystemClock
 from intertie.base.codec import encode
-from intertie.base.interfaces import Put, ShardCommit, Store
 from intertie.base.values import changed
 from intertie.errors import IntertieError
 from intertie.formats.scaling import format_scaling
@@ -20,6 +19,7 @@ from intertie.model.money import Money
 from intertie.model.services import ScalingReason, Service
 from intertie.model.spec import Budget, Kind, Replicas, ServiceSpec
 from intertie.model.units import DAY_MS
+from serverlib.model.store import Put, ShardCommit, Store
 from serverlib.store.open import open_store
 from tests.support.cluster import RealCluster, User, connect
 from tests.support.federation import present

@@ -8,6 +8,7 @@ from decimal import Decimal
 import pytest
 
 from federation.domain.billing import focus
+from federation.domain.billing.sales import by_operator
 from federation.domain.billing.usage_query import UsageQuery
 from federation.domain.billing.usage_report import SUM_COLUMNS, Sold, Sums, payback_rows
 from federation.server.billing.closing import close_period
@@ -18,7 +19,7 @@ from federation.server.billing.reports.usage import (
     focus_rows,
 )
 from intertie.billing.charges.store import ChargeStore
-from intertie.billing.reports.settlement import SettlementTerms, by_operator
+from intertie.billing.reports.settlement import SettlementTerms
 from intertie.billing.reports.table import Row
 from intertie.model.account import BillingAccount, Package
 from serverlib.store.charges import open_charge_store

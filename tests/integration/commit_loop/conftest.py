@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from intertie.base.clock import SystemClock
-from intertie.base.interfaces import Clock, Store
+from intertie.base.interfaces import Clock
+from serverlib.model.store import Store
 from serverlib.store.memory import MemoryStore
 from serverlib.store.open import open_store
 from tests.support.commit_loop import RunningBank, StartBank

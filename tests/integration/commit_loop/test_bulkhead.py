@@ -5,8 +5,9 @@ from collections.abc import Sequence
 
 import pytest
 
-from intertie.base.interfaces import NS_PER_S, Now, ShardCommit
+from intertie.base.interfaces import NS_PER_S, Now
 from intertie.errors import IntertieError, Reason
+from serverlib.model.store import ShardCommit
 from serverlib.runtime.bulkhead import FREE_OWNER_ERRORS, FREE_PEER_ERRORS, CoreBulkhead, Origin
 from serverlib.telemetry import cpu
 from tests.support.bank import Bank, Break, Move

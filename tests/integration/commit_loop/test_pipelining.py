@@ -6,8 +6,9 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from intertie.base.interfaces import NameClaim, StoreUnavailableError
+from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import IntertieError, Reason
+from serverlib.model.store import NameClaim
 from tests.support.commit_loop import StartBank
 from tests.support.faulty_store import Fault
 

@@ -6,8 +6,9 @@ from collections.abc import Awaitable
 import pytest
 
 from intertie.base.clock import SystemClock
-from intertie.base.interfaces import FencedError, ShardHead
+from intertie.base.interfaces import FencedError
 from intertie.errors import IntertieError, Reason
+from serverlib.model.store import ShardHead
 from serverlib.runtime import ownership
 from serverlib.runtime.effects import Replayed
 from tests.support.bank import SHARDS, DelayedTotal, Move, Notice

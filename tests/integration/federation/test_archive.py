@@ -17,7 +17,7 @@ from federation.server.billing.metering.grants import Grants
 from intertie.api.metering.v1 import metering_service_pb2 as pb
 from intertie.api.metering.v1.metering_service_pb2_grpc import MeteringServiceStub
 from intertie.base.clock import SystemClock
-from intertie.base.interfaces import ShardCommit, Store, StoreUnavailableError
+from intertie.base.interfaces import StoreUnavailableError
 from intertie.billing.metering.dsse import StatementKey, StatementSigner
 from intertie.billing.metering.log.receipt import check_receipt
 from intertie.billing.metering.log.trust import parse_trust
@@ -28,6 +28,7 @@ from intertie.model.shards import MIRROR_SHARD
 from intertie.model.states import Outcome, RunState
 from regional.domain import metering_records
 from serverlib.blobs.archive import Archive
+from serverlib.model.store import ShardCommit, Store
 from serverlib.store.charges import open_charge_store
 from tests.support.cli_harness import MeteringLog
 from tests.support.fakes.region_client import FakeRegion, FakeRun

@@ -109,6 +109,15 @@ data: [{{name: table, uri: "file:table"}}]
     assert await stored(tasks) == [spec, spec]
 
 
+async def test_a_schedule_shows_its_times(eu: FakeRegion, web: httpx.AsyncClient) -> None:
+    await eu.summarise()
+    text = "run: {command: [a]}\nschedule: {cron: '@yearly', time_zone: Asia/Shanghai}\n"
+    page = (await web.get((await send(web, text)).headers["hx-redirect"])).text
+    assert page.count("-01-01 00:00 CST") >= 3
+    assert "End schedule" in page
+    assert "next run on" in (await web.get("/tasks")).text
+
+
 async def test_files_are_asked_for_only_after_the_check_of_the_text(
     tasks: TaskServiceStub, eu: FakeRegion, web: httpx.AsyncClient
 ) -> None:

@@ -18,13 +18,13 @@ from intertie.api.federation.v1 import region_service_pb2 as region_pb
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.region_service_pb2_grpc import RegionServiceStub
 from intertie.base.codec import encode
-from intertie.base.interfaces import Put, ShardCommit
 from intertie.errors import Reason
 from intertie.identity.requests import JoinRequest, JoinState
 from intertie.model.states import RegionState
 from serverlib.enrollment.registry import JOINS
 from serverlib.etcd.client import EtcdClient
 from serverlib.etcd.interface import KeyEntry, WriteKey
+from serverlib.model.store import Put, ShardCommit
 from serverlib.store.open import open_store
 from tests.support.etcd_server import EtcdNode, EtcdServers, etcd_binary, running_etcd
 from tests.support.federation_harness import FederationHarness, make_create, reason_of, refusal_of

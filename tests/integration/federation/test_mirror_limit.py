@@ -8,7 +8,6 @@ import pytest
 
 from federation.adapters.mirror import Mirror
 from intertie.api.metering.v1 import metering_service_pb2 as pb
-from intertie.base.interfaces import Put, ShardCommit, ShardHead, Store
 from intertie.billing.metering.log.note import ED25519_COSIGNATURE, Signer
 from intertie.errors import IntertieError, Reason, error
 from intertie.model.shards import METERING_LOG_SHARD
@@ -20,6 +19,7 @@ from regional.metering.signing import DurableSigner
 from regional.metering.store import LogStore
 from regional.metering.witness import WitnessClient
 from serverlib.metering.witness import WitnessKeys
+from serverlib.model.store import Put, ShardCommit, ShardHead, Store
 from serverlib.store.open import open_store
 from tests.support.clock import FakeClock, SeededIds
 from tests.support.waiting import eventually

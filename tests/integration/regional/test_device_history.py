@@ -2,7 +2,6 @@
 
 from intertie.api.federation.v1 import pool_overview_pb2 as pb
 from intertie.base.codec import encode
-from intertie.base.interfaces import Put, ShardCommit
 from intertie.base.values import changed
 from intertie.errors import Reason
 from intertie.model.days import day_of
@@ -17,6 +16,7 @@ from intertie.model.shards import DEVICE_HISTORY_SHARD
 from intertie.model.units import DAY_MS
 from regional.adapters.overview import DEVICE_DAY
 from serverlib.model.federation_session import ReadBytes
+from serverlib.model.store import Put, ShardCommit
 from tests.support.regional_harness import RegionHarness, commit_loop_of
 
 

@@ -1,6 +1,6 @@
 """Durable contents of a simulated store: rows, shard heads and claims on unique names.
 
-Implements the commit rules of `intertie.base.interfaces.Store` synchronously on dictionaries: check
+Implements the commit rules of `serverlib.model.store.Store` synchronously on dictionaries: check
 fences, check claims, then apply all changes atomically. Latency and failures are simulated by
 `tests.simulator.engine.storage` and `tests.simulator.replicas.database`.
 """
@@ -8,16 +8,8 @@ fences, check claims, then apply all changes atomically. Latency and failures ar
 from collections.abc import Callable, Mapping, Sequence
 
 from intertie.base.codec import encode
-from intertie.base.interfaces import (
-    ConflictError,
-    Delete,
-    FencedError,
-    NameClaim,
-    Put,
-    Row,
-    ShardCommit,
-    ShardHead,
-)
+from intertie.base.interfaces import FencedError
+from serverlib.model.store import ConflictError, Delete, NameClaim, Put, Row, ShardCommit, ShardHead
 from serverlib.runtime.runtime import LoadedRow
 
 Rows = Sequence[tuple[str, str, object]]

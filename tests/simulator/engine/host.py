@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Protocol
 
-from intertie.base.interfaces import FencedError, Now, ShardCommit, ShardHead, StoreUnavailableError
+from intertie.base.interfaces import FencedError, Now, StoreUnavailableError
+from serverlib.model.store import ShardCommit, ShardHead
 from serverlib.runtime.effects import Fail, Reply, Request
 from serverlib.runtime.ownership import AcquireShards, ReadRows, ShardOwnership
 from serverlib.runtime.runtime import Core, LoadedRow, Runtime

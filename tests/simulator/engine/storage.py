@@ -9,14 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from intertie.base.interfaces import (
-    ConflictError,
-    FencedError,
-    NameClaim,
-    ShardCommit,
-    ShardHead,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import FencedError, StoreUnavailableError
+from serverlib.model.store import ConflictError, NameClaim, ShardCommit, ShardHead
 from serverlib.runtime.runtime import LoadedRow
 from tests.simulator.engine.disk import Disk
 

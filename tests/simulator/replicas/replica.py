@@ -25,10 +25,11 @@ from federation.domain.election import (
 )
 from federation.domain.events import PlannedStop
 from federation.domain.timing import Timing
-from intertie.base.interfaces import FencedError, ShardCommit
+from intertie.base.interfaces import FencedError
 from intertie.errors import InfrastructureError, IntertieError, Reason, error
 from serverlib.etcd.claims import body_of
 from serverlib.model.federation_session import RegionHello
+from serverlib.model.store import ShardCommit
 from tests.simulator.engine.host import EventFactory, Host, IdempotencyKey, OnResponse
 from tests.simulator.engine.network import Endpoint, Network, Stream
 from tests.simulator.engine.recorder import Recorder

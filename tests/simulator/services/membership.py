@@ -8,7 +8,6 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol, cast
 
-from intertie.base.interfaces import Store
 from intertie.base.values import changed
 from intertie.billing.metering.grant import SignedGrant
 from intertie.errors import IntertieError
@@ -52,6 +51,7 @@ from serverlib.model.federation_session import (
     ResyncRequest,
     ResyncRun,
 )
+from serverlib.model.store import Store
 from tests.simulator.engine.disk import Disk, DiskReader
 from tests.simulator.engine.history import MessageRefused, MessageSent
 from tests.simulator.engine.host import Host

@@ -13,7 +13,8 @@ from typing import Any
 import msgspec
 
 from intertie.base.clock import SystemClock
-from intertie.base.interfaces import Clock, Delete, Put, ShardCommit
+from intertie.base.interfaces import Clock
+from serverlib.model.store import Delete, Put, ShardCommit
 
 ACQUIRED, ATTEMPTED, COMMITTED = "acquired", "attempted", "committed"
 _SIZE = struct.Struct("<I")

@@ -7,10 +7,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from intertie.base.interfaces import Event, ShardCommit, StoredEvent
+from intertie.base.interfaces import StoredEvent
 from intertie.base.values import changed
 from intertie.model.shards import AUDIT_SHARD
 from intertie.rules.audit.entry import AuditHead
+from serverlib.model.store import Event, ShardCommit
 from serverlib.store.chained import ChainedStore
 from serverlib.store.memory import MemoryStore
 from tests.support.audit import CHANGES, Export, LogHistory

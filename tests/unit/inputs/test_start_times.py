@@ -31,7 +31,7 @@ def parse(fields):
         ("2027-04-01 08:00", "2027-04-01T08:00:00Z"),
         ("2027-04-01T08:00+08:00", "2027-04-01T00:00:00Z"),
         ("2027-04-01 08:00 Asia/Shanghai", "2027-04-01T00:00:00Z"),
-        ("2020-01-01T00:00Z", "2027-03-27T12:00:00Z"),
+        ("2020-01-01T00:00Z", "2020-01-01T00:00:00Z"),
     ],
 )
 def test_a_start_time(text, expected):
@@ -77,6 +77,8 @@ def test_times_are_the_same_from_wherever_they_are_continued(cron, zone):
         ("start_at: 22:00 EST", "'EST' is not a time zone"),
         ("start_at: 9999-12-31", "after the year 2099"),
         ("start_at: 2027-04-01T08:00Z Asia/Shanghai", "both an offset and a time zone"),
+        ("schedule: */5 * * * *", "needs quotes"),
+        ("schedule: @daily", "needs quotes"),
         ("schedule: nightly", "has 1 fields"),
         ("schedule: 0 0 2 * * *", "has 6 fields"),
         ("schedule: 0 24 * * *", "bad hour"),

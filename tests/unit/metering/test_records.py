@@ -18,10 +18,10 @@ from intertie.billing.metering.intervals import (
     split_quantity,
     split_run_time,
 )
-from intertie.billing.metering.record_ids import parse_rid
 from intertie.model.meters import METERS
 from intertie.model.states import FailureClass, Outcome, Party
 from regional.domain import metering_records
+from serverlib.metering.record_ids import parse_rid
 from tests.support.metering import LogBuilder, period_close_record, void_record
 
 HOUR = 3_600_000

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import pytest
 
-from intertie.base.interfaces import Put, ShardCommit
+from serverlib.model.store import Put, ShardCommit
 from serverlib.runtime.effects import Fail, Reply
 from tests.support.bank import bank_runtime
 from tests.support.runtime import RuntimeStepper

@@ -1,6 +1,7 @@
 """Shard ownership: all shards are acquired before any read, and never taken from a successor."""
 
-from intertie.base.interfaces import FencedError, ShardHead, StoreUnavailableError
+from intertie.base.interfaces import FencedError, StoreUnavailableError
+from serverlib.model.store import ShardHead
 from serverlib.runtime.ownership import AcquireShards, ReadRows, ShardOwnership
 
 

@@ -5,7 +5,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import pytest
 
 from intertie.base.codec import encode
-from intertie.base.interfaces import Delete, Now, Put, ShardCommit, ShardHead
+from intertie.base.interfaces import Now
+from serverlib.model.store import Delete, Put, ShardCommit, ShardHead
 from serverlib.runtime.effects import CheckOwnership, Erase, Record, Reply, Reserve, Write
 from serverlib.runtime.runtime import LoadedRow, Runtime
 from tests.support.bank import (

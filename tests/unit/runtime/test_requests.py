@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Mapping, Sequence
 
-from intertie.base.interfaces import NameClaim
 from intertie.errors import IntertieError, Reason
+from serverlib.model.store import NameClaim
 from serverlib.runtime.effects import Replayed, Request
 from tests.support.bank import ACCOUNT, SPACE, Account, Move, digest_of
 from tests.support.runtime import RuntimeStepper

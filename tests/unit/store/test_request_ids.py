@@ -2,7 +2,7 @@
 
 import pytest
 
-from intertie.base.interfaces import NameClaim, ShardCommit
+from serverlib.model.store import NameClaim, ShardCommit
 from serverlib.store import request_ids
 from serverlib.store.memory import MemoryStore
 from serverlib.store.request_ids import Retention

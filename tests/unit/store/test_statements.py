@@ -9,7 +9,7 @@ from sqlalchemy import Dialect
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.dialects.postgresql.base import PGDialect
 
-from intertie.base.interfaces import Change, Delete, Event, NameClaim, Put, ShardCommit
+from serverlib.model.store import Change, Delete, Event, NameClaim, Put, ShardCommit
 from serverlib.store.sql import bulk
 from serverlib.store.sql.sqlite import SqliteDatabase
 from serverlib.store.sql.statements import Statements

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from intertie.base.interfaces import Event, Put, ShardCommit
+from serverlib.model.store import Event, Put, ShardCommit
 from tests.support.clock import FakeClock
 from tests.support.commit_log.commits import CommitLogWriter
 from tests.support.commit_log.history import Decoders, in_order, process_events, read_commits

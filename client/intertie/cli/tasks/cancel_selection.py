@@ -83,6 +83,8 @@ class CancelSelection:
         assert array.spec is not None, "an unfinished array has its spec"
         query = f'group = "{array.id}" AND {_UNFINISHED}'
         members = [member async for member in client.list_tasks(query)]
+        if status.schedule:
+            return members  # It is PENDING between its runs, but does not wait in a queue.
         states = {array.state, *(member.state for member in members)}
         if status.uncreated:
             states.add(TaskState.PENDING)

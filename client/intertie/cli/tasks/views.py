@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.cli.printing import Column, View
 from intertie.formats.run_status import format_condition, format_role, format_status
@@ -87,6 +88,10 @@ def _schedule(task: Task) -> str:
     if schedule is None:
         return ""
     return f"{schedule.cron} ({schedule.time_zone or 'UTC'})" + ", paused" * schedule.paused
+
+
+def _next_times(task: Task) -> str:
+    return "\n".join(next_times(task, SystemClock().now().utc_ms))
 
 
 def _upstreams(task: Task) -> str:
@@ -219,7 +224,7 @@ TASK: View[Task] = View(
         Column("progress", lambda task: format_status((), task.run.progress) if task.run else ""),
         Column("next", _next),
         Column("schedule", _schedule),
-        Column("next times", lambda task: "\n".join(next_times(task))),
+        Column("next times", _next_times),
         Column("start time", lambda task: format_time(task.scheduled_ms)),
         Column("last update", lambda task: task.update.describe() if task.update else ""),
         Column("region", lambda task: task.region),

@@ -35,10 +35,11 @@ def check_times(spec: TaskSpec, violations: Violations) -> None:
             "start_at": spec.start_at,
             "schedule": spec.schedule,
             "run_if": spec.run_if is not RunIf.SUCCESS,
-            "depends_on": counterpart_arrays(spec),
         }
         for field in (field for field, is_set in only_for_tasks.items() if is_set):
-            violations.contradiction(field, f"does not apply to a {spec.kind} in this form")
+            violations.contradiction(field, f"does not apply to a {spec.kind}")
+        if counterpart_arrays(spec):
+            violations.contradiction("kind", f"a {spec.kind} cannot wait for NAME[i]")
 
 
 def _check_start(text: str, violations: Violations) -> None:

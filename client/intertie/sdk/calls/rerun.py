@@ -78,6 +78,12 @@ async def rerun_spec(
             f"{task.display_name} is a workspace or a service, whose name can exist only once.",
             remedy="Use `intertie workspace start`, or `intertie service deploy`.",
         )
+    if task.members is not None and task.members.schedule:
+        raise error(
+            Reason.WRONG_STATE,
+            f"{task.display_name or task.id} runs on a schedule, which can have further steps.",
+            remedy="Cancel the schedule and submit its file again, or name one run: NAME[INDEX].",
+        )
     spec = _as_new(await read_spec(client.connection, task), task, request_id)
     if task.spec is not None and is_merged(task.spec):
         _log.warning("the ranks now share their checkpoint directory, and nothing is merged")

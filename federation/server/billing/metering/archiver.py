@@ -12,12 +12,12 @@ from federation.server.billing.feed.expiry import FeedExpiry
 from federation.server.billing.metering.grants import Grants
 from federation.server.billing.metering.logs import LogCatalog, MeteringLogs
 from federation.server.region.validation import origin_of
-from intertie.base.interfaces import ShardHead
 from intertie.base.logs import logger
 from intertie.billing.metering.succession import encode_statements
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.errors import IntertieError, Reason, error
 from serverlib.blobs.archive import Archive
+from serverlib.model.store import ShardHead
 
 _log = logger(__name__)
 

@@ -16,7 +16,7 @@ from federation.domain.billing.ledger import (
 )
 from federation.domain.rows import GRANT
 from intertie.base.codec import decoder
-from intertie.base.interfaces import Clock, Delete, Row, ShardCommit, ShardHead, Store
+from intertie.base.interfaces import Clock
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.billing.metering.grant import (
     Grant,
@@ -31,6 +31,7 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import BILLING_READ_ROLES, Role
 from serverlib.blobs.archive import Archive
+from serverlib.model.store import Delete, Row, ShardCommit, ShardHead, Store
 
 MAX_GRANTS = 1_000
 EXPORT_BATCH = 256

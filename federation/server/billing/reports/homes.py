@@ -3,13 +3,14 @@
 import asyncio
 from datetime import date
 
+from federation.domain.billing.home_sums import HomeSums
 from federation.domain.core import FederationCore
 from federation.server.region.homes import home_agreements
 from federation.server.region.overview import device_history
 from federation.server.task.files import RegionReader
 from intertie.billing.charges.store import DAY_AND_HOME_LABEL, ChargeStore
 from intertie.billing.pricing.charges import DAY_LABEL, ChargeKind
-from intertie.billing.reports.homes import HomeSums, is_device_time
+from intertie.billing.reports.homes import is_device_time
 from intertie.billing.reports.table import Row
 from intertie.errors import invalid
 from intertie.identity.identity import Identity

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from decimal import Decimal
 
 from federation.domain.billing import focus
+from federation.domain.billing.sales import by_operator, by_pair, by_payer, by_region
 from federation.domain.billing.usage_query import UsageQuery
 from federation.domain.billing.usage_report import PAYBACK, SUM_COLUMNS
 from federation.domain.membership.registry import region_not_found
@@ -111,7 +112,7 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         await self._billing.catch_up()
         period = await read_period(self._store, request.month)
         sales = [sale for sale in period.sales if sale.region == caller().region]
-        earned = settlement.by_region(sales, period.terms).items()
+        earned = by_region(sales, period.terms).items()
         amounts = [f"{sold - fee:f} {currency}" for (_, currency), (sold, fee) in earned]
         return pb.GetEarningsResponse(amounts=amounts)
 
@@ -167,7 +168,7 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         )
 
     async def _invoice_scope(self, number: str) -> ReportScope:
-        """Whoever may read an invoice may read the usage of all its projects."""
+        """Return the scope of an invoice. Its readers may see the usage of all its projects."""
         own = caller().project if caller().role is Role.PROJECT else ""
         async for invoice, _ in self._store.invoices("", own or "", after=serial_of(number) - 1):
             if invoice.number == number:
@@ -246,13 +247,13 @@ class ReportServicer(pb_grpc.ReportServiceServicer):
         period = await read_period(self._store, month)
         own = period.terms.operator_of(caller().region or "")
         if request.group_by == "pair":
-            rows = settlement.by_pair(period.sales, period.terms)
+            rows = by_pair(period.sales, period.terms)
             yield Page(settlement.BY_PAIR, [row for row in rows if not own or own in row[:2]])
         elif request.group_by == "payer":
-            rows = settlement.by_payer(period.sales, period.terms)
+            rows = by_payer(period.sales, period.terms)
             yield Page(settlement.BY_PAYER, [row for row in rows if own in ("", row[0])])
         else:
-            rows = settlement.by_operator(period.sales, period.due, period.terms)
+            rows = by_operator(period.sales, period.due, period.terms)
             yield Page(settlement.BY_OPERATOR, [row for row in rows if own in ("", row[0])])
 
     async def _payback(self, request: pb.ReadReportRequest, month: str) -> AsyncIterator[Page]:

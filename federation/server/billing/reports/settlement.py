@@ -5,11 +5,12 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass, field
 from decimal import Decimal
 
+from federation.domain.billing.sales import Sale, by_region
 from federation.domain.billing.usage_report import Sold, Sums, payback_rows
 from intertie.billing.charges.store import ChargeStore
 from intertie.billing.pricing.charges import Charge, sum_by_line
 from intertie.billing.pricing.invoice import Line, to_lines
-from intertie.billing.reports.settlement import FEDERATION, Sale, SettlementTerms, by_region
+from intertie.billing.reports.settlement import FEDERATION, SettlementTerms
 from intertie.billing.reports.table import Row
 from intertie.errors import invalid
 from intertie.model.days import month_after

@@ -10,7 +10,7 @@ from typing import Any
 
 import asyncpg
 
-from intertie.base.interfaces import Put, ShardCommit
+from serverlib.model.store import Put, ShardCommit
 from serverlib.store.commit import check_fences, claims_of, last_changes
 from serverlib.store.sql.postgres.errors import ClaimTakenError
 from serverlib.store.sql.postgres.statements import ArrayStatements

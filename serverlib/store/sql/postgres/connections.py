@@ -11,7 +11,8 @@ from typing import Any, TypeVar
 import asyncpg
 from asyncpg.exceptions import InterfaceError
 
-from intertie.base.interfaces import ConflictError, FencedError, StoreUnavailableError
+from intertie.base.interfaces import FencedError, StoreUnavailableError
+from serverlib.model.store import ConflictError
 from serverlib.store.sql.postgres.errors import (
     ClaimTakenError,
     RetryableError,

@@ -9,7 +9,7 @@ from typing import Any
 
 import asyncpg
 
-from intertie.base.interfaces import NameClaim, ShardCommit, ShardHead
+from serverlib.model.store import NameClaim, ShardCommit, ShardHead
 from serverlib.store.commit import check_claims, claims_of, fenced_error
 from serverlib.store.sql.archiving import Archiving
 from serverlib.store.sql.base import SqlStore
@@ -28,7 +28,7 @@ FROM pg_stat_archiver"""
 
 
 class PostgresStore(SqlStore[ArrayStatements]):
-    """Implements `intertie.base.interfaces.Store` on PostgreSQL.
+    """Implements `serverlib.model.store.Store` on PostgreSQL.
 
     A `commit` that is cancelled or raises StoreUnavailableError may still be applied. The next
     `acquire` of its shards waits until the server has finished or aborted it.

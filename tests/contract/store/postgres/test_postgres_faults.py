@@ -8,16 +8,9 @@ from pathlib import Path
 import pytest
 
 from devcluster.postgres import LocalPostgres
-from intertie.base.interfaces import (
-    Change,
-    Event,
-    NameClaim,
-    Put,
-    ShardCommit,
-    Store,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import IntertieError, Reason
+from serverlib.model.store import Change, Event, NameClaim, Put, ShardCommit, Store
 from serverlib.store.open import open_store
 from serverlib.store.sql.migrations import MIGRATIONS
 from serverlib.store.sql.postgres.errors import UnknownOutcomeError

@@ -10,14 +10,8 @@ from typing import Protocol
 import pytest
 
 from devcluster.postgres import LocalPostgres
-from intertie.base.interfaces import (
-    Event,
-    FencedError,
-    Put,
-    ShardCommit,
-    Store,
-    StoreUnavailableError,
-)
+from intertie.base.interfaces import FencedError, StoreUnavailableError
+from serverlib.model.store import Event, Put, ShardCommit, Store
 from serverlib.store.open import open_store
 from serverlib.store.sql.postgres.server import PostgresServer as Database
 from serverlib.store.sql.postgres.store import PostgresStore

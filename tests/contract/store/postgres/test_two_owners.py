@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from intertie.base.interfaces import Event, FencedError, Put, ShardCommit, Store
+from intertie.base.interfaces import FencedError
+from serverlib.model.store import Event, Put, ShardCommit, Store
 from serverlib.store.open import open_store
 from serverlib.store.sql.postgres.server import PostgresServer as Database
 from serverlib.store.sql.postgres.store import PostgresStore

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from intertie.base.interfaces import Put, ShardCommit, ShardHead
 from intertie.billing.metering import records
 from intertie.billing.metering.intervals import RunTime
 from intertie.billing.metering.log.merkle import CompactRange
@@ -20,6 +19,7 @@ from regional.metering.lent import read_lent
 from regional.metering.sequence import LogState
 from regional.metering.sequencer import Sequencer
 from regional.metering.store import REJECTED, LogStore
+from serverlib.model.store import Put, ShardCommit, ShardHead
 from serverlib.store.open import open_store
 from tests.support.clock import FakeClock, SeededIds
 from tests.support.faulty_store import Fault, FaultyStore

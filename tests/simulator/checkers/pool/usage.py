@@ -11,11 +11,11 @@ from typing import Any
 
 import msgspec
 
-from intertie.billing.metering.record_ids import unique_key
 from intertie.model.pool import NodeCapability
 from intertie.model.token import Token
 from regional.domain.runs.restore_status import RestoreMarker
 from regional.domain.runs.run import RegionRank, key_of
+from serverlib.metering.record_ids import unique_key
 from tests.simulator.checkers.base import Checker
 from tests.simulator.engine.history import Committed, NodeJoined, StoreRestored
 

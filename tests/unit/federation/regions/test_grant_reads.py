@@ -9,8 +9,8 @@ from federation.adapters.grant_reader import GrantReader
 from federation.domain.effects import ReadGrant
 from federation.domain.events import GrantRead
 from federation.domain.rows import GRANT
-from intertie.base.interfaces import Put, ShardCommit
 from intertie.model.token import Epoch
+from serverlib.model.store import Put, ShardCommit
 from serverlib.store.memory import MemoryStore
 from tests.support.faulty_store import FaultyStore
 from tests.support.waiting import eventually

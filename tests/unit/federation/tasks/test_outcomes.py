@@ -4,9 +4,9 @@ import pytest
 
 from federation.domain.tasks.arrays import MAX_WINDOW
 from intertie.model.arrays import format_summary, member_id
-from intertie.model.run_variables import run_variables
 from intertie.model.spec import DataItem, RunIf
 from intertie.model.states import FailureClass, Outcome, TaskState, WaitReason
+from serverlib.model.run_variables import run_variables
 from tests.support.federation import make_spec, present
 
 

@@ -7,11 +7,11 @@ from federation.domain.notifications.outbox import SUBSCRIPTION, Subscription
 from intertie.base.values import changed
 from intertie.model.arrays import format_summary, member_id
 from intertie.model.members import MemberRole
-from intertie.model.run_variables import run_variables
 from intertie.model.spec import DataItem, RunIf, ScheduleSpec, Tolerance
 from intertie.model.states import FailureClass, Outcome, TaskState, WaitReason
 from intertie.model.task_updates import UpdateSettings
 from serverlib.model.federation_session import ResyncPage
+from serverlib.model.run_variables import run_variables
 from tests.support.federation import PROJECT, make_spec, present
 from tests.unit.federation.restore.test_resync import _restore, _run
 

@@ -3,11 +3,11 @@
 import json
 
 from intertie.base.codec import decoder, encode
-from intertie.billing.metering.record_ids import parse_rid
 from intertie.model.spec import TaskSpec
 from intertie.model.states import Outcome
 from intertie.model.token import Epoch
 from regional.domain.runs.run import RegionRank
+from serverlib.metering.record_ids import parse_rid
 from serverlib.model.agent_session import StartRun
 from tests.support.regional import (
     Region,
