@@ -280,7 +280,7 @@ async def test_pending_uploads_are_limited_per_project(
 async def test_failed_uploads_count_against_the_quota_of_their_project(
     harness: FederationHarness, blobs: Callable[..., BlobServiceStub], sent: int, failure: Reason
 ) -> None:
-    harness.overrides |= {"quotas.stored_bytes": "100000"}
+    harness.overrides |= {"quotas.stored_bytes": "100000B"}
     await harness.start()
 
     async def attempt(user: str) -> Reason:
@@ -299,7 +299,7 @@ async def test_size_limits_and_expiry_of_unfinished_uploads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     clock = ShiftedClock()
-    harness.overrides |= {"blob.max_size": "100000", "blob.gc_interval": "50ms"}
+    harness.overrides |= {"blob.max_size": "100000B", "blob.gc_interval": "50ms"}
     monkeypatch.setattr("federation.config.MAX_PENDING_BYTES", 150_000)
     monkeypatch.setattr("serverlib.blobs.references.UPLOAD_TIMEOUT_MS", 300_000)
     await harness.start(clock)
