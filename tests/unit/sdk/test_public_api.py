@@ -31,6 +31,7 @@ NOT_IMPORTS = {"intertie.cli", "intertie.functions"}
 EXEMPT = (ROOT / "docs" / "internals", ROOT / "examples" / "demo")
 """Pages for contributors, and the demo, which starts and breaks a cluster with `devcluster`."""
 DISTRIBUTIONS = {
+    "dotenv": ["python-dotenv"],
     "google": ["googleapis-common-protos", "protobuf"],
     "grpc": ["grpcio"],
     "tomli_w": ["tomli-w"],
