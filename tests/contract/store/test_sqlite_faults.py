@@ -16,7 +16,7 @@ from serverlib.store.open import open_store
 _ROWS = 7
 _WRITER = f"""
 import asyncio, sys
-from intertie.base.interfaces import NameClaim, Event, Put, ShardCommit
+from serverlib.model.store import NameClaim, Event, Put, ShardCommit
 from serverlib.store.open import open_store
 
 async def write():
