@@ -66,6 +66,7 @@ KillWait={kill_wait}
 ReturnToService=2
 MaxJobCount=200000
 GresTypes=gpu
+{settings}
 {nodes}
 PartitionName=owner Nodes=ALL PriorityTier=10 PreemptMode=OFF Default=YES
 PartitionName=scavenger Nodes=ALL PriorityTier=1 MaxTime=08:00:00
@@ -128,18 +129,24 @@ class Slurm:
 
 @contextlib.contextmanager
 def running_slurm(
-    nodes: int = NODES, *, counts_memory: bool = True, setup: Sequence[str] = ()
+    nodes: int = NODES,
+    *,
+    cores: int = CORES,
+    counts_memory: bool = True,
+    settings: Sequence[str] = (),
+    setup: Sequence[str] = (),
 ) -> Iterator[Slurm]:
     """Install Slurm if it is missing, and run a cluster for the duration of the block.
 
-    The shell commands of `setup` run in its namespaces, before its daemons start.
+    Each node claims to have `cores`, and `settings` are further lines of slurm.conf. The shell
+    commands of `setup` run in the cluster's namespaces, before its daemons start.
     """
     if os.geteuid() != 0:
         pytest.skip("only root can start a Slurm cluster")
     missing = (names for program, names in SLURM_PROGRAMS.items() if not shutil.which(program))
     install_debian_packages([name for names in missing for name in names])
     root = Path(tempfile.mkdtemp(prefix="slurm-"))
-    _write_files(root, nodes, counts_memory=counts_memory)
+    _write_files(root, nodes, cores, settings, counts_memory=counts_memory)
     script = _start_script(root, nodes, setup)
     unshare = ("unshare", "--pid", "--mount", "--uts", "--fork", "--kill-child", "--mount-proc")
     with (root / "daemons.log").open("wb") as log:
@@ -168,7 +175,9 @@ def running_slurm(
         shutil.rmtree(root, ignore_errors=True)
 
 
-def _write_files(root: Path, count: int, *, counts_memory: bool) -> None:
+def _write_files(
+    root: Path, count: int, cores: int, settings: Sequence[str], *, counts_memory: bool
+) -> None:
     root.chmod(0o755)
     (root / "jobs").mkdir()
     (root / "jobs").chmod(0o1777)
@@ -177,7 +186,7 @@ def _write_files(root: Path, count: int, *, counts_memory: bool) -> None:
     port, *node_ports = free_ports(1 + count)
     nodes = "\n".join(
         f"NodeName=n{n} NodeHostname=localhost NodeAddr=127.0.0.1 Port={node_port} "
-        f"CPUs={CORES} RealMemory={MEMORY_MIB if counts_memory else 1} Gres=gpu:{GPUS}"
+        f"CPUs={cores} RealMemory={MEMORY_MIB if counts_memory else 1} Gres=gpu:{GPUS}"
         for n, node_port in enumerate(node_ports)
     )
     (root / "slurm.conf").write_text(
@@ -186,6 +195,7 @@ def _write_files(root: Path, count: int, *, counts_memory: bool) -> None:
             root=root,
             port=port,
             nodes=nodes,
+            settings="\n".join(settings),
             kill_wait=KILL_WAIT_S,
             grace_time=GRACE_TIME_S,
         )
