@@ -1,4 +1,4 @@
-"""Values of which a client has skipped a part, because a newer server sent it (ADR 66).
+"""Values of which a client has skipped a part, because a newer server sent it (ADR 71).
 
 Such a value has a subclass of its usual class. `changed` keeps the class, so the mark follows the
 value into whatever is built from it. Every encoder of requests and task files refuses the subclass.

@@ -1,4 +1,4 @@
-"""What a reader does with the fields and enum values of a newer version (ADR 66).
+"""What a reader does with the fields and enum values of a newer version (ADR 71).
 
 A server refuses an unknown part of a strict message, because it may be a constraint. It skips one
 of a tolerant message. A message without a marker in proto/ has the class of the one around it.

@@ -1,7 +1,7 @@
 """Stored field names, enum values and row kinds must match `golden.json`.
 
 The decoder ignores unknown fields and uses defaults for missing ones. Without these tests, a
-renamed field would silently lose its stored value after an upgrade (ADR 14).
+renamed field would silently lose its stored value after an upgrade (ADR 72).
 """
 
 import json
