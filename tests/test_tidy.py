@@ -102,9 +102,9 @@ def test_public_class_names_are_unique() -> None:
 
 def test_every_top_level_directory_says_what_belongs_in_it() -> None:
     directories = {name.partition("/")[0] for name in tracked() if "/" in name and name[0] != "."}
-    readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    first_column = " ".join(re.findall(r"^\| (`\w+/`[^|]*) \|", readme, re.MULTILINE))
-    assert set(re.findall(r"`(\w+)/`", first_column)) == directories, "README's map"
+    page = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8")
+    first_column = " ".join(re.findall(r"^\| (`\w+/`[^|]*) \|", page, re.MULTILINE))
+    assert set(re.findall(r"`(\w+)/`", first_column)) == directories, "the source tree"
     violations = [
         name
         for name in sorted(directories)
