@@ -43,7 +43,7 @@ class HoldCode(StrEnum):
     WORKSPACE_FAILED = "WORKSPACE_FAILED"
     """The workspace has failed. See `Task.failure_class`."""
     UNRECORDED = "UNRECORDED"
-    """Version 0.6 has held the task, and did not record a code."""
+    """An older version has held the task, and did not record a code."""
 
 
 class EventReason(StrEnum):

@@ -481,7 +481,7 @@ class Task(Value, frozen=True, kw_only=True):
     next_start: WorkspaceChanges | None = None
     update: TaskUpdate | None = None
     results_revision: int = 0
-    """Set only by 0.6.0, when it replaced the results of the task or of a member."""
+    """0, unless an older version has replaced the results of the task or of a member."""
     code_changed_run: int = 0
     """The runs up to this one had other code than `spec` has now."""
     result_run: int = 0
