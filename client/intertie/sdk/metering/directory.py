@@ -7,7 +7,7 @@
     <dir>/<origin>/granted         number of entries whose grants have been fetched
     <dir>/trust.policy             the trust file that was used
     <dir>/grant.keys               the keys that sign grants
-    <dir>/grants/<sha256>.json     grants that entries refer to
+    <dir>/grants/                  grants that entries refer to; see `grant_files`
     <dir>/prices/<version>.json    tariffs that grants refer to
 
 Leaves beyond the cursor come from an interrupted pull. The next pull overwrites them.

@@ -1,25 +1,29 @@
-"""Store signed grants as `<dir>/grants/<sha256>.json`, to check spending caps offline.
+"""Store signed grants in `<dir>/grants/`, to check spending caps offline.
 
 Each grant must be signed by a key in `<dir>/grant.keys`, which has one `grant-key <hex>` per line.
 The first pull downloads that file from the federation, like the trust file, so its fingerprints
-should be verified once out of band. An empty `<sha256>.open` file marks a run that had not ended;
-every pull fetches its observation again.
+should be verified once out of band. If a run had not ended, every pull fetches its observation
+again.
 """
 
+import asyncio
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
 from pathlib import Path
 from urllib.parse import quote
 
 from intertie.billing.metering.dsse import StatementKey
-from intertie.billing.metering.grant import grant_sha256, verify_grant
-from intertie.billing.metering.grant_file import encode_grant_file, open_grant_file
+from intertie.billing.metering.grant import SignedGrant, grant_sha256, verify_grant
+from intertie.billing.metering.grant_file import encode_grant_file
 from intertie.billing.metering.observation import RunObservation, verify_observation
 from intertie.billing.pricing.prices import PriceList
-from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.errors import Reason, error, invalid
 from intertie.identity.files import make_private_directory, write_private
 from intertie.sdk.metering.client import MAX_GRANTS, MeteringClient, PublishedPrices
 from intertie.sdk.metering.directory import GRANTS, LogDirectory, read_file, read_saved
+from intertie.sdk.metering.grant_files import GrantFiles
 from intertie.sdk.metering.successions import update_successions
 
 KEYS = "grant.keys"
@@ -43,74 +47,83 @@ async def fetch_grants(
     successions = await update_successions(client, directory)
     keys = successions.statement_keys(read_keys(directory / KEYS))
     make_private_directory(directory / GRANTS)
-    stale = {path.stem for path in (directory / GRANTS).glob("*.open")}
+    files = GrantFiles(directory)
     revoked = "".join(sorted(f"{key.vkey}\n" for key in successions.revoked)).encode()
     renewed = directory / GRANTS / _RENEWED
     has_revocation = revoked != (read_file(renewed) if renewed.exists() else b"")
     if has_revocation:  # What a revoked key has signed no longer verifies.
-        stale.update(path.stem for path in (directory / GRANTS).glob("*.json"))
         for path in (directory / "prices").glob("*.json"):
             path.unlink()
-    for requested in _batches(sorted(stale)):
-        await _fetch(client, directory, requested, keys)
+    fetcher = _GrantFetcher(client, directory, files, keys)
+    await fetcher.fetch(list(files) if has_revocation else files.unfinished())
     if has_revocation:
         write_private(renewed, revoked)
     fetched = 0
     for log in logs:
-        size, has_all = log.cursor().size, True
-        for requested in _batches(_missing(directory, log)):
-            fetched += await _fetch(client, directory, requested, keys)
-            has_all = has_all and all(_file(directory, digest).exists() for digest in requested)
-        if has_all:
+        size = log.cursor().size
+        missing = [digest for digest in _cited(log) if digest not in files]
+        fetched += await fetcher.fetch(missing)
+        if all(digest in files for digest in missing):
             log.set_granted(size)
+    files.delete_replaced()
     return fetched
 
 
-async def _fetch(
-    client: MeteringClient, directory: Path, requested: Sequence[str], keys: Sequence[StatementKey]
-) -> int:
-    count = 0
-    for signed, envelope in await client.grants(requested):
-        digest = grant_sha256(signed.grant)
-        if digest not in requested:
-            continue
-        observed = verify_observation(envelope, verify_grant(signed, keys), keys)
-        if not (path := prices_file(directory, observed.grant.price_version)).exists():
-            make_private_directory(path.parent)
-            write_private(
-                path, (await client.price_lists(observed.grant.price_version))[0].envelope
+@dataclass(frozen=True, slots=True)
+class _GrantFetcher:
+    client: MeteringClient
+    directory: Path
+    files: GrantFiles
+    keys: Sequence[StatementKey]
+
+    async def fetch(self, digests: Sequence[str]) -> int:
+        """Verify and store the grants that the federation returns, and return their number."""
+        batches = [digests[at : at + MAX_GRANTS] for at in range(0, len(digests), MAX_GRANTS)]
+        count = 0
+        response: Sequence[tuple[SignedGrant, bytes]] = []
+        for requested, following in pairwise([[], *batches, []]):
+            # The federation prepares the next batch while this one is verified.
+            verified, response = await asyncio.gather(
+                asyncio.to_thread(self._verify, response, set(requested)), self._request(following)
             )
-        marker = _file(directory, digest).with_suffix(".open")
-        if not observed.ended:
-            write_private(marker, b"")
-        write_private(_file(directory, digest), encode_grant_file(signed, envelope))
-        if observed.ended:
-            marker.unlink(missing_ok=True)
-        count += 1
-    return count
+            await self._store(verified)
+            count += len(verified)
+        return count
+
+    async def _request(self, digests: Sequence[str]) -> list[tuple[SignedGrant, bytes]]:
+        return await self.client.grants(digests) if digests else []
+
+    def _verify(
+        self, response: Sequence[tuple[SignedGrant, bytes]], requested: set[str]
+    ) -> dict[str, tuple[RunObservation, bytes]]:
+        """Return the observation and the content of the file of each requested grant."""
+        verified = {}
+        for signed, envelope in response:
+            if (digest := grant_sha256(signed.grant)) in requested:
+                observed = verify_observation(envelope, verify_grant(signed, self.keys), self.keys)
+                verified[digest] = (observed, encode_grant_file(signed, envelope))
+        return verified
+
+    async def _store(self, verified: Mapping[str, tuple[RunObservation, bytes]]) -> None:
+        # Tariffs come first, because no later pull looks at a stored grant again.
+        for version in {observed.grant.price_version for observed, _ in verified.values()}:
+            if not (path := prices_file(self.directory, version)).exists():
+                make_private_directory(path.parent)
+                write_private(path, (await self.client.price_lists(version))[0].envelope)
+        # The next pull replaces all unfinished runs, and can then delete their batch.
+        for ended in (True, False):
+            contents = {
+                digest: content
+                for digest, (observed, content) in verified.items()
+                if observed.ended is ended
+            }
+            self.files.add(contents, ended=ended)
 
 
-def _missing(directory: Path, log: LogDirectory) -> Iterator[str]:
-    """Yield the digests of missing grants, skipping records that an earlier pull covered."""
-    seen: set[str] = set()
-    for leaf in log.leaves(log.granted()):
-        cited = _CITED.search(leaf) if isinstance(leaf, bytes) else None
-        digest = cited[1].decode() if cited is not None else ""
-        if digest and digest not in seen:
-            seen.add(digest)
-            if not _file(directory, digest).exists():
-                yield digest
-
-
-def _batches(digests: Iterable[str]) -> Iterator[list[str]]:
-    batch: list[str] = []
-    for digest in digests:
-        batch.append(digest)
-        if len(batch) == MAX_GRANTS:
-            yield batch
-            batch = []
-    if batch:
-        yield batch
+def _cited(log: LogDirectory) -> Iterable[str]:
+    """Return the distinct digests of grants in the records that no earlier pull has covered."""
+    leaves = (leaf for leaf in log.leaves(log.granted()) if isinstance(leaf, bytes))
+    return dict.fromkeys(cited[1].decode() for cited in map(_CITED.search, leaves) if cited)
 
 
 def load_grants(directory: Path, keys: Iterable[StatementKey]) -> dict[str, RunObservation]:
@@ -120,21 +133,8 @@ def load_grants(directory: Path, keys: Iterable[StatementKey]) -> dict[str, RunO
         IntertieError: GRANT_INVALID or CONFIG_INVALID naming the file.
     """
     known = tuple(keys)
-    found = (
-        load_grant(directory, path.stem, known) for path in (directory / GRANTS).glob("*.json")
-    )
-    return {observed.grant.sha256: observed for observed in found if observed is not None}
-
-
-def load_grant(directory: Path, digest: str, keys: Sequence[StatementKey]) -> RunObservation | None:
-    """Like `load_grants`, for the file that is named `digest`. Return None if it is missing."""
-    path = _file(directory, digest)
-    if not path.exists():
-        return None
-    try:
-        return open_grant_file(read_file(path), digest, keys)
-    except IntertieError as exc:
-        raise error(exc.reason, f"{path}: {exc.message}") from None
+    files = GrantFiles(directory)
+    return {digest: found for digest in files if (found := files.load(digest, known))}
 
 
 def load_prices(directory: Path, version: str, keys: Sequence[StatementKey]) -> PriceList:
@@ -171,7 +171,3 @@ def parse_keys(data: bytes, source: str) -> tuple[StatementKey, ...]:
     if not keys:
         raise invalid(source, "contains no grant key")
     return tuple(keys)
-
-
-def _file(directory: Path, digest: str) -> Path:
-    return directory / GRANTS / f"{digest}.json"

@@ -46,7 +46,8 @@ from intertie.billing.pricing.invoice import (
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.arrays import array_id_of
 from intertie.sdk.metering.directory import LogDirectory, read_saved
-from intertie.sdk.metering.grants import load_grant, load_prices
+from intertie.sdk.metering.grant_files import GrantFiles
+from intertie.sdk.metering.grants import load_prices
 
 BATCH = 5_000
 _TOTALS = ("exact", "total", "prepaid", "due")
@@ -143,8 +144,10 @@ class InvoiceVerifier:
         return LogDirectory(self.directory, f"{self.invoice.issuer}/region/{region}/metering")
 
     async def _rate(self, store: ChargeStore, close: PeriodClose) -> None:
+        grants = GrantFiles(self.directory)
+
         async def find(digest: str) -> RunObservation | None:
-            observed = load_grant(self.directory, digest, self.keys)
+            observed = grants.load(digest, self.keys)
             return observed and observed_at(close, observed, digest)
 
         prices = cache(lambda version: load_prices(self.directory, version, self.keys))

@@ -31,10 +31,11 @@ from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.identity import Identity
 from intertie.identity.spiffe import BILLING_READ_ROLES, Role
 from serverlib.blobs.archive import Archive
-from serverlib.model.store import Delete, Row, ShardCommit, ShardHead, Store
+from serverlib.model.store import Delete, ShardCommit, ShardHead, Store
 
 MAX_GRANTS = 1_000
 EXPORT_BATCH = 256
+_KEYS_PER_READ = 500
 _DIGEST = re.compile(r"[0-9a-f]{64}")
 _decode = decoder(RunTimeReservation)
 
@@ -73,8 +74,8 @@ class Grants:
                 raise invalid(
                     f"sha256[{number}]", "is not a SHA-256 digest of 64 hexadecimal digits"
                 )
-        found = await asyncio.gather(*map(self.find, dict.fromkeys(digests)))
-        return self._sign([each for each in found if each and _may_see(each.grant, identity)])
+        found = await self.find_many(digests)
+        return self._sign([each for each in found.values() if _may_see(each.grant, identity)])
 
     async def find(self, digest: str) -> RunObservation | None:
         """Return a grant with its observation, or None if the federation issued no such grant.
@@ -85,7 +86,32 @@ class Grants:
         if _DIGEST.fullmatch(digest) is None:
             return None
         rows = await self._store.list_rows(GRANT, digest, limit=1)
-        return await self._observe(rows[0]) if rows else await self._archived(digest)
+        if not rows:
+            return await self._archived(digest)
+        return await self._observe(rows[0].shard, digest, rows[0].body)
+
+    async def find_many(self, digests: Sequence[str]) -> dict[str, RunObservation]:
+        """Like `find`, with few queries. Return the grants that exist, by digest and in order."""
+        wanted = [digest for digest in dict.fromkeys(digests) if _DIGEST.fullmatch(digest)]
+        found: dict[str, RunObservation | None] = {}
+        unlocated = wanted
+        # A digest does not tell its shard, but the members of an array share theirs.
+        while unlocated and (rows := await self._store.list_rows(GRANT, unlocated[0], limit=1)):
+            shard = rows[0].shard
+            bodies = {rows[0].key: rows[0].body} | await self._read(shard, GRANT, unlocated[1:])
+            settlements = await self._read(shard, SETTLEMENT, list(bodies))
+            for digest, body in bodies.items():
+                found[digest] = await self._observe(shard, digest, body, settlements.get(digest))
+            unlocated = [digest for digest in unlocated if digest not in bodies]
+        others = await asyncio.gather(*map(self.find, unlocated))
+        found.update(zip(unlocated, others, strict=True))
+        return {digest: observed for digest in wanted if (observed := found[digest])}
+
+    async def _read(self, shard: int, kind: str, keys: Sequence[str]) -> dict[str, bytes]:
+        bodies: dict[str, bytes] = {}
+        for start in range(0, len(keys), _KEYS_PER_READ):
+            bodies |= await self._store.get_many(shard, kind, keys[start : start + _KEYS_PER_READ])
+        return bodies
 
     async def export(self, head: ShardHead, before_ms: int) -> int:
         """Copy a shard's grants to the archive, and delete those whose run ended before a UTC time.
@@ -94,7 +120,7 @@ class Grants:
         """
         count, batch = 0, list[RunObservation]()
         async for row in self._store.scan(head.shard, GRANT):
-            if observed := await self._observe(row):
+            if observed := await self._observe(row.shard, row.key, row.body):
                 batch.append(observed)
             if len(batch) == EXPORT_BATCH:
                 count, batch = count + await self._export(head, batch, before_ms), []
@@ -119,22 +145,27 @@ class Grants:
         signed = sign_grants([each.grant.encode() for each in observed], self._signer)
         return list(zip(signed, (each.sign(self._signer) for each in observed), strict=True))
 
-    async def _observe(self, row: Row) -> RunObservation | None:
-        """Read what the federation has observed of the run under a stored grant."""
-        digest, reservation = row.key, None
-        assert grant_sha256(row.body) == digest, "grant does not match its digest"
+    async def _observe(
+        self, shard: int, digest: str, grant: bytes, settlement: bytes | None = None
+    ) -> RunObservation | None:
+        """Read what the federation has observed of the run under a stored grant.
+
+        A caller that has already read the `settlement` passes it.
+        """
+        assert grant_sha256(grant) == digest, "grant does not match its digest"
+        body = settlement
         settled = (SETTLEMENT, digest)
         # The settlement is read twice because the run may end between the first two reads.
         for kind, key in (settled, (RESERVATION, digest), settled, (SETTLEMENT, digest + RESYNCED)):
-            if (body := await self._store.get(row.shard, kind, key)) is not None:
-                reservation = _decode(body)
-                break
+            if body is None:
+                body = await self._store.get(shard, kind, key)
+        reservation = None if body is None else _decode(body)
         # A region reports old grants again after a restore. The original settlement stays valid.
         if reservation is None or reservation.resynced:
             archived = await self._archived(digest)
             if reservation is None or (archived and archived.ended):
                 return archived
-        return reservation.observe(parse_grant(row.body), self._clock.now())
+        return reservation.observe(parse_grant(grant), self._clock.now())
 
     async def _archived(self, digest: str) -> RunObservation | None:
         data = await self._archive.get(_path(digest)) if self._archive else None

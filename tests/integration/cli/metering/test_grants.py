@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from intertie.sdk.metering.grant_files import GrantFiles
 from tests.support.cli_harness import CliHarness
 from tests.support.fakes.region_client import FakeRun
 
@@ -49,7 +50,7 @@ def test_pull_fetches_grants_and_verify_checks_caps_by_default(
     metered: CliHarness, capped_run: FakeRun, tmp_path: Path
 ) -> None:
     assert pull(metered, tmp_path)["grants"] == 1
-    assert (tmp_path / "grants" / f"{capped_run.grant_sha256}.json").exists()
+    assert capped_run.grant_sha256 in GrantFiles(tmp_path)
     code, output = verify(metered, tmp_path)
     assert (code, output["grants_checked"]) == (0, 1)
     text = metered.ok("bill", "verify", "--trust", str(tmp_path / "trust.policy"), str(tmp_path))
@@ -98,8 +99,10 @@ def test_project_and_operator_get_only_their_own_grants(
 
 def test_verify_rejects_grant_without_observation(metered: CliHarness, tmp_path: Path) -> None:
     pull(metered, tmp_path)
-    (saved,) = (tmp_path / "grants").glob("*.json")
-    saved.write_text(json.dumps(json.loads(saved.read_text()) | {"observation": ""}))
+    (saved,) = (tmp_path / "grants").glob("*.jsonl")
+    header, grant = saved.read_text().splitlines(keepends=True)
+    changed = json.dumps(json.loads(grant) | {"observation": ""})
+    saved.write_text(header + changed.ljust(len(grant)))
     policy = str(tmp_path / "trust.policy")
     result = metered.cli("bill", "verify", "--trust", policy, str(tmp_path))
     assert result.exit_code != 0
