@@ -57,7 +57,7 @@ class QuotaTracker:
         self._queued[project] += (after.state in _QUEUED) - was_queued
         if before is None or live is None or before.spec is not live.spec:
             self._spec_bytes[project] += _own_spec_bytes(live) - _own_spec_bytes(before)
-        if before is None or live is None or before.runs is not live.runs:
+        if before is None or live is None or not _holds_the_same(before, live):
             self.count_devices(project, after.user, _held_millis(live) - _held_millis(before))
 
     def count_devices(self, project: str, user: str, millis: int) -> None:
@@ -163,6 +163,16 @@ def min_device_millis(request: ResourceRequest) -> int:
     A share that is given as memory can be very small, on a device that is large enough.
     """
     return 1 if request.sharing and not request.fraction else _millis(request)
+
+
+def _holds_the_same(before: Task, after: Task) -> bool:
+    """Return True for most updates of a run, for which no resource request need be derived."""
+    if before.runs is after.runs:
+        return True
+    old, new = before.run, after.run
+    if old is None or new is None or before.spec is not after.spec or before.region != after.region:
+        return False
+    return (old.variant, old.max_share) == (new.variant, new.max_share)
 
 
 def _held_millis(task: Task | None) -> int:

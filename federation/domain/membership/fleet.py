@@ -5,6 +5,8 @@ assumes that the longest lease in the region's record was granted at its own sta
 (docs/internals/guarantees.md).
 """
 
+from collections.abc import Mapping
+
 from federation.domain.timing import Timing
 from intertie.base.interfaces import NS_PER_MS, Now
 from intertie.base.values import Value, changed
@@ -21,6 +23,14 @@ _IGNORED_BY_ROUTING = frozenset(
     {"last_seen_ns", "inventory_id", "inventory_requested_ns", "unreachable_since_ns", "is_unknown"}
 )
 """Fields of a member that change often and do not affect routing."""
+_WITHOUT_LOAD: Mapping[str, object] = {
+    "free_cpu": 0,
+    "free_memory": 0,
+    "free_disk": 0,
+    "free_blocks": {},
+    "free_shares": {},
+    "saturated": 0,
+}
 
 
 class FleetMember(Value, frozen=True, kw_only=True):
@@ -86,6 +96,8 @@ class Fleet:
         self.cached = CacheDirectory()
         self.hardware_revision = 0
         """Changes when a region reports other kinds of devices."""
+        self.capacity_revision = 0
+        """Changes when a region's node classes change in more than their free resources."""
         self.started_ns = started.boot_ns
         self._timing = timing
         self._changed: set[str] = set()
@@ -105,6 +117,7 @@ class Fleet:
             summary = before.summary and changed(before.summary, revision=0)
             member = changed(member, summary=summary, summary_ns=before.summary_ns)
         self.members[hello.region] = member
+        self.capacity_revision += 1
         self.mark_changed(hello.region)
         return member
 
@@ -127,6 +140,8 @@ class Fleet:
         )
         after = changed(member, **changes)
         self.members[member.hello.region] = after
+        if "summary" in changes and _capacity(member.classes) != _capacity(after.classes):
+            self.capacity_revision += 1
         if not changes.keys() <= _IGNORED_BY_ROUTING:
             stale_before_ns = after.summary_ns - self._timing.summary_max_age_ms * NS_PER_MS
             is_same = member.summary_ns >= stale_before_ns and _routing_inputs(
@@ -214,6 +229,10 @@ class Fleet:
 
 def _hardware(classes: tuple[NodeClass, ...]) -> set[tuple[str, int]]:
     return {(each.model, each.max_devices) for each in classes}
+
+
+def _capacity(classes: tuple[NodeClass, ...]) -> list[NodeClass]:
+    return [changed(each, **_WITHOUT_LOAD) for each in classes]
 
 
 def _routing_inputs(member: FleetMember) -> object:

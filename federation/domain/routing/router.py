@@ -13,7 +13,8 @@ import numpy as np
 
 from federation.domain.membership.fleet import Fleet
 from federation.domain.membership.what_if import NO_WHAT_IF, WhatIf
-from federation.domain.routing import fitting, sampling
+from federation.domain.routing import sampling
+from federation.domain.routing.default_sizes import SizingClasses
 from federation.domain.routing.errors import RoutingErrors
 from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.filters import FilterInput, usual_price_check
@@ -58,7 +59,7 @@ from intertie.model.task import CheckpointRef, Task, Verdict
 from intertie.rules.residency import Hop, Policy, check_egress, constraints_of, day_of
 from intertie.rules.residency.trust import ANYWHERE, destination_refusal
 from intertie.rules.scheduling.settings import DEFAULT_WEIGHTS
-from serverlib.rules.capability.sizing import deciding_classes, has_unstated_sizes, with_sizes
+from serverlib.rules.capability.sizing import has_unstated_sizes, with_sizes
 from serverlib.rules.capability.software import installed_version
 
 _MAX_EXPLAINED_REGIONS = 8
@@ -66,13 +67,10 @@ _MAX_COMPARISONS, _MIN_COMPARED_VARIANTS = 600, 3
 """Bounds variants times regions in a pass over all regions, because that blocks other requests."""
 MAX_STORED_CANDIDATES = 64
 """A decision stores up to this many candidates. With more, it stores only the sampled ones."""
-_LASTING_FILTERS = BIT["placement"] | BIT["residency"] | BIT["capability"]
 MAX_ASKED = 8
 """With up to this many possible regions, a round asks them all."""
 _SAMPLE_SIZE, _MAX_DATA_REGIONS = 2, 2
 """Above `MAX_ASKED`: how many regions are sampled, and how many are asked for their data."""
-_MAX_SIZING_REGIONS = 64
-"""Bounds the work for each submitted task."""
 
 
 class RegionSample(Value, frozen=True):
@@ -116,6 +114,7 @@ class Router:
         self.prices = prices
         self.price_limits = PriceLimits(fleet, lookups.records)
         self._usual_models = UsualModels(fleet)
+        self._sizing_classes = SizingClasses(fleet)
         self.policy = policy
         self.weights = DEFAULT_WEIGHTS
         self.device_quota = lookups.device_quota
@@ -316,27 +315,14 @@ class Router:
             return spec
         smallest = with_sizes(spec, lambda _: ())
         scheduling_class = self.classes.of(smallest, (), project)
-        members = self._fleet.members
         named = {region, *spec.placement.only, *spec.placement.prefer}
         if not spec.placement.only and (home := self.home_of(project)) not in spec.placement.never:
             named.add(home)
         if spec.service is not None:
             named.update(each.name for each in spec.service.replicas.regions)
         fails = self.candidate_set(scheduling_class, now).fails
-        rows = np.flatnonzero((fails & _LASTING_FILTERS) == 0)
-        allowed = {self.regions[row] for row in rows[:_MAX_SIZING_REGIONS]}
-        rows = np.flatnonzero(fails == 0)
-        feasible = {self.regions[row] for row in rows[:_MAX_SIZING_REGIONS]}
-
-        def classes_of(variant: int) -> list[NodeClass]:
-            request = scheduling_class.requests[variant]
-            suitable = {
-                name: [c for c in members[name].classes if fitting.fits(request, c)]
-                for name in (allowed | feasible | named) & members.keys()
-            }
-            return deciding_classes(request, suitable, feasible, named)
-
-        sized = with_sizes(spec, classes_of)
+        classes = self._sizing_classes.of(spec, scheduling_class, self.regions, fails, named)
+        sized = with_sizes(spec, classes.__getitem__)
         if spec.budget is None or self.could_ever(self.classes.of(sized, (), project), now):
             return sized
         return smallest if self.could_ever(scheduling_class, now) else sized

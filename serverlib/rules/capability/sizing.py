@@ -107,6 +107,15 @@ def deciding_classes(
     ]
 
 
+def smallest_classes(request: ResourceRequest, classes: Iterable[NodeClass]) -> list[NodeClass]:
+    """Return the classes with the least CPU, memory and disk. The others change no default size."""
+    offers = [(sizes, c) for c in classes for sizes in _offered(request, [c])]
+    if not offers:
+        return []
+    columns = zip(*(sizes for sizes, _ in offers), strict=True)
+    return [offers[column.index(min(column))][1] for column in columns]
+
+
 def _per_device(request: ResourceRequest, c: NodeClass) -> list[int]:
     memory = c.memory_per_device
     if extra := extra_host_memory(request, c.unified_memory):

@@ -150,8 +150,9 @@ class LogCatalog:
 
     def keys(self, origin: str) -> tuple[NoteKey, ...]:
         """Return the trusted keys of a log, newest last, or nothing for an unknown log."""
+        region = region_of(origin)
         for record in self._regions():
-            if origin_of(self.trust_domain, record.id) == origin:
+            if record.id == region and origin_of(self.trust_domain, record.id) == origin:
                 return tuple(NoteKey.parse(vkey) for vkey in record.log_vkeys)
         return ()
 

@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from federation.domain.events import PlanTask
+from federation.domain.routing import default_sizes
 from federation.domain.routing.prices import Prices
 from intertie.base.values import changed
 from intertie.billing.metering.grant import parse_grant
@@ -53,6 +54,20 @@ def _plan(harness: CoreHarness, spec: TaskSpec) -> Plan:
     effects = harness.handle(PlanTask(correlation_id=9, spec=spec))
     ((region, request),) = messages(effects, OfferRequest)
     return reply(harness.offer(request, region), Plan)
+
+
+def test_sizes_are_computed_again_only_if_the_capacity_changes(
+    harness: CoreHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (large,) = _classes(LARGE)
+    harness.connect(classes=(large,))
+    sizes = _sizes(harness, _spec(1))
+    harness.send_summary(classes=(changed(large, free_cpu=0, free_blocks={}),))
+    with monkeypatch.context() as patched:
+        patched.setattr(default_sizes, "deciding_classes", None)
+        assert _sizes(harness, _spec(1)) == sizes
+    harness.send_summary(classes=_classes(("H100:8", 32, 2_000)))
+    assert _sizes(harness, _spec(1)) == (3, *sizes[1:])
 
 
 def test_only_unstated_sizes_grow(harness: CoreHarness) -> None:
