@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from importlib import import_module
 from typing import Any
 
-from intertie.billing.charges.database import SqliteConnection, Write, conflict_error
+from intertie.billing.charges.database import EXACT_SUM, SqliteConnection, Write, conflict_error
 from intertie.billing.charges.store import ChargeStore
 from serverlib.telemetry.cpu import ChargingExecutor
 
@@ -29,6 +29,7 @@ class _PostgresConnection:
         self._connection: Any = None
 
     async def fetch(self, sql: str, *parameters: object) -> Sequence[Any]:
+        sql = EXACT_SUM.sub(r"sum(\1::numeric)", sql)
         rows: list[Any] = await self._run(lambda: self._connection.fetch(sql, *parameters))
         return rows
 

@@ -136,6 +136,11 @@ def array_id_of(id_: str) -> str:
     return f"{id_[:-MEMBER_DIGITS]}{_ARRAY_SUFFIX:x}"
 
 
+def is_array_id(id_: str) -> bool:
+    """Return whether an ID has the form of an array's."""
+    return len(id_) > MEMBER_DIGITS and id_ == array_id_of(id_)
+
+
 def member_id(array_id: str, index: int) -> str:
     """Return the ID of a member. If the array's full name is given, return the member's."""
     return f"{array_id[:-MEMBER_DIGITS]}{_ARRAY_SUFFIX - 1 - index:06x}"

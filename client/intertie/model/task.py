@@ -346,6 +346,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     because stored mappings need string keys). `image_regions` has who reported each digest.
     With `has_changed_code`, some members may have run other code than the array's spec has.
     `unneeded` counts those cancelled members that `run_if` has ruled out.
+    `started_ranks` sums `Task.started_ranks` of the members that have ended.
 
     The times of the task `schedule` add members to that task and to the steps after it. Its next
     time is `next_ms` and has `next_index`. `recovered` has later times that ran before a restore.
@@ -371,6 +372,7 @@ class ArrayStatus(Value, frozen=True, kw_only=True):
     next_index: int = 0
     next_ms: int = 0
     recovered: tuple[int, ...] = ()
+    started_ranks: int = 0
 
     @property
     def uncreated(self) -> int:
@@ -599,6 +601,11 @@ class Task(Value, frozen=True, kw_only=True):
     def runs_with_current_code(self) -> tuple[Run, ...]:
         """The runs since the code was last corrected."""
         return tuple(run for run in self.runs if run.n > self.code_changed_run)
+
+    @property
+    def started_ranks(self) -> int:
+        """The number of ranks in those of `runs` that got a node. Each leaves an end record."""
+        return sum(len(run.nodes) or 1 for run in self.runs if run.node_names)
 
     @property
     def live_run(self) -> Run | None:

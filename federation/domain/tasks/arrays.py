@@ -361,7 +361,10 @@ class Arrays:
     def on_member_reopened(self, member: Task) -> None:
         """Stop counting the failure of a member."""
         members = self._arrays[member.group]
-        members.status = changed(members.status, failed=members.status.failed - 1)
+        status = members.status
+        # Its runs count again when it ends. A stored array may lack the count.
+        ranks = max(0, status.started_ranks - member.started_ranks)
+        members.status = changed(status, failed=status.failed - 1, started_ranks=ranks)
 
     # --- queries ---------------------------------------------------------------------------------
 
@@ -405,6 +408,7 @@ def output_bytes(task: Task) -> int:
 
 
 def _with_result(status: ArrayStatus, member: Task) -> ArrayStatus:
+    status = changed(status, started_ranks=status.started_ranks + member.started_ranks)
     if member.state is TaskState.FAILED:
         return changed(status, failed=status.failed + 1)
     if member.state is TaskState.CANCELLED:

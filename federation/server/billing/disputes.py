@@ -13,9 +13,8 @@ from federation.server.billing.credits import (
 )
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.statements import (
-    ChargeSelection,
     check_hours,
-    select_charges,
+    task_charges,
 )
 from federation.server.billing.reports.service import parse_amount
 from intertie.api.metering.v1 import dispute_service_pb2 as pb
@@ -146,10 +145,9 @@ class DisputeServicer(pb_grpc.DisputeServiceServicer):
 
     async def _charges(self, task: str, region: str) -> list[Charge]:
         """Return the hourly charges of a task that concern the caller. There is at least one."""
-        selection = ChargeSelection("", "", 0, 0, frozenset([_task_id(task)]))
         charges = [
             charge
-            async for charge in select_charges(self._store, selection)
+            async for charge in task_charges(self._store, _task_id(task))
             if charge.kind in BILLED and _concerns_caller(charge, region)
         ]
         if not charges:

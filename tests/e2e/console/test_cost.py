@@ -68,7 +68,7 @@ async def test_the_cost_of_a_sweep_waits_for_every_attempt(user: User) -> None:
     twice = Tolerance(retry_on_exit_codes=(75,), max_attempts=2)
     sweep = await user.create(changed(user.spec("exit 75"), array=2, tolerance=twice))
     sweep = await user.wait(sweep)
-    assert await _min_ranks(user.client, sweep) == 4
+    assert _min_ranks(sweep) == 4
 
     async def is_complete() -> bool:
         return (await read_cost(user.client, [sweep])).complete

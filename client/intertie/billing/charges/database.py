@@ -1,10 +1,12 @@
 """A connection for SQL that both SQLite and PostgreSQL accept, and its SQLite implementation.
 
 Parameters are written `$1`. `exact_add(a, b)` adds two integers of any size that are stored as
-text, because SQLite turns a sum beyond 64 bits into a float.
+text, because SQLite turns a sum beyond 64 bits into a float. In a query, `exact_sum(column)` is the
+aggregate of such integers.
 """
 
 import asyncio
+import re
 import sqlite3
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +17,7 @@ from intertie.base.sqlite_errors import translate_errors
 
 Write = tuple[str, Sequence[Sequence[object]]]
 """A statement, and the parameters of each of its executions."""
+EXACT_SUM = re.compile(r"exact_sum\((\w+)\)")
 T = TypeVar("T")
 
 
@@ -44,10 +47,12 @@ class SqliteConnection:
         self._thread = executor_type(1, thread_name_prefix="charges")
         self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
         self._connection.create_function("exact_add", 2, lambda a, b: str(int(a) + int(b)))
+        self._connection.create_function("sum_of_list", 1, _sum_of_list)
 
     async def fetch(self, sql: str, *parameters: object) -> Sequence[Any]:
         """Return all rows of a query."""
-        sql = sql.replace("$", "?")
+        # An aggregate in Python would take the interpreter's lock once for each row.
+        sql = EXACT_SUM.sub(r"sum_of_list(group_concat(\1))", sql).replace("$", "?")
         return await self._run(lambda: self._connection.execute(sql, parameters).fetchall())
 
     async def write(self, writes: Sequence[Write]) -> None:
@@ -73,6 +78,10 @@ class SqliteConnection:
                 return await asyncio.wrap_future(self._thread.submit(job))
             except sqlite3.IntegrityError as conflict:
                 raise conflict_error(conflict) from conflict
+
+
+def _sum_of_list(integers: str) -> str:
+    return str(sum(map(int, integers.split(","))))
 
 
 def conflict_error(cause: BaseException) -> StoreUnavailableError:

@@ -24,6 +24,7 @@ from intertie.base.values import Value, changed
 from intertie.billing.charges import schema_1, schema_2
 from intertie.billing.charges.database import Database, Write
 from intertie.billing.charges.schema_2 import KEYS
+from intertie.billing.charges.sums import SumQuery, page_end_sql, sums_sql, task_range
 from intertie.billing.charges.usage import INFLATED
 from intertie.billing.metering.dsse import payload_of
 from intertie.billing.metering.log.merkle import CompactRange
@@ -37,6 +38,8 @@ from intertie.model.disputes import Dispute, DisputeState
 from intertie.model.names import HOME_LABEL
 
 PAGE_ROWS = 2_000
+SUMMED_ROWS = 20_000
+"""One query sums about this many rows, so that it does not hold up the connection for long."""
 DAY_AND_HOME_LABEL = "intertie:day/home"
 """Splits the totals of device time by `DAY_LABEL` and `HOME_LABEL`, as in `2026-11-01/north`."""
 SignedInvoice = tuple[Invoice, bytes]
@@ -122,6 +125,24 @@ class ChargeStore:
         equal = {"period": period or None, "payer": payer or None}
         return self._scan("charges", equal, kinds, task_prefix)
 
+    async def sums(self, query: SumQuery) -> AsyncIterator[Charge]:
+        """Stream sums of hourly charges, ordered by period and payer, and by task if split by it.
+
+        Each page of tasks is summed by itself, so several sums can have the same key.
+        """
+        for period, payer in await self.payer_periods(query.period, query.payer):
+            of_payer = changed(query, period=period, payer=payer)
+            start, end = task_range(query.array)
+            while start < end:
+                sql, values = page_end_sql(of_payer, start, end, SUMMED_ROWS)
+                last = await self.database.fetch(sql, *values)
+                # A space sorts before all other characters of an ID, so the page includes the task.
+                page_end = min(end, f"{last[0][0]} ") if last else end
+                sql, values = sums_sql(of_payer, start, page_end)
+                for row in await self.database.fetch(sql, *values):
+                    yield _from_row(row)
+                start = page_end
+
     async def totals(
         self,
         period: str = "",
@@ -168,6 +189,14 @@ class ChargeStore:
             tasks.setdefault(task, []).append((payer, period))
         return tasks
 
+    async def payer_periods(self, period: str = "", payer: str = "") -> Sequence[tuple[str, str]]:
+        """Return each period and payer that has charges, in order."""
+        sql = (
+            "SELECT DISTINCT period, payer FROM charge_totals WHERE label = ''"
+            " AND $1 IN ('', period) AND $2 IN ('', payer) ORDER BY period, payer"
+        )
+        return await self.database.fetch(sql, period, payer)
+
     async def periods_since(self, month: str) -> list[str]:
         """Return the periods from `month` on that have charges."""
         sql = "SELECT DISTINCT period FROM charge_totals WHERE label = '' AND period >= $1"
@@ -209,7 +238,7 @@ class ChargeStore:
         for period in {
             t.period async for t in self.totals(payer=payer) if t.period >= first_open[0]
         }:
-            async for charge in self.charges(period, payer):
+            async for charge in self.sums(SumQuery(period=period, payer=payer, by=["hour_ms"])):
                 if charge.part > 0 and (period, charge.part) >= first_open:
                     hours.add(charge)
         return hours

@@ -12,8 +12,6 @@ from intertie.model.task import Task
 from intertie.sdk.client import Client
 
 _TIMEOUT_S = 10
-_MAX_MEMBERS = 1_000
-"""Listing more would be slow, so each further member counts as one run."""
 _RETRY_DELAYS_S = (0.1, 0.2, 0.4, 0.8, 1.5)
 
 
@@ -49,7 +47,6 @@ async def read_cost(client: Client, tasks: Sequence[Task]) -> TaskCost:
         async with asyncio.timeout(_TIMEOUT_S):
             if not connection.is_in_run and connection.identity.current.identity.project is None:
                 payer = (await ProjectClient(connection).get(project)).payer or project
-            min_ranks = [await _min_ranks(client, task) for task in tasks if task.is_final]
             signed = await client.metering.statement(payer, groups=[task.id for task in tasks])
     except IntertieError as exc:
         return TaskCost(error=exc.message)
@@ -57,24 +54,18 @@ async def read_cost(client: Client, tasks: Sequence[Task]) -> TaskCost:
         return TaskCost(error="billing did not answer in time")
     statement = json.loads(signed.statement)
     reported_ranks = sum(each["ranks"] for each in statement["times"])
-    is_reported = reported_ranks >= sum(min_ranks)
+    is_reported = reported_ranks >= sum(map(_min_ranks, tasks))
     return TaskCost(
         amounts={each["amount"]["currency"]: each["exact"] for each in statement["totals"]},
         complete=is_reported and all(task.is_final for task in tasks),
     )
 
 
-async def _min_ranks(client: Client, task: Task) -> int:
+def _min_ranks(task: Task) -> int:
     """Return how many end records a task has at least. Each follows the usage of its rank."""
     if task.members is None:
-        return _started_ranks(task)
-    members = [each async for each in client.list_tasks(f'group = "{task.id}"', limit=_MAX_MEMBERS)]
-    unlisted = max(0, task.members.succeeded - len(members))
-    return sum(map(_started_ranks, members)) + unlisted
-
-
-def _started_ranks(task: Task) -> int:
-    return sum(len(run.nodes) or 1 for run in task.runs if run.node_names)
+        return task.started_ranks
+    return max(task.members.started_ranks, task.members.succeeded)
 
 
 async def print_cost(client: Client, tasks: Sequence[Task]) -> None:

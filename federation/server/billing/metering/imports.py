@@ -9,7 +9,7 @@ from functools import partial
 
 from federation.server.billing.closing import Issuer
 from federation.server.billing.metering.logs import MeteringLogs
-from federation.server.billing.metering.statements import ChargeSelection, select_charges
+from federation.server.billing.metering.statements import task_charges
 from federation.server.region.validation import origin_of
 from intertie.base.values import changed
 from intertie.billing.charges.closing import observed_at
@@ -118,9 +118,9 @@ class InvoiceImporter:
         usage: dict[object, list[Charge]] = {}
         if order.task:
             end_ms = min(order.end_ms or issued_ms, issued_ms)
-            of = ChargeSelection(note.payer, "", order.start_ms, end_ms, frozenset([order.task]))
-            async for each in select_charges(self.store, of):
-                if each.kind is ChargeKind.USAGE and each.pricing_nanos > 0:
+            async for each in task_charges(self.store, order.task, note.payer):
+                is_in_time = order.start_ms <= each.hour_ms < end_ms
+                if is_in_time and each.kind is ChargeKind.USAGE and each.pricing_nanos > 0:
                     usage.setdefault(changed(each, kind=ChargeKind.CREDIT).line, []).append(each)
         charges = []
         for line in note.sums():

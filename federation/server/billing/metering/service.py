@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from federation.domain.billing.payers import project_name_error
 from federation.server.billing.metering import statements
 from federation.server.billing.metering.archiver import Archiver
+from federation.server.billing.metering.array_totals import ArrayTotals
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.grants import Grants
 from federation.server.billing.metering.logs import LogCatalog, MeteringLogs, is_visible
@@ -59,6 +60,7 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         self._logs = logs
         self._origins = origins
         self._billing = billing
+        self._array_totals = ArrayTotals(billing.store)
         self._grants = grants
         self._prices = prices
         self._signer = signer
@@ -170,7 +172,9 @@ class MeteringServicer(pb_grpc.MeteringServiceServicer):
         await self._billing.catch_up()
         for problem in self._billing.errors.values():
             raise problem.with_traceback(None)
-        statement = await statements.build(self._billing.store, self._prices.all_versions, of)
+        statement = await statements.build(
+            self._billing.store, self._array_totals, self._prices.all_versions, of
+        )
         # Look for usage first: after a restore, the store may lack a project that has usage.
         if payer not in self._origins.regions and not json.loads(statement)["lines"]:
             self._check_payer(payer, caller())

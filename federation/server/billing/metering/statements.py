@@ -3,29 +3,28 @@
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass
-from itertools import product
 from typing import Any
 
 from msgspec import to_builtins
 
 from federation.domain.billing.usage_report import Sums
+from federation.server.billing.metering.array_totals import ArrayTotals
 from intertie.base.codec import encode
+from intertie.base.values import changed
 from intertie.billing.charges.store import ChargeStore
+from intertie.billing.charges.sums import SumQuery
 from intertie.billing.charges.usage import RUN_TIMES
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind, sum_by_line
 from intertie.billing.pricing.invoice import to_lines
 from intertie.billing.pricing.prices import SignedPrices
 from intertie.errors import invalid
-from intertie.model.arrays import MEMBER_DIGITS, array_id_of
+from intertie.model.arrays import MEMBER_DIGITS, array_id_of, is_array_id
 from intertie.model.meters import USED_METERS
 from intertie.model.money import Money, minor_digits
-from intertie.model.names import TASK_ID
 from intertie.model.units import HOUR_MS
 
 TYPE = "intertie.statement/v3"
 PAYLOAD_TYPE = "application/vnd.intertie.statement+json"
-_MAX_LOOKUPS = 600
-"""For more tasks than this, all charges of the payer are scanned."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,15 +48,24 @@ def check_hours(start_ms: int, end_ms: int) -> None:
 
 
 async def build(
-    store: ChargeStore, prices: Mapping[str, SignedPrices], of: ChargeSelection
+    store: ChargeStore,
+    arrays: ArrayTotals,
+    prices: Mapping[str, SignedPrices],
+    of: ChargeSelection,
 ) -> bytes:
     """Return a statement as JSON. Each currency is rounded to the digits of its tariffs."""
     sums: dict[object, Charge] = {}
     by_group: defaultdict[str, defaultdict[str, Sums]] = defaultdict(lambda: defaultdict(Sums))
-    async for charge in select_charges(store, of):
-        if of.groups and charge.kind in BILLED:
-            group = charge.task if charge.task in of.groups else array_id_of(charge.task)
+    async for group, charge in _sums_by_group(store, arrays, of):
+        if of.payer not in ("", charge.payer) or of.project not in ("", charge.project):
+            continue
+        if group and charge.kind in BILLED:
             by_group[group][charge.currency].add(charge)
+        if not is_array_id(group) and (array := array_id_of(group)) in of.groups:
+            # The sums of the array include this member, which must count only once.
+            if charge.kind in BILLED:
+                by_group[array][charge.currency].add(charge, -1)
+            continue
         sums[charge.line] = sums[charge.line].plus(charge) if charge.line in sums else charge
     charges = sum_by_line(sums.values())
     body = {"type": TYPE, **to_builtins(of), "lines": [], "totals": []}
@@ -78,24 +86,37 @@ async def build(
     return encode(body | _not_billed(charges))
 
 
-async def select_charges(store: ChargeStore, of: ChargeSelection) -> AsyncIterator[Charge]:
-    """Yield the selected charges of all kinds: hourly ones, or totals if those are enough."""
-    is_detailed = bool(of.start_ms or of.end_ms or of.groups)
-    periods = set()
-    async for total in store.totals(payer=of.payer, kinds=ChargeKind):
-        if of.project in ("", total.project):
-            periods.add((total.period, total.payer))
-            if not is_detailed:
-                yield total
-    # The members of an array differ from it only in the last digits of their IDs.
-    prefixes = {group[:-MEMBER_DIGITS] for group in of.groups if TASK_ID.fullmatch(group)}
-    if not 0 < len(prefixes) <= _MAX_LOOKUPS:
-        prefixes = {""}
-    for (period, payer), prefix in sorted(product(periods, prefixes)) if is_detailed else ():
-        async for charge in store.charges(period, payer, kinds=ChargeKind, task_prefix=prefix):
-            is_in_time = of.start_ms <= charge.hour_ms < (of.end_ms or charge.hour_ms + 1)
-            is_member = not of.groups or bool({charge.task, array_id_of(charge.task)} & of.groups)
-            if is_in_time and is_member and of.project in ("", charge.project):
+async def _sums_by_group(
+    store: ChargeStore, arrays: ArrayTotals, of: ChargeSelection
+) -> AsyncIterator[tuple[str, Charge]]:
+    """Yield sums of all kinds, each with its entry of `of.groups`. Some are of other projects."""
+    has_hours = bool(of.start_ms or of.end_ms)
+    query = SumQuery(
+        payer=of.payer, kinds=tuple(ChargeKind), start_ms=of.start_ms, end_ms=of.end_ms
+    )
+    if not of.groups:
+        sums = store.sums(query) if has_hours else store.totals(payer=of.payer, kinds=ChargeKind)
+        async for charge in sums:
+            yield "", charge
+    groups = sorted(group for group in of.groups if group and group.isprintable())
+    for array in filter(is_array_id, groups):
+        if has_hours:
+            async for charge in store.sums(changed(query, array=array)):
+                yield array, charge
+        else:
+            for charge in await arrays.of(array):
+                yield array, charge
+    if tasks := [group for group in groups if not is_array_id(group)]:
+        async for charge in store.sums(changed(query, tasks=tasks, by=["task"])):
+            yield charge.task, charge
+
+
+async def task_charges(store: ChargeStore, task: str, payer: str = "") -> AsyncIterator[Charge]:
+    """Yield the hourly charges of all kinds of a task, or of the members of an array."""
+    prefix = task[:-MEMBER_DIGITS] if is_array_id(task) else task
+    for period, its_payer in await store.payer_periods(payer=payer):
+        async for charge in store.charges(period, its_payer, kinds=ChargeKind, task_prefix=prefix):
+            if task in (charge.task, array_id_of(charge.task)):
                 yield charge
 
 

@@ -8,7 +8,7 @@ from federation.domain.rows import scope_of
 from federation.server.billing.credits import cost_of
 from federation.server.billing.metering.billing import Billing
 from federation.server.billing.metering.logs import LogCatalog, MeteringLogs
-from federation.server.billing.metering.statements import ChargeSelection, select_charges
+from federation.server.billing.metering.statements import task_charges
 from federation.server.task.reader import TaskReader
 from intertie.base.interfaces import Clock
 from intertie.billing.charges.rater import decode_state
@@ -121,8 +121,7 @@ class Reconciler:
                 }
         rows: list[Row] = []
         for payer, task in sorted(reduced):
-            selection = ChargeSelection(payer, "", 0, 0, frozenset([task]))
-            net = cost_of([charge async for charge in select_charges(self._store, selection)])
+            net = cost_of([charge async for charge in task_charges(self._store, task, payer)])
             if net < 0:
                 rows.append(["excess_credit", "", payer, task, f"the net charge is {number(net)}"])
         return rows

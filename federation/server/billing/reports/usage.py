@@ -9,6 +9,7 @@ from federation.domain.billing.usage_query import UnusedTerms, UsageQuery
 from federation.domain.billing.usage_report import SUM_COLUMNS, Sums
 from intertie.base.values import changed
 from intertie.billing.charges.store import ChargeStore
+from intertie.billing.charges.sums import Detail, SumQuery
 from intertie.billing.pricing.charges import BILLED, Charge, ChargeKind
 from intertie.billing.pricing.invoice import Invoice
 from intertie.billing.reports.table import Row
@@ -62,7 +63,7 @@ class UsageReport:
         period = self._scope.period
         if self._query.needs_hours:
             task = ""
-            async for charge in self._store.charges(period, self._scope.payer, kinds=USAGE_KINDS):
+            async for charge in self._hourly(period):
                 # Charges are ordered by task, so the groups of the previous one are complete.
                 if charge.task != task and "task" in self._query.keys:
                     for row in self._take_rows(period):
@@ -95,11 +96,22 @@ class UsageReport:
                     needs_hours = True
             if not needs_hours:
                 continue
-            async for charge in self._store.charges(period, self._scope.payer, kinds=USAGE_KINDS):
+            async for charge in self._hourly(period):
                 if since <= day_of(charge.hour_ms) < until and not has_totals(charge.month):
                     self._add(charge)
         for row in self._take_rows(since, until):
             yield row
+
+    def _hourly(self, period: str) -> AsyncIterator[Charge]:
+        """Return the charges of each hour, summed over the tasks that the query does not name."""
+        by: list[Detail] = ["hour_ms", "model", "reason", "labels"]
+        if "task" in self._query.keys:
+            by.append("task")
+        named = [task for task in self._query.filters.get("task", ()) if task.isprintable()]
+        payer = self._scope.payer
+        return self._store.sums(
+            SumQuery(period=period, payer=payer, kinds=USAGE_KINDS, by=by, apart=named)
+        )
 
     async def _totals(self, period: str) -> AsyncIterator[tuple[Charge, int]]:
         """Yield totals and their signs. Usage without the label is all minus that with it."""

@@ -9,6 +9,7 @@ from federation.server.billing.reports.usage import USAGE_KINDS, ReportScope
 from federation.server.region.overview import device_history
 from federation.server.task.files import RegionReader
 from intertie.billing.charges.store import ChargeStore
+from intertie.billing.charges.sums import SumQuery
 from intertie.billing.pricing.charges import Charge
 from intertie.billing.reports.table import Row
 from intertie.model.days import day_of
@@ -47,7 +48,10 @@ class UserReport:
         """Add the hourly charges of the days."""
         # Usage that arrives after its month is closed is in a later period.
         for period in await store.periods_since(self._since[:7]):
-            async for charge in store.charges(period, self._scope.payer, kinds=USAGE_KINDS):
+            query = SumQuery(
+                period=period, payer=self._scope.payer, kinds=USAGE_KINDS, by=["hour_ms", "labels"]
+            )
+            async for charge in store.sums(query):
                 if self._since <= day_of(charge.hour_ms) < self._until:
                     self._add(charge, charge.labels.get(USER_LABEL, ""))
 

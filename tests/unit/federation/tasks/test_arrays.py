@@ -270,3 +270,15 @@ def test_an_array_gets_new_limits_while_it_waits_for_a_task(harness: CoreHarness
     harness.end(place_one(harness))
     assert [present(task.spec).resources.memory for task in place(harness)] == [2 << 30] * 2
     harness.check_invariants()
+
+
+def test_an_array_counts_each_started_rank_once_also_after_a_retry(harness: CoreHarness) -> None:
+    array = harness.submit(make_spec(array=2))
+    failed, good = place(harness)
+    harness.end(good, node="n1")
+    harness.end(failed, Outcome.FAILED, FailureClass.USER, node="n1")
+    assert present(harness.task(array).members).started_ranks == 2
+    harness.retry(array)
+    (again,) = place(harness)
+    harness.end(again, node="n1")
+    assert present(harness.task(array).members).started_ranks == 3

@@ -191,7 +191,7 @@ class WorkspaceChanges(_message.Message):
     def __init__(self, inputs: _Optional[_Union[WorkspaceInputs, _Mapping]] = ..., resources: _Optional[_Union[_task_spec_pb2.Resources, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., submit_limit: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., reclaimable: bool = ...) -> None: ...
 
 class ArrayStatus(_message.Message):
-    __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes", "image_digests", "writers", "image_regions", "has_changed_code", "unneeded", "schedule", "next_index", "next_time", "recovered")
+    __slots__ = ("size", "created", "skipped", "pending", "running", "held", "succeeded", "failed", "cancelled", "regions", "output_bytes", "image_digests", "writers", "image_regions", "has_changed_code", "unneeded", "schedule", "next_index", "next_time", "recovered", "started_ranks")
     class ImageDigestsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -226,6 +226,7 @@ class ArrayStatus(_message.Message):
     NEXT_INDEX_FIELD_NUMBER: _ClassVar[int]
     NEXT_TIME_FIELD_NUMBER: _ClassVar[int]
     RECOVERED_FIELD_NUMBER: _ClassVar[int]
+    STARTED_RANKS_FIELD_NUMBER: _ClassVar[int]
     size: int
     created: int
     skipped: _containers.RepeatedScalarFieldContainer[int]
@@ -246,7 +247,8 @@ class ArrayStatus(_message.Message):
     next_index: int
     next_time: _timestamp_pb2.Timestamp
     recovered: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ..., image_digests: _Optional[_Mapping[str, str]] = ..., writers: _Optional[_Iterable[str]] = ..., image_regions: _Optional[_Mapping[str, str]] = ..., has_changed_code: bool = ..., unneeded: _Optional[int] = ..., schedule: _Optional[str] = ..., next_index: _Optional[int] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., recovered: _Optional[_Iterable[int]] = ...) -> None: ...
+    started_ranks: int
+    def __init__(self, size: _Optional[int] = ..., created: _Optional[int] = ..., skipped: _Optional[_Iterable[int]] = ..., pending: _Optional[int] = ..., running: _Optional[int] = ..., held: _Optional[int] = ..., succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., cancelled: _Optional[int] = ..., regions: _Optional[_Iterable[str]] = ..., output_bytes: _Optional[int] = ..., image_digests: _Optional[_Mapping[str, str]] = ..., writers: _Optional[_Iterable[str]] = ..., image_regions: _Optional[_Mapping[str, str]] = ..., has_changed_code: bool = ..., unneeded: _Optional[int] = ..., schedule: _Optional[str] = ..., next_index: _Optional[int] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., recovered: _Optional[_Iterable[int]] = ..., started_ranks: _Optional[int] = ...) -> None: ...
 
 class Producer(_message.Message):
     __slots__ = ("task", "regions", "size_bytes", "succeeded", "end_time", "writers", "results_revision", "unsuccessful_state", "exit_code")
