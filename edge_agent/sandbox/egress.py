@@ -6,6 +6,7 @@ and port 25. Documentation ranges (RFC 5737) count as public. A restricted polic
 addresses too, and DNS, through which data could leave.
 """
 
+import functools
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from ipaddress import (
@@ -75,7 +76,7 @@ class EgressPolicy:
         if isinstance(target, IPv6Address):
             nat64 = IPv4Address(target.packed[-4:]) if target in _NAT64 else None
             target = target.ipv4_mapped or target.sixtofour or nat64 or target
-        is_private = any(target in each for each in self._closed())
+        is_private = any(target in each for each in self._closed().networks)
         if not is_private and not self.is_restricted and port != SMTP_PORT:
             return True
         return any(
@@ -85,8 +86,8 @@ class EgressPolicy:
             if port != SMTP_PORT or rule.first_port
         )
 
-    def _closed(self) -> list[IpNetwork]:
-        return [*DENIED, *map(ip_network, self.host_addresses), *self.subnets, *self.denied]
+    def _closed(self) -> "_ClosedRanges":
+        return _closed_ranges(self.host_addresses, self.subnets, self.denied)
 
     def _opens(self, rule: EgressRule, target: Address) -> bool:
         return any(
@@ -153,7 +154,7 @@ class EgressPolicy:
         dns = f"ip daddr {NAMESERVER} {TCP_UDP} th dport 53 accept"
         internet = (
             f"{TCP_UDP} th dport {SMTP_PORT} return",
-            f"ip daddr != {_ipv4_set(self._closed())} accept",
+            f"ip daddr != {self._closed().ipv4_set} accept",
         )
         rules = (
             *first,
@@ -183,7 +184,7 @@ class EgressPolicy:
 
     def nftables_update(self) -> str:
         """Return the command that closes the current subnets to a sandbox that already runs."""
-        return f"insert rule {_TABLE} internet ip daddr {_ipv4_set(self._closed())} return"
+        return f"insert rule {_TABLE} internet ip daddr {self._closed().ipv4_set} return"
 
     def networks(self, rule: EgressRule) -> list[IpNetwork]:
         """Return the networks that a rule names."""
@@ -191,9 +192,21 @@ class EgressPolicy:
         return [ip_network(text) for text in texts]
 
 
-def _ipv4_set(networks: Iterable[IpNetwork]) -> str:
+@dataclass(frozen=True, slots=True)
+class _ClosedRanges:
+    networks: tuple[IpNetwork, ...]
+    ipv4_set: str
+    """The merged IPv4 networks, as a set of nft(8)."""
+
+
+@functools.lru_cache(maxsize=16)
+def _closed_ranges(
+    host_addresses: frozenset[Address], subnets: frozenset[IpNetwork], denied: tuple[IpNetwork, ...]
+) -> _ClosedRanges:
+    """Merge the ranges once. Each run needs them, and they change only with the host's network."""
+    networks = (*DENIED, *map(ip_network, host_addresses), *subnets, *denied)
     merged = collapse_addresses(each for each in networks if isinstance(each, IPv4Network))
-    return f"{{ {', '.join(map(str, merged))} }}"
+    return _ClosedRanges(networks, f"{{ {', '.join(map(str, merged))} }}")
 
 
 def chain(name: str, hook: str, rules: Iterable[str], priority: int = 0) -> str:

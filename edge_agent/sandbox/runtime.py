@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import functools
 import glob
 import hashlib
 import json
@@ -148,6 +149,8 @@ class Sandbox:
         self._cgroup_prefix = helper_cgroup_prefix(directory)
         self._site_files: list[oci.Config] = []
         self._init_files: list[str] = []
+        self._program = functools.cache(program)
+        self._sysctl = {name: value for name, value in _SYSCTL.items() if _has_sysctl(name)}
         system, self._links = host.system_files()
         system += host.program_directories(task_path)
         if str(Path(sys.executable).parent) in task_path:
@@ -192,6 +195,7 @@ class Sandbox:
         """
         while True:
             await asyncio.sleep(REFRESH_S)
+            self._program.cache_clear()  # The operator may have installed another version.
             self.policy = await asyncio.to_thread(self._load_policy)
             await self.restore_host()
 
@@ -359,7 +363,8 @@ class Sandbox:
             groups = {gid for gid in user.groups if gid < id_ranges.BLOCK_SIZE - 1}
             config["process"]["user"]["additionalGids"] = sorted({user.gid, *groups})
         system = () if rootfs else self._system
-        binds = [oci.bind(program("catatonit"), oci.INIT), *system, *self._site_files, *mounts]
+        init = oci.bind(self._program("catatonit"), oci.INIT)
+        binds = [init, *system, *self._site_files, *mounts]
         if self._init_files:
             binds += self._use_shell_as_init(config)
         binds += self._hide_private(binds)
@@ -372,7 +377,7 @@ class Sandbox:
         slirp, firewall = self._connect(config, policy, gang, run) if is_filtered else ([], [])
         names = host.name_files(policy, config.get("hostname"), gang.hosts if gang else ())
         return ContainerSpec(
-            runtime=program("crun"),
+            runtime=self._program("crun"),
             config=config,
             state_dir=state_dir,
             mount_dir=str(self._mount_dir),
@@ -430,13 +435,13 @@ class Sandbox:
         self, config: oci.Config, policy: EgressPolicy, gang: GangNetwork | None, run: str
     ) -> tuple[list[str], list[str]]:
         """Add the filtered network to `config`. Return the commands of slirp4netns and nft."""
-        sysctl = {k: v for k, v in _SYSCTL.items() if Path("/proc/sys", *k.split(".")).exists()}
-        config["linux"]["sysctl"] = sysctl | (gang.sysctl if gang else {})
+        config["linux"]["sysctl"] = self._sysctl | (gang.sysctl if gang else {})
         if self.has_veth:
+            ip = self._program("ip")
             if isinstance(gang, Overlay):
-                spec = with_overlay(describe_veth(program("ip"), policy), gang, program("bridge"))
+                spec = with_overlay(describe_veth(ip, policy), gang, self._program("bridge"))
             else:
-                spec = describe_veth(program("ip"), policy, gang)
+                spec = describe_veth(ip, policy, gang)
             annotations = config["annotations"] = {}
             if self.settings.max_bandwidth:
                 spec = with_bandwidth_limit(spec, self.settings.max_bandwidth)
@@ -446,7 +451,7 @@ class Sandbox:
                 annotations[veth.OWNER_ANNOTATION] = json.dumps(owner)
             annotations[veth.ANNOTATION] = json.dumps(spec)
         rules = policy.nftables(gang.egress if gang else ())
-        return [program("slirp4netns"), *_SLIRP], [program("nft"), rules]
+        return [self._program("slirp4netns"), *_SLIRP], [self._program("nft"), rules]
 
     def _hide_private(self, mounts: Sequence[oci.Config]) -> list[oci.Config]:
         hidden = []
@@ -661,6 +666,10 @@ class Sandbox:
             await asyncio.to_thread(remove_helper_groups, CgroupFs(), self._cgroup, name)
         limits.check(result.code)
         return result
+
+
+def _has_sysctl(name: str) -> bool:
+    return Path("/proc/sys", *name.split(".")).exists()
 
 
 def _container_states(runs: Path) -> set[str]:
