@@ -6,7 +6,7 @@ import resource
 import subprocess
 from pathlib import Path
 
-from edge_agent.sandbox import host
+from edge_agent.sandbox import host, oci
 from edge_agent.supervisor.container import bind_mounts, rootfs
 from edge_agent.supervisor.container.spec import ContainerSpec, runtime_command
 from edge_agent.supervisor.machine import linux
@@ -24,6 +24,7 @@ def cpu_ms_per_run(config_file: Path) -> tuple[float, float]:
     config["process"]["args"] = ["/bin/true"]
     for mount in config["mounts"]:
         mount["source"] = mount.get(bind_mounts.HOST_SOURCE, mount["source"])
+    config["mounts"][:0] = [oci.bind(path, path) for path in config[bind_mounts.SYSTEM_FILES]]
     uid = config["linux"]["uidMappings"][0]["hostID"]
     bundle = Path(config["root"]["path"]).parent
     spec = ContainerSpec(

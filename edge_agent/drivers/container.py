@@ -34,7 +34,7 @@ from edge_agent.sandbox.runtime import (
     Sandbox,
     bind,
 )
-from edge_agent.supervisor.container import links
+from edge_agent.supervisor.container import array_network, links
 from edge_agent.supervisor.container.spec import (
     STOP_SIGNAL,
     WRITABLE_LAYER,
@@ -45,6 +45,7 @@ from edge_agent.supervisor.protocol import SHARED_TMP
 from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model import inputs
+from intertie.model.arrays import array_id_of, member_id
 from intertie.model.manifest import WORK_PREFIX
 from intertie.model.run_record import CONSTRAINTS_FILE
 from intertie.tree.paths import local_name, portable_name
@@ -218,6 +219,8 @@ def describe_run(
     container.files.update(toolbox.login_files(user, source.rootfs if source else None))
     if source is not None and source.stop_signal:
         container.config.setdefault("annotations", {})[STOP_SIGNAL] = str(source.stop_signal)
+    if array := _array_sharing_networks(command):
+        container.config.setdefault("annotations", {})[array_network.ANNOTATION] = array
     if uid is None:
         # The task's user owns the run's directory, and could replace `out` with a link that the
         # agent would follow. A mount point cannot be replaced, even if the mount is hidden.
@@ -229,6 +232,17 @@ def describe_run(
     layers = [_input_layer(directories, mount) for mount in prepared.mounts if mount.upper]
     in_image = work_directory(command, directories, uid).in_image if command.checkpoint else None
     return container._replace(directories=[local_name(in_image or "")], layers=layers)
+
+
+def _array_sharing_networks(command: StartRun) -> str:
+    """Return the full name of a member's array, or "" if the run needs a network of its own.
+
+    The agent keeps sockets in the network of a service, a workspace or a run with links.
+    """
+    if command.nodes > 1 or command.links or command.service or command.workspace:
+        return ""
+    array = array_id_of(command.task)
+    return array if member_id(array, command.index) == command.task else ""
 
 
 def _input_layer(directories: RunDirectories, mount: Mount) -> OverlayMount:

@@ -119,6 +119,7 @@ class EventLoop:
                 if due is not None and due <= linux.boot_ns():
                     self._events.append(TimerDue())
                 self._iterate(ready)
+            self._children.idle_networks.close()
         finally:
             self._server.close()
             self._timer.close()
@@ -128,6 +129,7 @@ class EventLoop:
 
     def _iterate(self, ready: list[Callable[[], None]]) -> None:
         self._frozen.expire(linux.boot_ns())
+        self._children.idle_networks.expire(linux.boot_ns())
         self._children.send_heartbeats(linux.boot_ns())
         self._children.resume_output(linux.boot_ns())
         self._handle_events()
@@ -150,7 +152,8 @@ class EventLoop:
             self._children.suspend()
 
     def _next_due(self) -> int | None:
-        parts = (self._table, self._children, self._outbox, self._frozen)
+        networks = self._children.idle_networks
+        parts = (self._table, self._children, self._outbox, self._frozen, networks)
         instants = (self._first_hello_due_ns, *(part.next_due() for part in parts))
         return min((instant for instant in instants if instant is not None), default=None)
 

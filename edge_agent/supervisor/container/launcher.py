@@ -4,6 +4,8 @@
 2. slirp4netns and possibly a veth pair connect the network namespace, and nft restricts it.
 3. `crun exec` starts the command.
 
+A member of an array gets its network before step 1, and may get a used one (`array_network.py`).
+
 The launcher then exits, and its parent, a subreaper, adopts all three. The parent thus gets the
 command's true exit status, and background processes outlive the command until the init is killed.
 
@@ -14,6 +16,7 @@ the parent was killed, the kernel signals the init, and the whole PID namespace 
 import contextlib
 import errno
 import fcntl
+import functools
 import json
 import os
 import signal
@@ -24,6 +27,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from edge_agent.supervisor.container import (
+    array_network,
     bind_mounts,
     devices,
     fuse,
@@ -95,6 +99,7 @@ def launch(
     lifeline: int,
     join: Callable[[int], None],
     before_command: Callable[[int], None] = lambda _init: None,
+    network: array_network.NetworkHandles | None = None,
 ) -> Started:
     """Start a container. The command inherits this process's output streams and limits.
 
@@ -105,6 +110,7 @@ def launch(
         lifeline: The container's end of the lifeline.
         join: Moves a process into the run's cgroups. The setup itself is not throttled by them.
         before_command: Gets the PID of the init process, when the container has its network.
+        network: For a member of an array. The result omits the helper of a used network.
 
     Raises:
         StageError: The command's program cannot run, namespaces are denied, or a hook or `join`
@@ -132,10 +138,15 @@ def launch(
         os.dup2(os.open("null", os.O_RDONLY), 0)
     if uid is not None:
         devices.make_private(spec)
-    bind_mounts.mount_all(spec)
+    bind_mounts.mount_all(spec, uid or 0)
+    network_helpers = _enter_array_network(spec, network) if network else []
     with hooks.prepared(spec, uid):
         init = _start_init(spec, command, lifeline)
-    helpers = (init, _connect(spec, init, lifeline)) if spec.network else (init,)
+    if spec.network and not network:
+        network_helpers = [_connect(spec, f"/proc/{init}/ns/net", lifeline)]
+    helpers = (init, *network_helpers)
+    if owner := spec.config.get("annotations", {}).get(veth.OWNER_ANNOTATION):
+        veth.record_owner(*json.loads(owner))
     if annotation := spec.config.get("annotations", {}).get(links.ANNOTATION):
         links.hand_over(annotation, init)
     _check_command(spec, command, init, uid)
@@ -229,9 +240,7 @@ def cgroup_mounts(cgroups: Iterable[str]) -> list[dict[str, object]]:
     """Return read-only mounts of a run's cgroups, where programs look for their limits."""
     mounts: list[dict[str, object]] = []
     for cgroup in cgroups:
-        hierarchy = cgroup
-        while not os.path.ismount(hierarchy):
-            hierarchy = os.path.dirname(hierarchy)
+        hierarchy = _mount_point_of(os.path.dirname(cgroup))
         if hierarchy.startswith(_CGROUPS) and hierarchy != rootfs.HYBRID_CGROUPS:
             options = ["bind", "ro", "nosuid", "nodev", "noexec"]
             mounts.append(
@@ -244,6 +253,13 @@ def cgroup_mounts(cgroups: Iterable[str]) -> list[dict[str, object]]:
         "options": ["size=4k"],
     }
     return [parent, *mounts] if mounts else []
+
+
+@functools.cache
+def _mount_point_of(directory: str) -> str:
+    while not os.path.ismount(directory):
+        directory = os.path.dirname(directory)
+    return directory
 
 
 def process_config(
@@ -314,11 +330,21 @@ def _send_to_parent(lifeline: int, fd: int) -> None:
     os.close(fd)
 
 
-def _connect(spec: ContainerSpec, init: int, lifeline: int) -> int:
-    """Connect the container's network, enter it and restrict it. Return the PID of slirp4netns."""
-    namespace = f"/proc/{init}/ns/net"
-    annotations = spec.config.get("annotations", {})
-    annotation = annotations.get(veth.ANNOTATION)
+def _enter_array_network(spec: ContainerSpec, handles: array_network.NetworkHandles) -> list[int]:
+    """Enter a used network, or else create one. Return the PIDs of the helpers that it started."""
+    if handles.namespace is not None:
+        array_network.use(spec, handles.namespace)
+        return []
+    assert handles.lifeline is not None, "a new network has a lifeline"
+    namespace = array_network.create(spec)
+    slirp = _connect(spec, array_network.path_of(namespace), handles.lifeline)
+    array_network.use(spec, namespace)
+    return [slirp]
+
+
+def _connect(spec: ContainerSpec, namespace: str, lifeline: int) -> int:
+    """Connect the network at a path, enter it and restrict it. Return the PID of slirp4netns."""
+    annotation = spec.config.get("annotations", {}).get(veth.ANNOTATION)
     veth_spec = veth.VethSpec.parse(annotation) if annotation else None
     link = veth.create(veth_spec, namespace) if veth_spec else None
     ready, ready_writer = os.pipe()
@@ -335,8 +361,6 @@ def _connect(spec: ContainerSpec, init: int, lifeline: int) -> int:
     if veth_spec and link:
         veth.configure(veth_spec, link)
         _send_to_parent(lifeline, link.owner.detach())
-    if owner := annotations.get(veth.OWNER_ANNOTATION):
-        veth.record_owner(*json.loads(owner))
     return slirp
 
 

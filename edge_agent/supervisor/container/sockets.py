@@ -49,10 +49,15 @@ def create(state_dir: str) -> list[socket.socket]:
     root, it must be the only thread of its process (setns(2)).
     """
     enter_network(state_dir)
-    init_pid(state_dir)  # The PID has not passed to another process meanwhile.
     created = [socket.socket(socket.AF_INET)]
     with contextlib.suppress(OSError):
         created.append(socket.socket(socket.AF_INET6))
+    try:
+        init_pid(state_dir)  # Neither the PID nor the network has passed to another run meanwhile.
+    except OSError:
+        for each in created:
+            each.close()
+        raise
     return created
 
 

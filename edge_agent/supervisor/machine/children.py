@@ -35,6 +35,7 @@ from edge_agent.supervisor.domain.events import FinalStats as FinalFacts
 from edge_agent.supervisor.logs import LogIndexWriter, LogWriter
 from edge_agent.supervisor.machine import members, memory, process, procfs, tmpdir
 from edge_agent.supervisor.machine.cgroup import MEMORY, PIDS, Backend, RunCgroup
+from edge_agent.supervisor.machine.idle_networks import IdleNetworks, MemberNetwork
 from edge_agent.supervisor.machine.members import RunIdentity
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
 from edge_agent.supervisor.machine.quota import DiskMeasurement, DiskMeter
@@ -88,6 +89,10 @@ class RunProcess:
         self.is_killed = False
         """Whether its whole cgroup has been sent SIGKILL."""
         self.lifeline: int | None = None
+        self.network: MemberNetwork | None = None
+        """Its network, if a later member of its array may get that."""
+        self.kept_network: MemberNetwork | None = None
+        """The same, from the moment when it has left the run until the run is dead."""
         self.error_fd: int | None = None
         self.streams: dict[int, LogWriter] = {}
         self.logs: tuple[LogWriter, ...] = ()
@@ -108,7 +113,9 @@ class RunProcess:
         self.pid = started.pid
         self.reaped = False
         self.init = started.helpers[0]
-        self.helpers = started.helpers
+        self.helpers = (*started.helpers, *self.helpers)
+        if self.network is not None and self.network.helper is None:
+            self.network.helper = started.helpers[1]
         if self.sharing is not None:
             self.sharing.on_started(started.helpers[-1])
 
@@ -148,10 +155,13 @@ class RunProcess:
         return RunIdentity(self.mark, pid, self.pid, self.ticks, self.helpers)
 
     def close_lifeline(self) -> None:
-        """Make the container's init process exit."""
+        """Make the container's init process and network helper exit."""
         if self.lifeline is not None:
             os.close(self.lifeline)
             self.lifeline = None
+        if self.network is not None:
+            self.network.close()
+            self.network = None
 
 
 class Children:
@@ -176,6 +186,7 @@ class Children:
         self._memory_due_at: int | None = None
         self._heartbeat_due_at: int | None = None
         self._throttle = OutputThrottle()
+        self.idle_networks = IdleNetworks(backend)
 
     @contextmanager
     def contained(self, key: PlacementKey) -> Iterator[None]:
@@ -232,6 +243,7 @@ class Children:
             if spec.tmp_link is not None:
                 short = tmpdir.create_link(mark, spec.tmp_link)
                 spec = spec._replace(env={"TMPDIR": short, **spec.env})
+            child_run.network = self.idle_networks.take(spec)
             return child_run, process.build_exec_plan(self._plan(child_run, spec))
         except OSError as error:
             return child_run, process.to_start_failure(stage, error)
@@ -269,6 +281,11 @@ class Children:
             return SpawnFailed(child_run.key, child)
         child_run.pid, child_run.error_fd = child.pid, child.error_fd
         child_run.lifeline = child.lifeline
+        if (network := child_run.network) is not None:
+            network.on_forked()
+            if network.helper is not None:
+                child_run.helpers = (network.helper,)
+                self._by_pid[network.helper] = child_run
         child_run.ticks = procfs.start_ticks(child.pid)
         pipes = (child.stdout_fd, child.stderr_fd)
         child_run.streams = dict(zip(pipes, child_run.logs, strict=True))
@@ -293,6 +310,8 @@ class Children:
             processes=None if capped is None or user == 0 else capped + procfs.threads_of(user),
             open_files=self._task_open_files,
             freezer=child_run.group.split_freezer() if child_run.group and spec.sharing else (),
+            network=child_run.network.handles if child_run.network else None,
+            network_helper=child_run.network.helper if child_run.network else None,
         )
 
     @property
@@ -309,6 +328,7 @@ class Children:
 
         A new controller would not count the memory that they already have.
         """
+        self.idle_networks.clear()
         if self._backend is not None:
             self._backend.suspend()
         for child_run in self._runs.values():
@@ -362,6 +382,7 @@ class Children:
                 return exits
             child_run = self._by_pid.pop(pid, None)
             if child_run is None:
+                self.idle_networks.on_exit(pid)
                 continue
             if child_run.sharing is not None and pid == child_run.sharing.pid:
                 exits += filter(None, [child_run.on_sharing_exit(child_run.sharing, status)])
@@ -587,6 +608,8 @@ class Children:
         """
         child_run = self._runs[key]
         child_run.read_egress()
+        with self.contained(key):
+            self._keep_network(child_run)
         child_run.is_killed = True
         seen = set(child_run.group.kill()) if child_run.group else set()
         if child_run.sharing is not None:  # Abort its mounts before any read of /proc.
@@ -607,6 +630,9 @@ class Children:
         seen -= {child_run.pid, *child_run.helpers}
         final: FinalFacts | None = None
         if left == 0 and child_run.reaped:
+            if child_run.kept_network is not None:
+                child_run.kept_network.is_free = True
+                child_run.kept_network = None
             final = FinalFacts(Usage(), 0, 0)
             with self.contained(key):
                 is_drained = self._drain(child_run, may_drain)
@@ -614,6 +640,20 @@ class Children:
             if final is not None:
                 final = final._replace(internal_error=child_run.internal_error)
         return Swept(key, left, len(seen) if child_run.reaped else 0, final)
+
+    def _keep_network(self, child_run: RunProcess) -> None:
+        """Spare the network of a member whose command has exited without sending anything."""
+        network, init = child_run.network, child_run.init
+        if network is None or init is None or network.helper is None:
+            return
+        if child_run.is_killed or not child_run.reaped or child_run.egress_bytes:
+            return
+        is_intact = init in child_run.helpers and network.helper in child_run.helpers
+        if is_intact and self.idle_networks.keep(network, init, self._clock()):
+            child_run.network = None
+            child_run.kept_network = network
+            child_run.helpers = tuple(pid for pid in child_run.helpers if pid != network.helper)
+            del self._by_pid[network.helper]
 
     def _drain(self, child_run: RunProcess, in_turns: bool) -> bool:
         """Copy the remaining output of an ended run. Return False if time ran out first."""
@@ -639,7 +679,7 @@ class Children:
         return FinalFacts(usage, stdout.offset, stderr.offset, disk.error)
 
     def _identities(self) -> list[RunIdentity]:
-        return [each.identity for each in self._runs.values()]
+        return [self.idle_networks.identity, *(each.identity for each in self._runs.values())]
 
     def _others(self, child_run: RunProcess) -> list[RunIdentity]:
         return [each for each in self._identities() if each.mark != child_run.mark]

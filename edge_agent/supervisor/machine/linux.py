@@ -8,6 +8,7 @@ Deadlines must use CLOCK_BOOTTIME, which advances during suspend. The timeout of
 
 import ctypes
 import fcntl
+import functools
 import os
 import re
 import signal
@@ -154,11 +155,16 @@ def mounts() -> dict[str, tuple[int, int]]:
     found = {}
     with open("/proc/self/mountinfo", "rb") as file:
         for line in file:
-            number, _, _, _, escaped, options, _ = line.split(b" ", 6)
-            point = _OCTAL_ESCAPE.sub(lambda match: bytes([int(match[1], 8)]), escaped)
-            flags = sum(_LOCKED_FLAGS.get(name, 0) for name in options.decode().split(","))
-            found[os.fsdecode(point)] = (int(number), flags)
+            number, _, _, _, point, options, _ = line.split(b" ", 6)
+            if b"\\" in point:
+                point = _OCTAL_ESCAPE.sub(lambda match: bytes([int(match[1], 8)]), point)
+            found[os.fsdecode(point)] = (int(number), _locked_flags(options))
     return found
+
+
+@functools.cache
+def _locked_flags(options: bytes) -> int:
+    return sum(_LOCKED_FLAGS.get(name, 0) for name in options.decode().split(","))
 
 
 def bind(source: str, target: str) -> None:

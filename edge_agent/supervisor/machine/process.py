@@ -15,15 +15,17 @@ import os
 import resource
 import signal
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, NoReturn
 
 from edge_agent.supervisor.container import launcher
+from edge_agent.supervisor.container.array_network import NetworkHandles
 from edge_agent.supervisor.container.spec import ContainerSpec, SharingSpec
 from edge_agent.supervisor.machine import linux, programs
 from edge_agent.supervisor.machine.procfs import MARK_LIMIT, MARK_VARIABLE
+from edge_agent.supervisor.protocol import Body
 from edge_agent.supervisor.report import StartFailure
 from edge_agent.supervisor.spec import StartSpec
 
@@ -48,6 +50,9 @@ class LaunchPlan(NamedTuple):
     """Default soft RLIMIT_NOFILE of a task. The supervisor's own limit is higher."""
     freezer: tuple[str, ...] = ()
     """From `RunCgroup.split_freezer`. The task joins these after `join`."""
+    network: NetworkHandles | None = None
+    network_helper: int | None = None
+    """The PID of the slirp4netns of a used network. It joins the cgroups too."""
 
 
 class Child(NamedTuple):
@@ -76,6 +81,9 @@ class ExecPlan(NamedTuple):
     cpus: tuple[int, ...] = ()
     sharing: SharingSpec | None = None
     freezer: tuple[str, ...] = ()
+    cgroup_mounts: Sequence[Body] = ()
+    network: NetworkHandles | None = None
+    network_helper: int | None = None
 
 
 def build_exec_plan(plan: LaunchPlan) -> ExecPlan:
@@ -86,6 +94,7 @@ def build_exec_plan(plan: LaunchPlan) -> ExecPlan:
     environment = {**spec.env, MARK_VARIABLE: plan.mark}
     if spec.control_dir is not None:
         environment.setdefault(NOTICE_VARIABLE, os.path.join(spec.control_dir, NOTICE_FILE))
+    cgroups = map(os.path.dirname, plan.join) if spec.container else ()
     return ExecPlan(
         join=plan.join,
         container=spec.container,
@@ -99,6 +108,9 @@ def build_exec_plan(plan: LaunchPlan) -> ExecPlan:
         cpus=spec.cpus,
         sharing=spec.sharing,
         freezer=plan.freezer,
+        cgroup_mounts=launcher.cgroup_mounts(cgroups),
+        network=plan.network,
+        network_helper=plan.network_helper,
     )
 
 
@@ -249,10 +261,15 @@ def _launch(exec_plan: ExecPlan, container: ContainerSpec, lifeline: int) -> lau
     cgroups = [os.open(path, os.O_WRONLY) for path in exec_plan.join]
     freezer = [os.open(path, os.O_WRONLY) for path in exec_plan.freezer]
     join = partial(_join, [*cgroups, *freezer])
-    container.config["mounts"] += launcher.cgroup_mounts(map(os.path.dirname, exec_plan.join))
+    container.config["mounts"] += exec_plan.cgroup_mounts
     command, uid = exec_plan.command, exec_plan.uid
+    if exec_plan.network_helper is not None:
+        join(exec_plan.network_helper)
     if exec_plan.sharing is None:
-        return launcher.launch(container, command, uid=uid, lifeline=lifeline, join=join)
+        network = exec_plan.network
+        return launcher.launch(
+            container, command, uid=uid, lifeline=lifeline, join=join, network=network
+        )
     return launcher.launch_rank(
         container,
         command,

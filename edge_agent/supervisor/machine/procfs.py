@@ -76,14 +76,19 @@ def read(path: str) -> bytes:
         os.close(fd)
 
 
+def has_capability(mask: int) -> bool:
+    """Return whether this process has a capability. Without the line in /proc, root has all."""
+    capabilities = read("/proc/self/status").partition(b"CapEff:")[2].split()
+    return bool(int(capabilities[0], 16) & mask) if capabilities else os.geteuid() == 0
+
+
 @contextlib.contextmanager
 def inspecting(pid: int) -> Iterator[None]:
     """Let this thread read a process's private files in /proc. Raises OSError if it is gone.
 
     Root in a container lacks CAP_SYS_PTRACE, so it must read them as their owner (ptrace(2)).
     """
-    capabilities = read("/proc/self/status").partition(b"CapEff:")[2].split()
-    if os.geteuid() or not capabilities or int(capabilities[0], 16) & _CAP_SYS_PTRACE:
+    if os.geteuid() or has_capability(_CAP_SYS_PTRACE):
         yield
         return
     owner = os.stat(f"/proc/{pid}")

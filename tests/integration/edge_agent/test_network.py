@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from intertie.model.arrays import member_id, new_array_id
 from regional.domain.runs.endpoints import choose_endpoints
 from serverlib.model.agent_session import StartRun
 from serverlib.model.egress import RankEndpoint, has_overlay
@@ -433,3 +434,21 @@ def test_tables_without_an_owner_are_deleted_when_their_sandbox_has_ended() -> N
     """
     output = subprocess.check_output(["unshare", "--net", sys.executable, "-c", script])
     assert output.split() == [b"True", b"False"]
+
+
+async def test_a_member_takes_over_an_unused_veth_pair_with_its_filter(world: World) -> None:
+    node = world.nodes[0]
+    world.outside.listen("0.0.0.0", 80)
+    agent = await world.start("n1", node)
+    array = new_array_id(world.site.task())
+
+    async def run(index: int, code: str = "") -> list[str]:
+        code = f"print(open('/sys/class/net/eth0/address').read().strip()); {code}"
+        return await world.lines(world.send("n1", code, task=member_id(array, index), index=index))
+
+    (first,) = await run(0)
+    assert await run(1, f"reachable('{PUBLIC}:80', '{ROUTER}:80')") == [first, f"{PUBLIC}:80"]
+    owners = (path for path in (agent.state / "connections").rglob("*") if path.is_symlink())
+    assert f"{member_id(array, 1)}/runs/1" in [str(path.readlink()) for path in owners]
+    assert await run(2) != [first]
+    await eventually(lambda: "itie" not in node.shell("nft list tables; ip link"), every_s=0.2)
