@@ -180,6 +180,7 @@ nav:
           - Report and export costs: billing/reports.md
           - Settle between operators: billing/settlement.md
       - In depth:
+          - What a run pays for: billing/run-costs.md
           - Metering logs: billing/metering.md
           - Archives and retention: billing/retention.md
   - Reference:

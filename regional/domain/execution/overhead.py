@@ -4,7 +4,7 @@ That is staging before the start, and the time after the end until the node repo
 resources are free. The node has no process to measure then, so the region measures the time between
 the node's messages. An outage of either is therefore never billed. Time is kept in memory until it
 is recorded, so a restart can lose a little of it, but cannot bill it twice. See
-docs/billing/metering.md.
+docs/billing/run-costs.md.
 """
 
 from dataclasses import dataclass, field

@@ -140,7 +140,7 @@ def end(
 ) -> RegionRank:
     """Return the ended rank, with its run time split into useful and lost.
 
-    With `exclude`, later runs of the task avoid this node too. See docs/billing/metering.md.
+    With `exclude`, later runs of the task avoid this node too. See docs/billing/run-costs.md.
     """
     time = split_run_time(
         run.placement.run_ms, run.placement.unsaved_ms, cause.outcome, cause.cause

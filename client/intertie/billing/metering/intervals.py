@@ -61,7 +61,7 @@ _BY_OWNER_OR_OPERATOR = frozenset({Outcome.RECLAIMED, Outcome.EVICTED})
 def split_run_time(
     run_ms: int, after_checkpoint_ms: int, outcome: Outcome, cause: Party
 ) -> RunTime:
-    """Split the duration of a run into useful, lost and reclaimed time (docs/billing/metering.md).
+    """Split the duration of a run into useful, lost and reclaimed time (docs/billing/run-costs.md).
 
     Args:
         run_ms: Duration of the run, measured with the boot clock.
