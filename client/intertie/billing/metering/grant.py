@@ -7,7 +7,7 @@ of the grant. `intertie.billing.metering.observation` limits the billable time.
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cached_property, lru_cache
+from functools import lru_cache
 from hashlib import sha256
 from typing import Annotated, Any
 
@@ -60,7 +60,7 @@ class RateTerms(Value, frozen=True):
 DEFAULT_TERMS = RateTerms()
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Grant:
     """The federation's authorization for a region to bill a run.
 
@@ -102,10 +102,6 @@ class Grant:
 
     def encode(self) -> bytes:
         """Encode the grant as canonical JSON."""
-        return self._encoded
-
-    @cached_property
-    def _encoded(self) -> bytes:
         meters = sorted(self.resources)
         optional: dict[str, Any] = {"nodes": self.nodes} if self.nodes != 1 else {}
         if self.terms != DEFAULT_TERMS:
