@@ -314,6 +314,7 @@ class Application(BaseApplication):
     async def _open_logs(self, store: Store, keys: Keys) -> tuple[LogCatalog, Mirror]:
         origins = LogCatalog(
             self._regions,
+            self._find_region,
             self.config.trust_domain,
             keys.witness,
             lambda: self._signing_keys.successions.texts,
@@ -614,6 +615,11 @@ class Application(BaseApplication):
         assert self._commit_loop is not None, "not started"
         values = self._commit_loop.runtime.view.values(REGION)
         return (value for value in values if isinstance(value, RegionRecord))
+
+    def _find_region(self, region: str) -> RegionRecord | None:
+        assert self._commit_loop is not None, "not started"
+        record = self._commit_loop.runtime.view.get(REGION, region)
+        return record if isinstance(record, RegionRecord) else None
 
     def _egress(self, tasks: TaskReader) -> FederationEgress:
         policies = self._policies

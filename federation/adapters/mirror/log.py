@@ -405,7 +405,7 @@ class Mirror:
         )
         changes: list[Change] = []
         if head.mirrored >= state.size:
-            if await self._reader.root_at(log.origin, state.size) == state.root:
+            if await self._root_at(log, state.size) == state.root:
                 after = _publish(after)
             # The entries pushed earlier do not match. Drop them, and the region pushes again.
             else:
@@ -432,6 +432,11 @@ class Mirror:
 
     def _log(self, origin: str) -> _Log:
         return self._logs.setdefault(origin, _Log(origin))
+
+    async def _root_at(self, log: _Log, size: int) -> bytes:
+        if size == log.edge.size:  # A region usually signs exactly what it has just pushed.
+            return log.edge.range.root()
+        return await self._reader.root_at(log.origin, size)
 
     async def _load(self, log: _Log) -> LogHead:
         if log.head is None:

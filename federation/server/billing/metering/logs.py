@@ -126,6 +126,7 @@ class LogCatalog:
 
     Args:
         regions: Returns all regions that have ever connected.
+        find_region: Returns one of them by ID, or None.
         trust_domain: The federation's trust domain.
         witness: The keys of the federation's witness.
         successions: Returns the successions of the federation's own keys.
@@ -134,6 +135,7 @@ class LogCatalog:
     def __init__(
         self,
         regions: Callable[[], Iterable[RegionRecord]],
+        find_region: Callable[[str], RegionRecord | None],
         trust_domain: str,
         witness: WitnessKeys,
         successions: Callable[[], Iterable[str]],
@@ -141,6 +143,7 @@ class LogCatalog:
         self._successions = successions
         self._witness = witness
         self._regions = regions
+        self._find_region = find_region
         self.trust_domain = trust_domain
 
     @property
@@ -150,11 +153,10 @@ class LogCatalog:
 
     def keys(self, origin: str) -> tuple[NoteKey, ...]:
         """Return the trusted keys of a log, newest last, or nothing for an unknown log."""
-        region = region_of(origin)
-        for record in self._regions():
-            if record.id == region and origin_of(self.trust_domain, record.id) == origin:
-                return tuple(NoteKey.parse(vkey) for vkey in record.log_vkeys)
-        return ()
+        record = self._find_region(region_of(origin) or "")
+        if record is None or origin_of(self.trust_domain, record.id) != origin:
+            return ()
+        return tuple(NoteKey.parse(vkey) for vkey in record.log_vkeys)
 
     def all_origins(self) -> list[str]:
         """Return the origins of all logs, sorted."""
