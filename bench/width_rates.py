@@ -9,6 +9,9 @@ run the same number of members at once. Ours is a development federation with th
 production, so each member has a sandbox and is metered. Slurm has neither, and is set up for high
 throughput. Each side is stopped while the other runs.
 
+A job of Slurm holds its core for about a second, however short it is. So its rate grows with
+`--at-once` until the machine is busy, while ours is limited by the CPU.
+
 Other work on the machine lowers the rates, so each is also reported as the CPU time of a member.
 It needs root.
 """

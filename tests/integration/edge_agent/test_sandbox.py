@@ -23,6 +23,7 @@ from edge_agent.sandbox.runtime import Sandbox
 from edge_agent.supervisor.machine import procfs
 from intertie.base.programs import program
 from intertie.base.values import changed
+from intertie.model.arrays import member_id, new_array_id
 from intertie.model.spec import PythonSpec
 from serverlib.model.agent_session import AgentRunUpdate, StartRun
 from serverlib.model.evidence import Evidence
@@ -201,6 +202,27 @@ def busybox_image(directory: Path, owner: int, user: str) -> Image:
         user=user,
         working_dir="/app",
     )
+
+
+@pytest.mark.heavy
+async def test_root_of_an_image_leaves_nothing_to_the_next_member(node: Node) -> None:
+    owner = node.agent.state.stat().st_uid
+    image = busybox_image(node.site.root / "image", owner, "")
+    script = (
+        "cat /sys/class/net/tap0/address; busybox stat -c %a /proc/net/dev; echo /left*; "
+        "cat /sys/class/net/lo/mtu /proc/sys/net/ipv4/ip_default_ttl; set +e; "
+        "echo > /left; busybox chmod 0 /proc/net/dev; echo 9 > /proc/sys/net/ipv4/ip_default_ttl; "
+        "echo 999 > /sys/class/net/lo/mtu; true"
+    )
+    array = new_array_id(node.site.task())
+    found = []
+    for index in range(2):
+        command = node.site.command(script, shell=True, task=member_id(array, index), index=index)
+        node.start_in(image, command)
+        found.append((await node.site.output(command)).decode().split())
+    (first_network, *first), (second_network, *second) = found
+    assert first == second == ["444", "/left*", "65536", "64"]
+    assert (first_network == second_network) == (owner == 0), "only a root agent reuses networks"
 
 
 @pytest.mark.parametrize(("user", "name"), [("", "root"), ("app", "app")])
