@@ -33,6 +33,7 @@ _MIN_BACKOFF_S = 0.02
 _MAX_BACKOFF_S = 1.0
 _PING_INTERVAL_S = 10.0
 _TIMEOUT_S = scaled(10.0)
+_DROP_TIMEOUT_S = 5.0
 _log = logger(__name__)
 
 Request = Callable[[SupervisorClient], Awaitable[None]]
@@ -97,9 +98,18 @@ class SupervisorSession:
 
     async def stop(self) -> None:
         """Disconnect. The supervisor and its tasks keep running."""
+        await self._drop_idle_networks()
         await cancel_and_wait(*self._requests, self._task)
         if self._client is not None:
             self._client.close()
+
+    async def _drop_idle_networks(self) -> None:
+        """While one of them exists, the agent cannot restore the host's forwarding."""
+        with suppress(errors.IntertieError, TimeoutError):
+            async with asyncio.timeout(_DROP_TIMEOUT_S):
+                left = 1
+                while left:
+                    left = (await self.call(protocol.DROP_NETWORK, {}))["left"]
 
     def reconnect(self) -> None:
         """Close the connection, so that the next one lists all runs again."""

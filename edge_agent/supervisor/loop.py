@@ -194,6 +194,8 @@ class EventLoop:
         elif op == protocol.THAW:
             self._frozen.thaw(read_key(body))
             self._server.reply(tag, {})
+        elif op == protocol.DROP_NETWORK:
+            self._server.reply(tag, {"left": self._children.idle_networks.drop_oldest()})
         elif op == "start":
             event, spec = parse_start(body, tag, os.urandom(procfs.MARK_BYTES).hex())
             self._specs.setdefault(event.admission.key, spec)

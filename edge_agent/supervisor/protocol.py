@@ -18,6 +18,8 @@ VERSION_NEWEST: Final = 4
 FREEZE: Final = "freeze"
 """A request: start to freeze a run. The result is a `FreezerState`, or empty if it cannot be."""
 THAW: Final = "thaw"
+DROP_NETWORK: Final = "drop_network"
+"""A request: destroy one network that waits for a member of an array. `left` counts the others."""
 SHARED_TMP: Final = ("/tmp", "/var/tmp")  # noqa: S108 - mount points, not temporary files
 
 SOCKET_NAME: Final = "supervisor.sock"
@@ -40,6 +42,7 @@ OPS: Final = (
     "processes",
     FREEZE,
     THAW,
+    DROP_NETWORK,
 )
 NOTES: Final = ("started", "ended", "unkillable")
 

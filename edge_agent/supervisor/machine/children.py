@@ -328,7 +328,6 @@ class Children:
 
         A new controller would not count the memory that they already have.
         """
-        self.idle_networks.clear()
         if self._backend is not None:
             self._backend.suspend()
         for child_run in self._runs.values():

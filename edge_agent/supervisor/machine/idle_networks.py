@@ -3,6 +3,9 @@
 Creating and destroying a network is a large part of the cost of a short run. Only one run has a
 network at a time, and its slirp4netns is then in that run's cgroup. In between, it is in a cgroup
 of this module. It exits when its lifeline closes, so it cannot outlive the supervisor.
+
+To release the host's nftables table of a network with veth blocks for milliseconds. So only `close`
+destroys more than one network, and the supervisor checks its deadlines between the other calls.
 """
 
 import contextlib
@@ -77,7 +80,8 @@ class IdleNetworks:
         key = _key_of(spec) if self._backend is not None else None
         if key is None:
             return None
-        for network in [each for each in self._idle if each.is_free and each.key == key]:
+        network = next((each for each in self._idle if each.is_free and each.key == key), None)
+        if network is not None:
             if network.namespace is not None and array_network.is_unused(network.namespace):
                 self._idle.remove(network)
                 return network
@@ -116,24 +120,26 @@ class IdleNetworks:
         return self._due_at
 
     def expire(self, now: int) -> None:
-        """Destroy the networks that have waited too long, and after the last one, their cgroup."""
+        """Destroy a network that has waited too long, and after the last one, their cgroup."""
         if self._due_at is None or now < self._due_at:
             return
-        while self._idle and self._idle[0].expires_at <= now:
-            self._destroy(self._idle[0])
+        if self._idle and self._idle[0].expires_at <= now:
+            self.drop_oldest()
         if self._idle:
             self._due_at = self._idle[0].expires_at
         else:
             self._due_at = None if self._release_group() else now + _RETRY_NS
 
-    def clear(self) -> None:
-        """Destroy all networks, so that the host's firewall and forwarding can be restored."""
-        for network in list(self._idle):
-            self._destroy(network)
+    def drop_oldest(self) -> int:
+        """Destroy one network, if there is any. Return how many are left."""
+        if self._idle:
+            self._destroy(self._idle[0])
+        return len(self._idle)
 
     def close(self) -> None:
         """Destroy all networks and their cgroup. Blocks until their processes have exited."""
-        self.clear()
+        while self._idle:
+            self.drop_oldest()
         for pid in self._group.kill() if self._group else ():
             with contextlib.suppress(ChildProcessError):
                 os.waitpid(pid, 0)

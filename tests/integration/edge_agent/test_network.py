@@ -452,3 +452,23 @@ async def test_a_member_takes_over_an_unused_veth_pair_with_its_filter(world: Wo
     assert f"{member_id(array, 1)}/runs/1" in [str(path.readlink()) for path in owners]
     assert await run(2) != [first]
     await eventually(lambda: "itie" not in node.shell("nft list tables; ip link"), every_s=0.2)
+
+
+async def test_idle_networks_do_not_keep_the_agent_from_restoring_the_host(world: World) -> None:
+    node = world.nodes[0]
+    before = node.shell(STATE)
+    agent = await world.start("n1", node)
+    array = new_array_id(world.site.task())
+    members = [
+        world.send("n1", "wait_for('end')", task=member_id(array, index), index=index, cpu=100)
+        for index in range(3)
+    ]
+    for member in members:
+        await world.site.wait_output("n1", member, b"waiting")
+    for member in members:
+        proceed(agent, member, "end")
+    for member in members:
+        await world.lines(member)
+    agent.child.terminate()
+    await asyncio.to_thread(agent.child.wait, WAIT_TIMEOUT_S)
+    assert node.shell(STATE) == before
