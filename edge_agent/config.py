@@ -545,7 +545,10 @@ class Config(Settings):
         default=1_000,
         ge=1,
         le=20_000,
-        description="Number of user IDs, which is also the maximum number of concurrent runs.",
+        description=(
+            "Number of user IDs. The node holds at most so many runs, and never over 1,024. "
+            "Further runs wait in the region's queue."
+        ),
     )
     cache: Bytes = Field(
         default=0,

@@ -113,7 +113,7 @@ class CommandHandler:
         orphan = self._orphans.adopt(key)
         slot = self._slots.allocate() if orphan is None else orphan.slot
         if slot is None:
-            self._outbox.send_rejection(key, {Evidence.STAGING: "all slots of the node are taken"})
+            self._outbox.send_rejection(key, {Evidence.NO_SLOT: "1"})
             return
         run = new_run(command, slot, self._processes.assign_supervisor(key))
         self._store.add(command, run)

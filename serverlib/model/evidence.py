@@ -13,6 +13,7 @@ class Evidence(StrEnum):
 
     # Why it did not start.
     RESIDENCY = "residency"
+    NO_SLOT = "no_slot"  # The node holds a run that the region does not count.
     STAGING = "staging"  # A fault of the node or its region.
     STAGING_SPACE = "staging_space"  # Its files did not fit on the node's disk.
     STAGING_USER = "staging_user"  # An error in the task.

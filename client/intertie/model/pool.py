@@ -117,6 +117,8 @@ class NodeCapability(Value, frozen=True, kw_only=True):
     """The cause and the remedy of each part that does not work, and is therefore not offered."""
     features: tuple[str, ...] = ()
     """What its agent declares (`intertie.model.features`)."""
+    slots: int = 0
+    """How many runs it can hold, including those that only upload their files. 0 is no limit."""
 
 
 class ResourceRequest(Value, frozen=True, kw_only=True, cache_hash=True):

@@ -63,6 +63,7 @@ _NO_QUARANTINE = frozenset(
         Evidence.SITE_NETWORK,
         Evidence.STAGING_SPACE,
         Evidence.NODE_DISK,
+        Evidence.NO_SLOT,
         # The node has already withdrawn what does not work.
         Evidence.VOLUME,
         Evidence.SELF_TEST,
@@ -99,6 +100,9 @@ class RunCompletion:
         now, ranks = self.effects.now, self.runs.ranks(run)
         had_outage = self._lacked_federation(run, min(update.ended_ms, now.utc_ms))
         cause = classify(update, run.stop, federation_was_down=had_outage)
+        if Evidence.NO_SLOT in update.evidence and run.native and run.stop is None:
+            # No federation places a native run again, so it returns to the queue like a lost one.
+            run, cause = self._refund_attempt(run), changed(cause, outcome=Outcome.LOST)
         cause = with_idle_time(cause, run)
         cause = with_time_limit(cause, run)
         cause = blame_unreachable_rank(ranks, cause, self.pool.unreachable)
@@ -150,6 +154,14 @@ class RunCompletion:
         if kill_failed(update):
             self.fencing.add_unfenced(run.with_placement(unkillable=True))
         self.pool.send(run.node, AckRun(task=run.task, token=run.token))
+
+    def _refund_attempt(self, run: RegionRank) -> RegionRank:
+        """Give each rank of a run another retry, and return the new state of this one."""
+        for rank in self.runs.ranks(run):
+            if rank.is_live:
+                refunded = rank.with_attempts(retries_left=rank.attempts.retries_left + 1)
+                self.runs.save(rank, refunded.revised())
+        return self.runs.by_key[run.key]
 
     def _lacked_federation(self, run: RegionRank, at_ms: int) -> bool:
         """Return whether an outage of the federation can have ended a rank's lease at a time."""

@@ -3,7 +3,7 @@
 A run whose processes are dead uploads its last files for as long as that takes, unless its notice
 is over and one of these holds:
 
-- A task that may displace it waits only for its disk.
+- A task that may displace it waits only for its disk or its slot.
 - The owner has taken the node back, and the store takes nothing.
 - The operator discards its partner.
 
@@ -100,7 +100,7 @@ class LingeringRuns:
         elif run.holds_only_disk and (
             run.federation in self.discarded
             or (self._is_blocked(run) and self._is_taken_back(run))
-            or self._is_disk_needed(run)
+            or self._is_in_the_way(run)
         ):
             self._end_without_files(run)
 
@@ -121,7 +121,7 @@ class LingeringRuns:
         others = foreign(self.pool.reservations, job_of([run], self.timing.notice_ms), now_ms)
         return any(each.is_active(now_ms) and run.node in each.nodes for each in others)
 
-    def _is_disk_needed(self, run: RegionRank) -> bool:
+    def _is_in_the_way(self, run: RegionRank) -> bool:
         node = [run.node]
         for group in self.queue.classes:
             may_displace = group.priority < FIRST_GUEST and run.request.reclaimable
@@ -129,8 +129,10 @@ class LingeringRuns:
                 continue
             rank = changed(group.resources, nodes=1)
             available = self.pool.available()
+            free = available.nodes.get(run.node)
+            lacks_slot = free is not None and free.slots <= 0
             if (
-                available.fits(changed(rank, disk=0), only=node)
+                (lacks_slot or available.fits(changed(rank, disk=0), only=node))
                 and not available.fits(rank, only=node)
                 and self.pool.capacity().fits(rank, only=node)
             ):

@@ -587,6 +587,7 @@ def _has_space(node: NodeResources, search: _Search) -> bool:
         request.cpu <= node.cpu
         and request.memory <= node.memory
         and request.disk <= node.disk
+        and node.slots > 0
         and node.id not in search.excluded
         and request.allows_node(node.id)
         and search.limit_ranks(node, 1) > 0

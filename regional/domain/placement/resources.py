@@ -26,6 +26,7 @@ from serverlib.rules.capability.software import satisfies_software
 
 ANY_PROJECT = "*"
 """Stands for all projects whose tasks accept soft shares with other projects."""
+_UNLIMITED_SLOTS = 1 << 31
 
 
 class NodeType(Value, frozen=True, order=True, cache_hash=True):
@@ -207,6 +208,7 @@ class NodeResources:
     Attributes:
         cpu: Thousandths of a core. `memory` and `disk` are in bytes. All three are negative if the
             node came back smaller than its runs.
+        slots: How many more runs it can hold. Each run has one until its files are uploaded.
         devices: The free devices by kind. A node without devices has one empty entry.
         kept_cpu: The CPU that runs without devices leave for the free devices, like `kept_memory`.
     """
@@ -222,6 +224,7 @@ class NodeResources:
         "kept_cpu",
         "kept_memory",
         "memory",
+        "slots",
     )
 
     def __init__(self, hardware: Hardware, claims: Iterable[Claim] = ()) -> None:
@@ -232,6 +235,7 @@ class NodeResources:
         self.cpu = capability.cpu
         self.memory = capability.memory
         self.disk = capability.disk
+        self.slots = capability.slots or _UNLIMITED_SLOTS
         users: dict[int, list[Claim]] = {}
         is_known = True
         for claim in self.claims:
@@ -241,6 +245,7 @@ class NodeResources:
             else:
                 self.memory -= claim.request.memory
             self.disk -= claim.request.disk
+            self.slots -= bool(claim.project)  # The owner's use outside Intertie needs none.
             # A rank without device indices may be using any device.
             is_known = is_known and len(claim.devices) == claim.request.devices
             for index in claim.devices:
@@ -316,7 +321,7 @@ class NodeResources:
         if self.hardware.unified and (devices := self.hardware.devices[kind]):
             memory = self._host_memory(request, devices[0].index, share)
         sizes = ((self.cpu, request.cpu), (self.memory, memory), (self.disk, request.disk))
-        bounds = [available // needed for available, needed in sizes if needed]
+        bounds = [self.slots, *(available // needed for available, needed in sizes if needed)]
         if request.sharing and not kind.partition:
             open_to_us = (d for d in free.shared if any(t in tenants for t in d.tenants))
             on_shared = sum(d.free // share for d in open_to_us)

@@ -207,6 +207,9 @@ _EVIDENCE_CAUSES: Mapping[Evidence, Cause] = {
         "its node was shut down or reclaimed",
         credit_percent=UNPROVEN_FAULT_PERCENT,
     ),
+    Evidence.NO_SLOT: Cause(
+        Outcome.EVICTED, None, Party.REGION, "its node had no free slot; this uses no attempt"
+    ),
     Evidence.IDLE: Cause(Outcome.CANCELLED, None, Party.TASK, "it was idle"),
     Evidence.SUPERSEDED: Cause(
         Outcome.SUPERSEDED, None, Party.FEDERATION, "a newer run replaced it"

@@ -136,7 +136,7 @@ class Search:
 
     def _is_useless(self, node: NodeResources, claim: Claim) -> bool:
         """Return whether a node would keep all that a rank frees for the devices that it frees."""
-        if not claim.devices or node.disk < self.request.disk:
+        if not claim.devices or node.disk < self.request.disk or node.slots <= 0:
             return False
         if not self.state.nodes.must_leave_kept(self.request):
             return False

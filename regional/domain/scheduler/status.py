@@ -241,6 +241,8 @@ def _describe_shortage(state: ClusterState, estimate: StartEstimate) -> str:
     only_devices = changed(request, cpu=0, memory=0, disk=0)
     devices = "1 accelerator" if request.devices == 1 else f"{request.devices} accelerators"
     for node in filter(None, map(state.nodes.nodes.get, node_ids)):
+        if node.slots <= 0:
+            return f"It waits for a slot on {node.id}, which holds as many runs as it can"
         has_devices = not request.devices or state.nodes.has_space(node, only_devices, job.project)
         has_enough = {
             devices: has_devices,

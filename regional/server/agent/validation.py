@@ -43,6 +43,7 @@ from serverlib.rules.capability.topology import topology_error
 
 MAX_INCARNATION = 128
 MAX_DEVICES = 1_024
+MAX_SLOTS = 1 << 20
 MAX_DEVICE_KINDS = 32
 """Each kind of device is a node class in the region's summary."""
 MAX_MEMORY = 1 << 46
@@ -132,6 +133,7 @@ def _check_sizes(capability: NodeCapability) -> None:
         ("memory_bytes", capability.memory, MAX_MEMORY),
         # A network file system can report any size, so the pool caps this one instead.
         ("disk_bytes", min(capability.disk, MAX_BYTES), MAX_BYTES),
+        ("slots", capability.slots, MAX_SLOTS),
         ("devices.memory_bytes", max((each.memory for each in devices), default=0), MAX_MEMORY),
         ("the number of device kinds", len(set(map(device_kind, devices))), MAX_DEVICE_KINDS),
         ("its size in bytes", len(msgpack.encode(capability)), MAX_CAPABILITY_BYTES),

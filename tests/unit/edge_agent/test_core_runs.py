@@ -169,7 +169,7 @@ def test_full_node_rejects_runs_until_slot_is_released() -> None:
     agent = CoreHarness(slots=1).ready()
     first = agent.start()
     other = agent.start(task=first.task[:-1] + "4", sub=9)
-    assert "slots" in agent.end(other).evidence[Evidence.STAGING]
+    assert agent.end(other).evidence.keys() == {Evidence.NO_SLOT}
     agent.report_exit(agent.report_running(first))
     agent.ack_all(first)
     third = agent.start(task=first.task[:-1] + "5", sub=8)

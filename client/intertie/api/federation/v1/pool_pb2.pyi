@@ -83,7 +83,7 @@ class Performance(_message.Message):
     def __init__(self, model: _Optional[str] = ..., partition: _Optional[int] = ..., tflops: _Optional[float] = ..., memory_bandwidth: _Optional[float] = ..., source: _Optional[str] = ...) -> None: ...
 
 class NodeCapability(_message.Message):
-    __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "architecture", "devices", "software", "numa_nodes", "kernel", "hostname", "isolation", "sandbox_tags", "probe_details", "deployment", "location", "network_bandwidth", "storage_bandwidth", "performance", "problems", "features")
+    __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "architecture", "devices", "software", "numa_nodes", "kernel", "hostname", "isolation", "sandbox_tags", "probe_details", "deployment", "location", "network_bandwidth", "storage_bandwidth", "performance", "problems", "features", "slots")
     class SoftwareEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -131,6 +131,7 @@ class NodeCapability(_message.Message):
     PERFORMANCE_FIELD_NUMBER: _ClassVar[int]
     PROBLEMS_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_FIELD_NUMBER: _ClassVar[int]
     cpu_millis: int
     memory_bytes: int
     disk_bytes: int
@@ -150,7 +151,8 @@ class NodeCapability(_message.Message):
     performance: _containers.RepeatedCompositeFieldContainer[Performance]
     problems: _containers.ScalarMap[str, str]
     features: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[Device, _Mapping]]] = ..., software: _Optional[_Mapping[str, str]] = ..., numa_nodes: _Optional[int] = ..., kernel: _Optional[str] = ..., hostname: _Optional[str] = ..., isolation: _Optional[str] = ..., sandbox_tags: _Optional[_Mapping[str, str]] = ..., probe_details: _Optional[_Mapping[str, str]] = ..., deployment: _Optional[str] = ..., location: _Optional[_Union[Location, _Mapping]] = ..., network_bandwidth: _Optional[float] = ..., storage_bandwidth: _Optional[float] = ..., performance: _Optional[_Iterable[_Union[Performance, _Mapping]]] = ..., problems: _Optional[_Mapping[str, str]] = ..., features: _Optional[_Iterable[str]] = ...) -> None: ...
+    slots: int
+    def __init__(self, cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., architecture: _Optional[str] = ..., devices: _Optional[_Iterable[_Union[Device, _Mapping]]] = ..., software: _Optional[_Mapping[str, str]] = ..., numa_nodes: _Optional[int] = ..., kernel: _Optional[str] = ..., hostname: _Optional[str] = ..., isolation: _Optional[str] = ..., sandbox_tags: _Optional[_Mapping[str, str]] = ..., probe_details: _Optional[_Mapping[str, str]] = ..., deployment: _Optional[str] = ..., location: _Optional[_Union[Location, _Mapping]] = ..., network_bandwidth: _Optional[float] = ..., storage_bandwidth: _Optional[float] = ..., performance: _Optional[_Iterable[_Union[Performance, _Mapping]]] = ..., problems: _Optional[_Mapping[str, str]] = ..., features: _Optional[_Iterable[str]] = ..., slots: _Optional[int] = ...) -> None: ...
 
 class ResourceRequest(_message.Message):
     __slots__ = ("cpu_millis", "memory_bytes", "disk_bytes", "devices", "device_memory_bytes", "device_models", "device_vendors", "architectures", "software", "requires", "nodes", "sharing", "fraction_millis", "link_bandwidth", "topology", "preferred_topology", "rdma", "native", "max_share", "only_nodes", "never_nodes", "features")
