@@ -15,7 +15,16 @@ from intertie.base.codec import decoder, encode_body
 from intertie.base.logs import logger
 from intertie.model.partners import OWN_FEDERATION, federation_of, qualified_project
 from regional.adapters.data_review import DAY_MS, CheckRuns
-from regional.storage.task_data import LAST_DISK, LOG, OF_RUN, RESULTS, SAVED, SNAPSHOT, task_of
+from regional.storage.task_data import (
+    LAST_DISK,
+    LOG,
+    OF_RUN,
+    OUTPUT_NAMES,
+    RESULTS,
+    SAVED,
+    SNAPSHOT,
+    task_of,
+)
 from serverlib.blobs.references import BATCH, SHARD, Reference, References, StorageClass
 from serverlib.blobs.scrub import Scrubber, by_project
 from serverlib.model.store import Delete, Put, Row
@@ -32,7 +41,7 @@ REPEAT_MS = 600_000
 """Damage is reported again, because a newer snapshot may have come to include the blob."""
 RETRY_MS = 30_000
 """After a failure. Each attempt reads all references of the damaged projects."""
-_RESULTS = re.compile(rf"{RESULTS}(\d+)(/own|/copy|{SAVED}|{LOG}.+)")
+_RESULTS = re.compile(rf"{RESULTS}(\d+)({'|'.join(OUTPUT_NAMES)}|{LOG}.+)")
 
 _decode = decoder(Reference)
 _log = logger(__name__)

@@ -20,6 +20,7 @@ from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.gateway import MAX_REPORT_BYTES, REPORT
+from intertie.model.member_outputs import MEMBERS_STREAM
 from intertie.model.names import project_of
 from intertie.model.partners import federation_of, unqualified_task
 from intertie.model.pool_overview import (
@@ -34,6 +35,7 @@ from intertie.wire.reports import decode_report
 from intertie.wire.status import STORAGE
 from regional.adapters.copies.rows import StoredCopy, constraints_of_copy, copy_name, copy_of
 from regional.adapters.egress import RegionEgress
+from regional.adapters.member_reader import MemberReader
 from regional.domain.runs.gangs import build_update
 from regional.domain.runs.record import record_of
 from regional.domain.runs.redaction import proof_salt
@@ -97,6 +99,7 @@ class RunReader:
         self._logs = logs
         self._log_reader = RunLogReader(logs, read_from_node, self._reference_with)
         self._egress = egress
+        self._members = MemberReader(data.references, egress)
         self._limit = FairLimit(MAX_READS, "reads in progress in this region")
 
     async def read(self, request: ReadBytes) -> ByteChunk:
@@ -178,6 +181,8 @@ class RunReader:
         if request.checkpoint_blob or request.result_blob:
             blob, _ = await self._find_blob(request)
             return await self._read_blob(blob, request)
+        if request.stream == MEMBERS_STREAM:
+            return _chunk(request, await self._members.read(request), 0, final=True)
         if request.stream not in (*STREAMS, COMBINED, REPORT):
             raise invalid("stream", f"{request.stream[:40]!r} is not stdout, stderr or combined")
         if (copy := await self._results_copy(request)) is not None:

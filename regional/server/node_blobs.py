@@ -13,6 +13,7 @@ from collections.abc import (
     Container,
     Iterable,
     Iterator,
+    Mapping,
     Sequence,
 )
 from contextlib import contextmanager
@@ -21,7 +22,8 @@ from functools import partial
 from itertools import chain
 
 from intertie.api.federation.v1.blob_service_pb2 import BlobScope
-from intertie.errors import IntertieError, Reason, error
+from intertie.base.values import changed
+from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.spiffe import Role
 from intertie.model.inputs import uploaded_digests
 from intertie.model.names import project_of
@@ -38,11 +40,14 @@ from serverlib.blobs.client_uploads import UPLOADS, ClientUploads, UploadingClie
 from serverlib.blobs.direct import DirectTransfers
 from serverlib.blobs.references import Reference
 from serverlib.blobs.service import BlobCaller
+from serverlib.blobs.store import blobs_of_tree
 from serverlib.model.pilots import PilotRecord, is_pilot
 from serverlib.rpc.call import caller
 from serverlib.runtime.commit_loop import CommitLoop
 
 _POLL_S = 0.1
+_MAX_SMALL_MANIFEST_BYTES = 32 << 10
+"""It is decoded in the event loop."""
 _DISKS_PER_LEASE, _EXTRA_BYTES = 4, 16 << 30
 """A run's lease can have its last snapshots, outputs and logs, and a run exceeds its disk before it
 is stopped."""
@@ -159,6 +164,7 @@ class _RunCaller(_NodeCaller):
         self._rank = rank
         self._is_reader = is_reader
         self._fail_if_full = scope.fail_if_full
+        self._headroom_bytes = max(0, scope.headroom_bytes)
         self._replaces_snapshots = scope.replaces_snapshots
 
     async def _own(self, digests: Sequence[str]) -> set[str]:
@@ -222,6 +228,30 @@ class _RunCaller(_NodeCaller):
         await super().record(sha256, size)
         self._nodes.data.on_uploaded(self._rank, sha256)
 
+    async def store_small_trees(
+        self, contents: Mapping[str, bytes], result_manifests: Sequence[str]
+    ) -> bool:
+        nodes, rank = self._nodes, self._rank
+        sizes = {sha256: len(data) for sha256, data in contents.items()}
+        size = sum(sizes.values())
+        # A gang has a result only when all of its ranks have succeeded.
+        is_result = bool(result_manifests) and rank.resources.nodes == 1
+        reference = nodes.data.small_result(rank) if is_result else self._lease
+        if is_result:
+            _check_complete(contents, result_manifests)
+            reference = changed(reference, trees=tuple((each,) for each in result_manifests))
+        stored = await nodes.references.get(reference.project, reference.path)
+        if is_result and stored is not None and stored.trees != reference.trees:
+            return False  # An earlier placement has stored others, and did not live to report them.
+        if size + (stored.size if stored else 0) > self._max_bytes:
+            return False
+        if not await nodes.space.has_space(self._lease, size + self._headroom_bytes):
+            return False
+        await self.store.put_all(contents, partial(nodes.references.add, reference, sizes))
+        for sha256 in () if is_result else contents:
+            nodes.data.on_uploaded(rank, sha256)
+        return True
+
     async def has_just_arrived(self, sha256: str) -> bool:
         while self._is_importing():
             if await self._nodes.wait_for_import(self._rank, sha256):
@@ -281,3 +311,14 @@ class _RunCaller(_NodeCaller):
             if exc.reason is not Reason.QUOTA_EXCEEDED or is_unwanted or self._fail_if_full:
                 raise
             raise error(Reason.STORE_UNAVAILABLE, f"{exc.message} {exc.remedy}") from None
+
+
+def _check_complete(contents: Mapping[str, bytes], manifests: Sequence[str]) -> None:
+    """Raise INVALID_FIELD unless some blobs are exactly those of some trees."""
+    needed = set(manifests)
+    for manifest in needed & contents.keys():
+        if len(contents[manifest]) > _MAX_SMALL_MANIFEST_BYTES:
+            raise invalid("result_manifests", "names a manifest that is too long")
+        needed.update(blobs_of_tree(manifest, contents[manifest]))
+    if needed != contents.keys() or len(manifests) > len(contents):
+        raise invalid("result_manifests", "must name the trees that have exactly these blobs")

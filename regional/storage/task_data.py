@@ -2,6 +2,7 @@
 
 A node uploads into a lease. Once the core has committed what the node reported, `sync` gives those
 trees their references, and only then ends the lease. A crash in between therefore loses nothing.
+The small outputs of a successful run need no lease, because they arrive whole (`small_result`).
 
     TASK/upload/TOKEN/RANK      the lease of a placement
     TASK/snapshot/run/N         the two snapshots of a run, and those that its ranks have offered
@@ -11,7 +12,7 @@ trees their references, and only then ends the lease. A crash in between therefo
 """
 
 import asyncio
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
 from typing import NamedTuple
@@ -43,6 +44,11 @@ LOG = "/log/"
 """Is in the name for the log of a rank."""
 SAVED = "/saved"
 """Ends the name for the outputs of a run that has not succeeded. A later run supersedes them."""
+SMALL = "/small"
+"""Ends the name for the outputs of a run that have arrived in one call."""
+OWN, COPY = "/own", "/copy"
+OUTPUT_NAMES = (OWN, SMALL, SAVED, COPY)
+"""How the names of the references with a run's outputs can end."""
 FIRST_REVIEW_MS = 60_000
 _PAGE = 500
 _UPLOAD_WAIT_S = 20.0
@@ -67,18 +73,35 @@ async def stored_ranks(
 ) -> list[RegionRank]:
     """Return the committed ranks of a task's run `n`, or of all its runs, in order."""
     order = order_of_id(TaskName.parse(task, "task").id)
+    bodies = await _listed_between(store, order, order, kinds)
+    ranks = (_decode(bodies[key]) for key in sorted(bodies) if not n or f"-{n:06d}" in key)
+    return [rank for rank in ranks if rank.task == task and n in (0, rank.token.epoch.n)]
+
+
+async def ranks_between(store: Store, members: Sequence[str]) -> list[RegionRank]:
+    """Like `stored_ranks`, for some members of one array. Their rows are neighbours."""
+    orders = {order_of_id(id_of(name)) for name in members}
+    bodies = await _listed_between(store, min(orders), max(orders), (RUN, DONE), orders)
+    return [_decode(bodies[key]) for key in sorted(bodies)]
+
+
+async def _listed_between(
+    store: Store, first: str, last: str, kinds: Iterable[str], only: Container[str] | None = None
+) -> dict[str, bytes]:
+    """Return the rows of the tasks from one sort key to another, by their own sort keys."""
     bodies: dict[str, bytes] = {}
     for kind in kinds:  # A run that closes meanwhile is in the second list.
-        after = order
+        after = first
         while rows := await store.list_rows(
-            kind, LISTED, after=after, before=f"{order}/", limit=_PAGE
+            kind, LISTED, after=after, before=f"{last}/", limit=_PAGE
         ):
-            bodies |= {row.ord: row.body for row in rows if not n or f"-{n:06d}" in row.ord}
+            for row in rows:
+                if only is None or row.ord[: len(first)] in only:
+                    bodies[row.ord] = row.body
             if len(rows) < _PAGE:
                 break
             after = rows[-1].ord
-    ranks = (_decode(bodies[key]) for key in sorted(bodies))
-    return [rank for rank in ranks if rank.task == task and n in (0, rank.token.epoch.n)]
+    return bodies
 
 
 class RunReferences(NamedTuple):
@@ -107,7 +130,7 @@ def references_of_run(
     result = Reference(
         project=head.project,
         owner=id_of(head.task),
-        name=f"{RESULTS}{n}/own",
+        name=f"{RESULTS}{n}{OWN}",
         storage_class=StorageClass.RESULT,
         # A time in the past could undo a renewal between the review and the expiry.
         expires_ms=max(since_ms + retention_ms, now_ms + 1),
@@ -193,6 +216,15 @@ class TaskData:
         token = (rank.placement.pinned or rank).token  # That upload goes on, and is the only one.
         lease = self.references.new(rank.project, id_of(rank.task), f"{UPLOAD}{token}/{rank.rank}")
         return changed(lease, run=rank.token.epoch.n, detail=rank.key.encode())
+
+    def small_result(self, rank: RegionRank) -> Reference:
+        """Return the reference for outputs that a run stores before it reports its success."""
+        n = rank.token.epoch.n
+        name = f"{RESULTS}{n}{SMALL}"
+        reference = self.references.new(
+            rank.project, id_of(rank.task), name, StorageClass.RESULT, self.retention_ms
+        )
+        return changed(reference, run=n)
 
     def on_uploaded(self, rank: RegionRank, sha256: str) -> None:
         """Note that a rank's lease has a new blob."""
@@ -299,15 +331,16 @@ class TaskData:
             leases = [each for each in await self.owned(task) if each.run == n]
             ranks = await stored_ranks(self._commit_loop.store, task, n)
             if ranks:
-                await self._put_run(ranks)
+                await self._put_run(ranks, leases)
             placed = {self.lease(rank).name for rank in ranks if rank.is_live and rank.node}
             is_importing = any(rank.is_live and not rank.imported for rank in ranks)
             for lease in leases:
                 is_over = lease.name.startswith(UPLOAD) and lease.name not in placed
+                is_over = is_over or _is_unreported(lease, ranks)
                 if is_over or (lease.name.startswith(IMPORT) and ranks and not is_importing):
                     await self.references.drop(lease)
 
-    async def _put_run(self, ranks: Sequence[RegionRank]) -> None:
+    async def _put_run(self, ranks: Sequence[RegionRank], stored: Sequence[Reference]) -> None:
         head, now_ms = ranks[0], self.references.clock.now().utc_ms
         wanted = references_of_run(ranks, now_ms, self.retention_ms, self.last_disk_ms)
         if wanted.last_disk is not None:
@@ -317,7 +350,9 @@ class TaskData:
             await self.references.drop(wanted.snapshots)
         elif await self._put(head, wanted.snapshots, {}):
             self.changed_tasks.add(head.task)
-        await self._put(head, wanted.result, wanted.logs)
+        small_trees = [each.trees for each in stored if each.name.endswith(SMALL)]
+        if wanted.logs or small_trees != [wanted.result.trees]:
+            await self._put(head, wanted.result, wanted.logs)
         await self._put(head, wanted.unfinished_outputs, {})
 
     async def _put(self, rank: RegionRank, reference: Reference, blobs: Mapping[str, int]) -> bool:
@@ -356,6 +391,14 @@ class TaskData:
             return False
         await references.put(changed(reference, trees=trees), sizes)
         return True
+
+
+def _is_unreported(reference: Reference, ranks: Sequence[RegionRank]) -> bool:
+    """Return whether a small result is of a placement that was lost before it could report it."""
+    if not reference.name.endswith(SMALL) or not ranks or any(rank.is_live for rank in ranks):
+        return False
+    reported = {tree.sha256 for rank in ranks for tree in rank.result.outputs}
+    return reported.isdisjoint(chain(*reference.trees))
 
 
 def _singly(trees: Sequence[str]) -> tuple[tuple[str, ...], ...]:

@@ -15,6 +15,9 @@ from serverlib.blobs.window import TransferWindow
 
 BATCH_CHUNKS = 4
 """Fewer than a transfer has in flight, so that its link stays busy while these wait."""
+MAX_SMALL_TREE_BYTES = 1 << 20
+MAX_SMALL_TREE_BLOBS = 64
+"""The limits of UploadSmallTrees."""
 MAX_BATCH_CHUNKS = 16
 """The most further chunks that a server accepts with a request."""
 MAX_WAIT_S = 1.0

@@ -10,7 +10,7 @@ row therefore does not prove that the file exists. See docs/internals/storage.md
 
 import asyncio
 import hashlib
-from collections import Counter, defaultdict
+from collections import ChainMap, Counter, defaultdict
 from collections.abc import (
     AsyncIterator,
     Awaitable,
@@ -19,12 +19,13 @@ from collections.abc import (
     Iterable,
     Iterator,
     Mapping,
+    MutableMapping,
     Sequence,
 )
 from contextlib import contextmanager
 from enum import StrEnum
 from itertools import islice
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from intertie.base.codec import decoder, encode_body
 from intertie.base.interfaces import Clock
@@ -124,6 +125,15 @@ class ProjectBytes(Value, frozen=True):
     by_class: Mapping[StorageClass, int]
 
 
+class _Edit(NamedTuple):
+    """A change of a reference. `sizes` has the blobs that it gets, and None for those it loses."""
+
+    row: Reference
+    storage_class: StorageClass
+    sizes: Mapping[str, int | None]
+    deletes_row: bool = False
+
+
 Review = Callable[[Sequence[Reference]], Awaitable[None]]
 """Renews those of some references, all of one class, that are still needed."""
 _decode_reference = decoder(Reference)
@@ -157,6 +167,8 @@ class References:
         self.on_dropped: list[Callable[[Reference], object]] = []
         self.may_collect: Callable[[str], bool] = lambda _: True
         self._locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
+        self._additions = defaultdict[str, dict[object, _Edit]](dict)
+        """The calls of `add` that wait for the lock of their project."""
         self._has_garbage: set[str] = set()
         self._adopting = asyncio.Lock()
         self._has_adopted = False
@@ -207,6 +219,11 @@ class References:
         body = await self.store.get(SHARD, REFERENCE, _key_of(project, path))
         return None if body is None else _decode_reference(body)
 
+    async def get_all(self, project: str, paths: Iterable[str]) -> list[Reference]:
+        """Return those of some references that exist."""
+        bodies = await self._get_many(REFERENCE, "", (_key_of(project, each) for each in paths))
+        return [_decode_reference(body) for body in bodies.values()]
+
     async def below(self, project: str, prefix: str) -> list[Reference]:
         """Return the references whose paths are longer than `prefix` and begin with it."""
         pages = self._pages(REFERENCE, project, prefix, f"{prefix}~")
@@ -252,8 +269,37 @@ class References:
     # --- writing ---------------------------------------------------------------------------------
 
     async def add(self, reference: Reference, sizes: Mapping[str, int]) -> None:
-        """Create or renew a reference, and add blobs to it. `sizes` are bytes, by digest."""
-        await self._locked(reference.project, lambda: self._write(reference, sizes, ()))
+        """Create or renew a reference, and add blobs to it. `sizes` are bytes, by digest.
+
+        Calls that wait for one another share a commit, as when the members of an array end.
+        """
+        if len(sizes) > BATCH:
+            await self._locked(reference.project, lambda: self._write(reference, sizes, ()))
+            return
+        waiting, call = self._additions[reference.project], object()
+        waiting[call] = _Edit(reference, reference.storage_class, sizes)
+        await self._locked(reference.project, lambda: self._add_waiting(waiting, call))
+
+    async def _add_waiting(self, waiting: dict[object, _Edit], call: object) -> None:
+        """Commit a call of `add` with those behind it. After an error, each of them tries again."""
+        if (own := waiting.pop(call, None)) is None:
+            return  # An earlier commit has included it.
+        edits = {own.row.key: own}
+        others = []
+        blobs = len(own.sizes)
+        for other, edit in waiting.items():
+            blobs += len(edit.sizes) + 1
+            if blobs > BATCH or edit.row.key in edits:
+                break
+            edits[edit.row.key] = edit
+            others.append(other)
+        stored = await self._get_many(REFERENCE, "", edits)
+        for key, edit in edits.items():
+            size = _decode_reference(stored[key]).size if key in stored else 0
+            edits[key] = edit._replace(row=changed(edit.row, size=size))
+        await self._commit_edits(list(edits.values()))
+        for other in others:
+            del waiting[other]
 
     async def retain(self, lease: Reference, digests: Iterable[str]) -> dict[str, int]:
         """Add the blobs that exist to a lease, and return their sizes by digest."""
@@ -312,8 +358,11 @@ class References:
             for notify in self.on_dropped:
                 notify(reference)
             if stored is not None:
-                await self._write(_unfinished(stored), {}, await self.blobs_of(stored))
-                await self.commit([Delete(REFERENCE, stored.key), Delete(REVIEW, stored.key)])
+                row = _unfinished(stored)
+                batches = _batches(await self.blobs_of(stored)) or [[]]
+                for batch in batches:
+                    edit = _Edit(row, row.storage_class, dict.fromkeys(batch), batch is batches[-1])
+                    (row,) = await self._commit_edits([edit])
             return stored is not None
 
         return await self._locked(reference.project, delete)
@@ -334,46 +383,30 @@ class References:
             if done >= len(added):
                 row = changed(reference, size=row.size)
             sizes = {sha256: added.get(sha256) for sha256 in batch}
-            row = await self._write_batch(row, reference.storage_class, sizes)
+            (row,) = await self._commit_edits([_Edit(row, reference.storage_class, sizes)])
 
-    async def _write_batch(
-        self, row: Reference, storage_class: StorageClass, sizes: Mapping[str, int | None]
-    ) -> Reference:
-        """Change some blobs of a reference and all totals in one commit. None removes a blob."""
-        project = row.project
-        key = row.key
-        total = row.size
-        members = await self._get_many(MEMBER, f"{key}/", sizes)
-        blobs = await self.counted_blobs(project, sizes)
+    async def _commit_edits(self, edits: Sequence[_Edit]) -> list[Reference]:
+        """Change different references of a project and all totals in one commit."""
+        project = edits[0].row.project
+        member_keys = (f"{edit.row.key}/{sha256}" for edit in edits for sha256 in edit.sizes)
+        members = await self._get_many(MEMBER, "", member_keys)
+        stored = await self.counted_blobs(project, {each for edit in edits for each in edit.sizes})
         # The totals in memory are stale after a commit whose outcome was unknown.
         body = await self.store.get(SHARD, USAGE, project)
         usage = Counter(_decode_usage(body).by_class if body else {})
+        blobs = ChainMap[str, StoredBlob]({}, stored)
         changes: list[Change] = []
-        for sha256, size in sizes.items():
-            old = StorageClass(members[sha256].decode()) if sha256 in members else None
-            new = None if size is None else storage_class
-            if old is new:
-                continue
-            before = blobs.get(sha256) or StoredBlob(size or 0, {})
-            after = recounted(before, old, new, usage)
-            total += after.size * ((new is not None) - (old is not None))
-            if new is None:
-                changes.append(Delete(MEMBER, f"{key}/{sha256}"))
-            else:
-                changes.append(Put(MEMBER, f"{key}/{sha256}", new.encode(), key, sha256))
-            blob = Put(BLOB, f"{project}/{sha256}", encode_body(after))
-            if not after.counts:
-                blob = changed(blob, scope=f"{_GARBAGE}/{project}", ord=sha256)
+        rows = [_apply(edit, members, blobs, usage, changes) for edit in edits]
+        for sha256, blob in blobs.maps[0].items():
+            put = Put(BLOB, f"{project}/{sha256}", encode_body(blob))
+            if not blob.counts:
+                put = changed(put, scope=f"{_GARBAGE}/{project}", ord=sha256)
                 self._has_garbage.add(project)
-            changes.append(blob)
-        row = changed(row, size=total)
-        due_ms = min(row.review_ms or row.expires_ms, row.expires_ms)
-        changes.append(Put(REFERENCE, key, encode_body(row), project, row.path))
-        changes.append(Put(REVIEW, key, b"1", row.storage_class.value, f"{due_ms:016d}{key}"))
+            changes.append(put)
         changes.append(Put(USAGE, project, encode_body(ProjectBytes(dict(+usage)))))
         await self.commit(changes)
         self.usage[project] = +usage
-        return row
+        return rows
 
     # --- collecting ------------------------------------------------------------------------------
 
@@ -490,6 +523,37 @@ class References:
     async def commit(self, changes: list[Change]) -> None:
         """Write rows of `SHARD`."""
         await self.store.commit([ShardCommit(SHARD, self._epoch(), 0, changes)])
+
+
+def _apply(
+    edit: _Edit,
+    members: Mapping[str, bytes],
+    blobs: MutableMapping[str, StoredBlob],
+    usage: Counter[StorageClass],
+    changes: list[Change],
+) -> Reference:
+    """Update `blobs` and `usage`, add the reference's own rows to `changes`, and return it."""
+    key, total = edit.row.key, edit.row.size
+    for sha256, size in edit.sizes.items():
+        member = f"{key}/{sha256}"
+        old = StorageClass(members[member].decode()) if member in members else None
+        new = None if size is None else edit.storage_class
+        if old is new:
+            continue
+        blobs[sha256] = recounted(blobs.get(sha256) or StoredBlob(size or 0, {}), old, new, usage)
+        total += blobs[sha256].size * ((new is not None) - (old is not None))
+        if new is None:
+            changes.append(Delete(MEMBER, member))
+        else:
+            changes.append(Put(MEMBER, member, new.encode(), key, sha256))
+    row = changed(edit.row, size=total)
+    if edit.deletes_row:
+        changes += [Delete(REFERENCE, key), Delete(REVIEW, key)]
+    else:
+        due_ms = min(row.review_ms or row.expires_ms, row.expires_ms)
+        changes.append(Put(REFERENCE, key, encode_body(row), row.project, row.path))
+        changes.append(Put(REVIEW, key, b"1", row.storage_class.value, f"{due_ms:016d}{key}"))
+    return row
 
 
 def _key_of(project: str, path: str) -> str:

@@ -5,7 +5,7 @@ Digests become paths, so callers must validate them first.
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Protocol
@@ -56,6 +56,11 @@ class BlobRoot(Protocol):
 
     def adopt(self, staged: Path, sha256: str) -> None:
         """Move a local file into the root. The file must be synced and match the digest."""
+
+    def adopt_all(self, staged: Mapping[str, Path]) -> None:
+        """Like `adopt`, for files by their digests."""
+        for sha256, path in staged.items():
+            self.adopt(path, sha256)
 
     def put_scratch(self, staged: Path, name: str) -> None:
         """Make a scratch object of a local file, which must be synced and verified."""
@@ -111,14 +116,22 @@ class DirectoryRoot(BlobRoot):
 
     @override
     def adopt(self, staged: Path, sha256: str) -> None:
-        target = self._path(sha256)
-        target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        staged.replace(target)
-        sync_directory(target.parent)
-        if target.parent.name not in self._synced:
-            for directory in target.parents[1 : 2 if self._synced else 4]:
-                sync_directory(directory)
-            self._synced.add(target.parent.name)
+        self.adopt_all({sha256: staged})
+
+    @override
+    def adopt_all(self, staged: Mapping[str, Path]) -> None:
+        parents = set()
+        for sha256, path in staged.items():
+            target = self._path(sha256)
+            target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            path.replace(target)
+            parents.add(target.parent)
+        for parent in parents:
+            sync_directory(parent)
+            if parent.name not in self._synced:
+                for directory in parent.parents[: 1 if self._synced else 3]:
+                    sync_directory(directory)
+                self._synced.add(parent.name)
 
     @override
     def put_scratch(self, staged: Path, name: str) -> None:

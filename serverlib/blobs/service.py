@@ -7,7 +7,15 @@ caller may not access is reported as missing. Access to the methods themselves i
 
 import errno
 import hashlib
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Container,
+    Mapping,
+    Sequence,
+)
 from contextlib import aclosing
 
 from intertie.api.federation.v1 import blob_service_pb2 as pb
@@ -18,7 +26,7 @@ from intertie.errors import Reason, error, invalid
 from intertie.model.spec import Residency, RunSpec, TaskSpec
 from intertie.model.validate import validate
 from intertie.wire.secrets import RESIDENCY
-from serverlib.blobs.batches import MAX_BATCH_CHUNKS
+from serverlib.blobs.batches import MAX_BATCH_CHUNKS, MAX_SMALL_TREE_BLOBS, MAX_SMALL_TREE_BYTES
 from serverlib.blobs.direct import DirectTransfers, is_direct_size
 from serverlib.blobs.root import blob_not_found
 from serverlib.blobs.store import BlobStore, Upload, check_digests
@@ -61,6 +69,12 @@ class BlobCaller:
     async def record(self, sha256: str, size: int) -> None:
         """Give a reference to a blob whose content the caller has sent."""
 
+    async def store_small_trees(
+        self, _contents: Mapping[str, bytes], _result_manifests: Sequence[str], /
+    ) -> bool:
+        """Store blobs, given by digest, in one commit. Return False if they need a reservation."""
+        return False
+
     async def has_just_arrived(self, _sha256: str, /) -> bool:
         """Wait until the import of the caller's snapshot has a blob. False if none is running."""
         return False
@@ -100,6 +114,19 @@ class BlobServicer(pb_grpc.BlobServiceServicer):
         size = request.size_bytes + max(0, request.scope.headroom_bytes)
         await access.reserve(size, replace=request.replace)
         return pb.ReserveSpaceResponse()
+
+    async def UploadSmallTrees(
+        self, request: pb.UploadSmallTreesRequest, context: Context
+    ) -> pb.UploadSmallTreesResponse:
+        """Receive all blobs of a run's small trees."""
+        blobs = list(request.blobs)
+        if len(blobs) > MAX_SMALL_TREE_BLOBS or sum(map(len, blobs)) > MAX_SMALL_TREE_BYTES:
+            limit = f"{MAX_SMALL_TREE_BLOBS} blobs or {MAX_SMALL_TREE_BYTES} bytes"
+            raise invalid("blobs", f"has more than {limit}", remedy="Use UploadBlob.")
+        access = await self._authorize(request.scope)
+        contents = {hashlib.sha256(data).hexdigest(): data for data in blobs}
+        is_stored = await access.store_small_trees(contents, request.result_manifests)
+        return pb.UploadSmallTreesResponse(is_stored=is_stored)
 
     async def UploadBlob(
         self, request_iterator: AsyncIterator[pb.UploadBlobRequest], context: Context

@@ -18,9 +18,10 @@ from collections.abc import (
     Coroutine,
     Iterable,
     Iterator,
+    Mapping,
     Sequence,
 )
-from contextlib import aclosing, contextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, closing, contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -46,6 +47,9 @@ MAX_VERIFIED_BYTES = 256 << 20
 """A reader can have a blob checked up to this size. Only the scrub checks larger ones."""
 CLAIM_WAIT_S = 5.0
 """How long a start waits for S3. An unfinished claim is repeated before the first write."""
+
+_PUT_ALL = "put_all"
+"""The owner of the files that `put_all` stages."""
 
 Record = Callable[[str, int], Awaitable[None]]
 """Takes the digest and the size of a blob."""
@@ -301,6 +305,52 @@ class BlobStore:
         await upload.finish(record)
         return sha256
 
+    async def put_all(
+        self, contents: Mapping[str, bytes], record: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Store small blobs, given by their digests. The work goes on if the caller is cancelled.
+
+        `record` gives all of them a reference, before the new ones appear.
+        """
+
+        def missing() -> list[str]:
+            return sorted(each for each in contents if self.root.size(each) is None)
+
+        def publish(locked: Container[str]) -> None:
+            new = missing()
+            if not all(each in locked for each in new):
+                raise OSError(errno.EAGAIN, "one of the blobs was deleted meanwhile")
+            self._write_small({each: contents[each] for each in new})
+
+        async def run() -> None:
+            # Equal results share their blobs, and must not wait for one another's locks.
+            new = await in_thread(missing)
+            async with AsyncExitStack() as locks:
+                for sha256 in new:  # In one order, so that no two calls deadlock.
+                    await locks.enter_async_context(self.lock(sha256))
+                await record()
+                await in_thread(publish, new)
+
+        await uninterrupted(run())
+        self._on_bytes("in", sum(map(len, contents.values())))
+
+    def _write_small(self, contents: Mapping[str, bytes]) -> None:
+        """Write, sync and publish blobs whose locks are held. Blocks.
+
+        Each step is taken for all blobs before the next, so they share the file system's commits.
+        """
+        names = {each: self._uploads.name(each, _PUT_ALL, self.project) for each in contents}
+        try:
+            for sha256, name in names.items():
+                self._uploads.create(name)
+                self._uploads.append(name, 0, contents[sha256])
+            for name in names.values():
+                self._uploads.seal(name)
+            self.root.adopt_all({each: self._uploads.path(name) for each, name in names.items()})
+        finally:
+            for name in names.values():
+                self._uploads.discard(name)
+
     async def tree(self, sha256: str) -> dict[str, int]:
         """Return the sizes of a manifest and its blobs, by digest. Empty if it is unusable."""
         try:
@@ -312,10 +362,10 @@ class BlobStore:
 
     async def get(self, sha256: str, max_bytes: int) -> bytes:
         """Return the content of a small blob. Raises NOT_FOUND or TOO_LARGE."""
-        (stat,) = await self.stat([sha256])
-        if stat.exists and stat.size > max_bytes:
-            raise _too_large("sha256", stat.size, max_bytes)
-        return b"".join([chunk async for chunk in self.read(sha256)])
+        check_digests([sha256])
+        data = await in_thread(read_blob, self.root, sha256, max_bytes)
+        self._on_bytes("out", len(data))
+        return data
 
     async def delete(self, digests: Sequence[str]) -> None:
         """Delete blobs. Only the collector knows which ones may go."""
@@ -487,6 +537,22 @@ class Upload:
             raise offset_mismatch(self.size, received, f"Continue at offset {received}.")
         self._root.adopt(self._uploads.path(self._name), self.sha256)
         self._uploads.untrack(self._name)
+
+
+def read_blob(root: BlobRoot, sha256: str, max_bytes: int) -> bytes:
+    """Return the content of a small blob. Raises NOT_FOUND, TOO_LARGE or OSError. Blocks."""
+    with closing(root.open(sha256)) as file:
+        size = file.seek(0, os.SEEK_END)
+        if size > max_bytes:
+            raise _too_large("sha256", size, max_bytes)
+        file.seek(0)
+        pieces = []
+        while size > 0:
+            if not (piece := file.read(size)):
+                raise OSError(errno.EIO, f"blob {sha256} is truncated")
+            pieces.append(piece)
+            size -= len(piece)
+        return b"".join(pieces)
 
 
 def blobs_of_tree(sha256: str, manifest: bytes) -> dict[str, int]:

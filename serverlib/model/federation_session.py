@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from intertie.base.values import Value, field
 from intertie.model.debug import DialBack
 from intertie.model.gateway import Gateway
+from intertie.model.member_outputs import MemberRead
 from intertie.model.pool import ResourceRequest, Summary
 from intertie.model.queueing import QueueInfo
 from intertie.model.run_update import RunUpdate
@@ -488,6 +489,8 @@ class ReadBytes(Value, frozen=True, kw_only=True):
     since: str = ""
     until: str = ""
     since_ms: int = 0
+    members: tuple[MemberRead, ...] = ()
+    with_metrics: bool = False
 
 
 class DeleteData(Value, frozen=True, kw_only=True):

@@ -147,6 +147,20 @@ async def test_logs_are_readable_only_within_the_residency_of_the_task(client: C
     assert printed == {"DE": b"hello\n", "CN": Reason.RESIDENCY_VIOLATION}
 
 
+async def test_the_metrics_of_an_array_are_readable_only_within_its_residency(
+    client: Client,
+) -> None:
+    run = RunSpec(command=("sh", "-c", "echo '{\"loss\": 1}' > metrics.json"))
+    members = {}
+    for area in ("DE", "CN"):
+        array = await client.create_task(changed(within(area), run=run, array=2))
+        array = await client.wait(str(array.name), timeout_s=WAIT_TIMEOUT_S)
+        members[area] = await client.sweep_members(array)
+    assert [member.metrics for member in members["DE"]] == [{"loss": 1}] * 2
+    assert [member.metrics for member in members["CN"]] == [{}] * 2
+    assert all("may not" in member.problem for member in members["CN"])
+
+
 async def test_a_relay_outside_the_zone_needs_consent_and_is_in_the_proof(
     cluster: Cluster, client: Client, tmp_path: Path
 ) -> None:

@@ -73,6 +73,7 @@ RPCS = [
     *_rows("TaskService", "ListTaskEvents ListRuns ListTaskOutputs", MEMBERS, parent="$ended"),
     *_rows("TaskService", "GetRun", MEMBERS, name="$ended/runs/1"),
     *_rows("TaskService", "ReadTaskOutput", MEMBERS, name="$ended", path="f"),
+    *_rows("TaskService", "ReadMemberOutputs", MEMBERS, name="$array", region="eu"),
     *_rows("TaskService", "ReadTaskCheckpoint", OWNER, name="$running", sha256=DIGEST),
     *_rows("TaskService", "ReadTaskCheckpoint", OWNER, name="$workspace", sha256=DIGEST),
     *_rows("TaskService", "CancelTask", CONTROL, name="$running"),
@@ -138,7 +139,7 @@ RPCS = [
         "BlobService", "UploadBlob", ANYONE, sha256="$blob", size_bytes=1, data="eA==", residency={}
     ),
     *_rows("BlobService", "StatBlobs", ANYONE, sha256=[DIGEST]),
-    *_rows("BlobService", "ReserveSpace", NOBODY),
+    *_rows("BlobService", "ReserveSpace UploadSmallTrees", NOBODY),
     AccessRow("BlobService/ReadBlob", MEMBERS, {"sha256": "$uploaded"}, refusal="NOT_FOUND"),
     *_rows("StatusService", "GetStatus GetPoolOverview", ANYONE),
     *_rows("StatusService", "GetStorage", MEMBERS, name=DEMO),

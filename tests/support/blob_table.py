@@ -1,6 +1,7 @@
 """A table of references over a real blob root, and a node that uploads to a real region."""
 
 import hashlib
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -63,6 +64,12 @@ class RunBlobs:
         await self.stub.ReserveSpace(
             pb.ReserveSpaceRequest(scope=self.scope, size_bytes=size, replace=replace)
         )
+
+    async def put_small_trees(self, blobs: Iterable[bytes], *result_manifests: str) -> bool:
+        request = pb.UploadSmallTreesRequest(
+            scope=self.scope, blobs=blobs, result_manifests=result_manifests
+        )
+        return bool((await self.stub.UploadSmallTrees(request)).is_stored)
 
     async def put(self, data: bytes) -> str:
         first = pb.UploadBlobRequest(sha256=digest(data), size_bytes=len(data), scope=self.scope)

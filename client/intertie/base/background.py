@@ -2,10 +2,23 @@
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Iterable
-from typing import Any, TypeVar
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from typing import Any, ParamSpec, TypeVar
 
+INLINE_BYTES = 16 << 10
+"""Up to this size, hashing or decoding takes less time than a change of threads."""
+
+P = ParamSpec("P")
 T = TypeVar("T")
+
+
+async def in_thread_if_large(
+    size: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+) -> T:
+    """Compute something from `size` bytes in memory, without delaying the event loop for long."""
+    if size <= INLINE_BYTES:
+        return work(*args, **kwargs)
+    return await asyncio.to_thread(work, *args, **kwargs)
 
 
 async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
@@ -31,6 +44,23 @@ async def in_order(awaitables: Iterable[Awaitable[T]], window: int) -> AsyncGene
             yield await started.popleft()
     finally:
         await cancel_and_wait(*started)
+
+
+async def in_order_of_stream(
+    awaitables: AsyncGenerator[Awaitable[T], None], window: int
+) -> AsyncGenerator[T, None]:
+    """Like `in_order`, for awaitables that arrive one after another. It closes their stream."""
+    started: deque[asyncio.Future[T]] = deque()
+    try:
+        async for awaitable in awaitables:
+            started.append(asyncio.ensure_future(awaitable))
+            if len(started) >= window:
+                yield await started.popleft()
+        while started:
+            yield await started.popleft()
+    finally:
+        await cancel_and_wait(*started)
+        await awaitables.aclose()
 
 
 async def wait_first(*awaitables: Awaitable[object]) -> None:

@@ -10,10 +10,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from intertie.base.values import Value, field
 from intertie.errors import invalid
+from intertie.model.member_outputs import METRICS_FILE
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
 
-METRICS_FILE = "metrics.json"
 MAX_METRICS_BYTES = 1 << 20
 MAX_METRICS = 100
 """The limit for one member, and for the columns of a table."""

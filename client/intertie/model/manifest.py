@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 from posixpath import commonprefix
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -36,10 +36,7 @@ UPLOAD_PREFIX = f"{WORK_PREFIX}.intertie-upload/"
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _KEYS = frozenset(FileRef.__struct_fields__)
-_OPTIONAL_KEYS = frozenset({"bundles", "checksums", "chunks", "disk", "order", "location"})
 _MAX_LINK_BYTES = 4095
-
-T = TypeVar("T")
 
 
 class BundleRef(Value, frozen=True, kw_only=True):
@@ -126,6 +123,16 @@ class Manifest(Value, frozen=True, kw_only=True):
         return blobs
 
 
+_OPTIONAL_TYPES: Mapping[str, Any] = {
+    "bundles": tuple[BundleRef, ...],
+    "chunks": dict[str, tuple[str, ...]],
+    "disk": DiskNotes,
+    "checksums": dict[str, str],
+    "order": tuple[str, ...],
+    "location": str,
+}
+
+
 def bundle_offsets(entries: Iterable[FileRef]) -> dict[tuple[str, int], int]:
     """Return where each distinct content starts in a bundle, by its digest and size, in order."""
     contents = dict.fromkeys((entry.sha256, entry.size) for entry in entries if entry.size)
@@ -157,7 +164,7 @@ def decode_manifest(data: bytes) -> Manifest:
         body = json.loads(data)
     except (ValueError, RecursionError) as error:
         raise invalid("manifest", f"is not valid JSON: {error}") from None
-    if not isinstance(body, dict) or set(body) - _OPTIONAL_KEYS != {"files", "version"}:
+    if not isinstance(body, dict) or body.keys() - _OPTIONAL_TYPES != {"files", "version"}:
         raise invalid("manifest", "must be an object with the keys files and version")
     if body["version"] != VERSION:
         raise invalid("manifest.version", f"{body['version']!r} is not {VERSION}")
@@ -168,15 +175,8 @@ def decode_manifest(data: bytes) -> Manifest:
     files = tuple(_file(f"manifest.files[{i}]", entry) for i, entry in enumerate(body["files"]))
     for field, problem in tree_errors(files):
         raise invalid(f"manifest.files{field}", problem)
-    manifest = Manifest(
-        bundles=_optional(body, "bundles", tuple[BundleRef, ...]),
-        files=files,
-        chunks=_optional(body, "chunks", dict[str, tuple[str, ...]]),
-        disk=_optional(body, "disk", DiskNotes),
-        checksums=_optional(body, "checksums", dict[str, str]),
-        order=_optional(body, "order", tuple[str, ...]),
-        location=_optional(body, "location", str),
-    )
+    others = {key: _optional(body, key) for key in _OPTIONAL_TYPES if key in body}
+    manifest = Manifest(files=files, **others)
     _check_chunks(manifest)
     for bundle in manifest.bundles:
         for sha256, size in ((bundle.index, bundle.index_size), (bundle.sha256, bundle.size)):
@@ -193,9 +193,9 @@ def _check_paths(manifest: Manifest) -> None:
         raise invalid("manifest.disk.deleted", "must be relative paths")
 
 
-def _optional(body: dict[str, object], key: str, kind: type[T]) -> T:
+def _optional(body: dict[str, object], key: str) -> Any:  # noqa: ANN401 - the type of its field
     try:
-        return msgspec.convert(body.get(key, kind()), kind)
+        return msgspec.convert(body[key], _OPTIONAL_TYPES[key])
     except (msgspec.ValidationError, UnicodeError) as exc:
         raise invalid(f"manifest.{key}", str(exc)) from None
 

@@ -2,16 +2,19 @@
 
 import asyncio
 import posixpath
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
 
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
+from intertie.model.outputs import TaskOutput
 from intertie.model.spec import FileRef
 from intertie.model.states import RunState
 from intertie.model.task import Task
+from intertie.sdk.calls.array_outputs import download_array_outputs, list_array_outputs
 from intertie.sdk.calls.checkpoints import OUTPUT_DIRECTORY, WORK_DIRECTORY
 from intertie.sdk.calls.concurrency import run_concurrently
 from intertie.sdk.calls.upload import OnProgress, Progress
@@ -41,13 +44,19 @@ async def copy_from_array(
     """
     assert array.members is not None, "it is an array"
     members = [m async for m in client.list_members(array, created_only=True) if _has_started(m)]
+    copies = {
+        member.index: _MemberCopy(client, source, target / str(member.index), rank, force)
+        for member in members
+    }
+    # The outputs combine the ranks, and rank 0 keeps its paths.
+    ended = [] if rank else [member for member in members if not _is_running(member)]
+    copied = await _copy_outputs(client, array, ended, copies, target)
     total = CopyResult()
     pending = iter(members)
 
     async def copy_pending() -> None:
         for member in pending:
-            copy = _MemberCopy(client, source, target / str(member.index), rank, force)
-            result = await copy.run(member)
+            result = copied.get(member.index) or await copies[member.index].run(member)
             total.files += result.files
             total.size += result.size
             total.skipped += [f"{member.display_name}: {each}" for each in result.skipped]
@@ -59,6 +68,39 @@ async def copy_from_array(
     if waiting := array.members.size - len(members):
         total.warnings.append(f"{waiting} of {array.members.size} members have not started")
     return total
+
+
+async def _copy_outputs(
+    client: Client,
+    array: Task,
+    members: Sequence[Task],
+    copies: Mapping[int, "_MemberCopy"],
+    target: Path,
+) -> dict[int, CopyResult]:
+    """Copy from all members at once that have the path in their outputs, and return their results.
+
+    After an error there are none. Each member is then tried alone, so only the faulty ones fail.
+    """
+    listed = defaultdict[int, list[TaskOutput]](list)
+    results: dict[int, CopyResult] = {}
+    selected: list[TaskOutput] = []
+    try:
+        for output in await list_array_outputs(client.connection, array, members):
+            index, _, path = output.path.partition("/")
+            listed[int(index)].append(changed(output, path=path))
+        for number, outputs in listed.items():
+            copy = replace(copies[number], result=CopyResult())
+            if own := copy.select_outputs(outputs):
+                selected += [changed(each, path=f"{number}/{each.path}") for each in own]
+                results[number] = copy.result
+        by_index = {member.index: member for member in members}
+        if selected:
+            await download_array_outputs(
+                client.connection, array, by_index, selected, target, None, force=True
+            )
+    except IntertieError:
+        return {}
+    return results
 
 
 def _has_started(member: Task) -> bool:
@@ -101,9 +143,8 @@ class _MemberCopy:
     async def _copy_stored(self, name: str) -> None:
         """Download with `force`, which replaces an earlier copy. `_select` guards hidden paths."""
         place, path = _stored_path(self.source)
-        # The outputs combine the ranks, and rank 0 keeps its paths.
         outputs = [] if self.rank else [each async for each in self.client.list_outputs(name)]
-        if selected := self._select(outputs, path):
+        if selected := self.select_outputs(outputs):
             await self.client.download_outputs(name, self.directory, selected, force=True)
             return
         try:
@@ -120,6 +161,10 @@ class _MemberCopy:
                     return
         message = f"it does not run, and has {self.source!r} neither in its outputs nor on its disk"
         raise error(Reason.NOT_FOUND, message)
+
+    def select_outputs(self, outputs: Sequence[TaskOutput]) -> list[TaskOutput]:
+        """Return the outputs to copy, with their local names, and count them in `result`."""
+        return self._select(outputs, _stored_path(self.source)[1])
 
     def _select(self, entries: Sequence[FileT], path: str) -> list[FileT]:
         """Return the entries at or below a path, with the names that a live copy gives them."""

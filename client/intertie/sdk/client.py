@@ -71,6 +71,11 @@ from intertie.rules.latency.stats import Stats
 from intertie.rules.residency import Policy
 from intertie.rules.residency.cache_keys import source_digests
 from intertie.rules.residency.payload import payload_features, with_payload, without_payload
+from intertie.sdk.calls.array_outputs import (
+    download_array_outputs,
+    index_of_output,
+    list_array_outputs,
+)
 from intertie.sdk.calls.batches import BatchSubmitter
 from intertie.sdk.calls.cancel import BatchCanceller
 from intertie.sdk.calls.checkpoints import Checkpoint, open_trees, read_checkpoint
@@ -106,7 +111,7 @@ from intertie.sdk.calls.task_log import (
     warn,
 )
 from intertie.sdk.calls.updates import wait_for_update
-from intertie.sdk.calls.upload import OnProgress, Progress
+from intertie.sdk.calls.upload import OnProgress
 from intertie.sdk.calls.watch import OnTask, wait_all, watch
 from intertie.sdk.calls.workspaces import WorkspaceCalls
 from intertie.sdk.connection import Connection, Endpoint, OnRetry, Timeouts
@@ -140,12 +145,16 @@ from intertie.wire.tasks import (
     spec_from_pb,
     spec_to_pb,
     task_from_pb,
+    tasks_of_page,
 )
 
 if TYPE_CHECKING:
     from intertie.sdk.metering.client import MeteringClient
 
 PAGE = 200
+TASK_PAGE = 500
+_MAX_SINGLE_MEMBERS = 8
+"""Up to so many members are quicker to get one by one than to list with their array."""
 DELETE_BATCH = 500
 
 _log = logging.getLogger("intertie.files")
@@ -515,7 +524,7 @@ class Client(WorkspaceCalls, ServiceCalls):
         if array.payload is not None:
             spec = (await self.with_details(array)).spec  # Regions store the matrix.
             members = [changed(member, spec=spec) for member in members]
-        return await read_sweep(self.connection, members)
+        return await read_sweep(self.connection, array, members)
 
     async def list_tasks(
         self,
@@ -535,11 +544,14 @@ class Client(WorkspaceCalls, ServiceCalls):
                 it. By default it raises VERSION_UNSUPPORTED, so that nothing acts on a part of
                 the list.
         """
-        size = min(limit or PAGE, PAGE)
-        request = pb.ListTasksRequest(parent=self._parent, page_size=size, filter=filter)
+        request = pb.ListTasksRequest(
+            parent=self._parent,
+            page_size=min(limit or TASK_PAGE, TASK_PAGE),
+            filter=filter,
+            omit_repeated_specs=True,
+        )
         async for page in self._pages("ListTasks", request):
-            messages = page.tasks[:limit]
-            for task in TASK.readable(messages) if skip_unreadable else map(task_from_pb, messages):
+            for task in tasks_of_page(page.tasks[:limit], skip_unreadable=skip_unreadable):
                 yield task
             if limit is not None and (limit := limit - len(page.tasks)) <= 0:
                 return
@@ -1071,9 +1083,9 @@ class Client(WorkspaceCalls, ServiceCalls):
             for output in await list_outputs(self.connection, task, run=run):
                 yield output
             return
-        async for member in self.list_members(task, created_only=True):
-            for output in await list_outputs(self.connection, member) if member.runs else ():
-                yield changed(output, path=f"{member.index}/{output.path}")
+        members = [member async for member in self.list_members(task, created_only=True)]
+        for output in await list_array_outputs(self.connection, task, members):
+            yield output
 
     async def download_outputs(
         self,
@@ -1098,35 +1110,33 @@ class Client(WorkspaceCalls, ServiceCalls):
                 DIGEST_MISMATCH if the content differs from the region's listing.
         """
         task = await self.get_task(name)
-        if outputs is None:
-            outputs = [output async for output in self.list_outputs(name)]
         if task.members is not None:
-            return await self._download_members(name, directory, outputs, force, on_progress)
+            return await self._download_members(task, directory, outputs, force, on_progress)
+        if outputs is None:
+            outputs = await list_outputs(self.connection, task)
         return await download_outputs(
             self.connection, task, outputs, directory, on_progress, force=force
         )
 
     async def _download_members(
         self,
-        name: str,
+        array: Task,
         directory: Path,
-        outputs: Sequence[TaskOutput],
+        outputs: Sequence[TaskOutput] | None,
         force: bool,
         on_progress: OnProgress | None,
     ) -> list[Path]:
-        by_index: dict[str, list[TaskOutput]] = {}
-        for output in outputs:
-            index, _, path = output.path.partition("/")
-            by_index.setdefault(index, []).append(changed(output, path=path))
-        paths: list[Path] = []
-        done, total = 0, sum(output.size for output in outputs)
-        for index, own in by_index.items():
-            member = member_id(name, int(index))
-            paths += await self.download_outputs(member, directory / index, own, force=force)
-            done += sum(output.size for output in own)
-            if on_progress is not None:
-                on_progress(Progress(done, total))
-        return paths
+        indexes = set(map(index_of_output, outputs or ()))
+        members: dict[int, Task] = {}
+        if outputs is None or len(indexes) > _MAX_SINGLE_MEMBERS:
+            members = {m.index: m async for m in self.list_members(array, created_only=True)}
+        for index in indexes - members.keys():
+            members[index] = await self.get_task(member_id(str(array.name), index))
+        if outputs is None:
+            outputs = await list_array_outputs(self.connection, array, list(members.values()))
+        return await download_array_outputs(
+            self.connection, array, members, outputs, directory, on_progress, force=force
+        )
 
     async def download_output(
         self,

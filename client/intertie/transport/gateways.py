@@ -10,6 +10,7 @@ import grpc.aio
 import msgspec
 
 from intertie.api.federation.v1.gateway_pb2 import GatewayAccess
+from intertie.api.federation.v1.member_outputs_pb2 import ReadMemberOutputsRequest
 from intertie.api.federation.v1.task_service_pb2 import (
     IssueCapabilityRequest,
     ReadTaskCheckpointRequest,
@@ -20,6 +21,7 @@ from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceStub
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.spiffe import region_trust_domain
+from intertie.model.arrays import member_id
 from intertie.model.gateway import MAX_REPORT_BYTES, REPORT, Scope
 from intertie.model.report_limits import listing_error
 from intertie.model.run_update import RunUpdate
@@ -43,7 +45,12 @@ _ANSWERS = frozenset(
 
 Stub = TypeVar("Stub")
 Metadata = tuple[tuple[str, str | bytes], ...]
-Read = ReadTaskLogsRequest | ReadTaskOutputRequest | ReadTaskCheckpointRequest
+Read = (
+    ReadTaskLogsRequest
+    | ReadTaskOutputRequest
+    | ReadTaskCheckpointRequest
+    | ReadMemberOutputsRequest
+)
 
 _log = logging.getLogger("intertie.files")
 
@@ -160,7 +167,7 @@ class Gateways:
 
         Args:
             target: The task, and the region that has its data.
-            method: A `ReadTask` method of TaskService.
+            method: A method of TaskService that reads a run's data.
             request: Its request.
             is_confidential: Whether the request, which may have a path or a digest, must not reach
                 a federation that will refuse to relay it.
@@ -231,14 +238,7 @@ class Gateways:
         call = None
         try:
             if is_confidential:
-                probe = ReadTaskLogsRequest(
-                    name=target.name,
-                    run=request.run,
-                    stream=REPORT,
-                    tail_bytes=1,
-                    consumer=target.consumer,
-                )
-                await self._probe(stub.ReadTaskLogs(probe, metadata=metadata))
+                await self._probe(stub.ReadTaskLogs(_probe_of(target, request), metadata=metadata))
             call = getattr(stub, method)(request, metadata=metadata)
             async for response in call:
                 yield response
@@ -258,6 +258,18 @@ class Gateways:
             # The run's region may be lost while another region has a copy of its checkpoint.
             if self._channels.convert_error(failure).reason is not Reason.REGION_UNREACHABLE:
                 raise
+
+
+def _probe_of(target: Target, request: Read) -> ReadTaskLogsRequest:
+    """Return a request that the federation relays only if it would relay a confidential one."""
+    if isinstance(request, ReadMemberOutputsRequest):
+        first = request.members[0]
+        name, run = member_id(target.name, first.index), first.run
+    else:
+        name, run = target.name, request.run
+    return ReadTaskLogsRequest(
+        name=name, run=run, stream=REPORT, tail_bytes=1, consumer=target.consumer
+    )
 
 
 async def receive_report(responses: AsyncGenerator[Any, None], region: str) -> RunUpdate:

@@ -12,7 +12,7 @@ from contextlib import aclosing
 from itertools import groupby
 from typing import NamedTuple
 
-from intertie.base.background import in_order
+from intertie.base.background import in_order, in_thread_if_large
 from intertie.errors import Reason, error, invalid
 from intertie.model.chunks import CHUNK_BYTES, ZERO_CHUNK, Extent, chunk_ranges, digest_of_chunks
 from intertie.model.manifest import MAX_FILES, BundleRef, Manifest, bundle_offsets, decode_manifest
@@ -38,7 +38,8 @@ async def read_verified(stream: AsyncGenerator[bytes, None], sha256: str, max_by
                 break
             pieces.append(piece)
     data = b"".join(pieces)
-    if size > max_bytes or (await asyncio.to_thread(hashlib.sha256, data)).hexdigest() != sha256:
+    digest = await in_thread_if_large(len(data), hashlib.sha256, data)
+    if size > max_bytes or digest.hexdigest() != sha256:
         raise error(
             Reason.DIGEST_MISMATCH,
             f"The content received for blob {sha256} does not match its size and digest.",
@@ -87,12 +88,13 @@ class TreeContents:
         This reads only the indexes of the bundles. Paths of different bundles may conflict.
         """
         entries = list(manifest.files)
-        await asyncio.to_thread(self._add_files, manifest, read)
+        if manifest.files:
+            await asyncio.to_thread(self._add_files, manifest, read)
         reads = (_Blob(each.index, each.index_size, read).fetch() for each in manifest.bundles)
         async with aclosing(in_order(reads, _STREAM_AHEAD)) as indexes:
             for bundle in manifest.bundles:
-                entries += await asyncio.to_thread(
-                    self._add_bundle, bundle, await anext(indexes), read
+                entries += await in_thread_if_large(
+                    bundle.index_size, self._add_bundle, bundle, await anext(indexes), read
                 )
                 if len(entries) > max_entries:
                     break

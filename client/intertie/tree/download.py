@@ -42,6 +42,7 @@ async def download_tree(
     declared: Collection[str] = (),
     max_bytes: float = math.inf,
     chunked: Container[str] = (),
+    on_plan: Callable[[Sequence[FileRef]], None] = lambda _: None,
 ) -> list[str]:
     """Download a tree and verify each file against its digest.
 
@@ -58,6 +59,7 @@ async def download_tree(
         declared: the user's paths or globs; hidden names in them do not need `force`.
         max_bytes: the most that the task can have written, which follows from its `resources.disk`.
         chunked: the digests that are a `digest_of_chunks` instead of a SHA-256 of the content.
+        on_plan: gets the files that will be written, before the first is read.
 
     Returns:
         Warnings to show to the user.
@@ -78,6 +80,7 @@ async def download_tree(
         check_download_size(sum(entry.size for entry in writer.files), max_bytes)
         root.mkdir(parents=True, exist_ok=True)
         await asyncio.to_thread(_check_collisions, root, entries)
+        on_plan(writer.files)
         with writer.parents() as parents:
             for entry in writer.files:
                 if entry.size > CHUNK_BYTES:

@@ -1,11 +1,11 @@
 """List and read the files of output trees, which may be hostile, for the SDK and for servers."""
 
-import asyncio
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing
 
 from msgspec.structs import asdict
 
+from intertie.base.background import in_thread_if_large
 from intertie.errors import Reason, error, invalid
 from intertie.model.chunks import CHUNK_BYTES, Extent
 from intertie.model.manifest import MAX_BYTES, decode_manifest
@@ -58,7 +58,9 @@ async def list_tree(
     async def read(sha256: str, size: int) -> bytes:
         return await read_verified(counted(sha256, size), sha256, size)
 
-    manifest = await asyncio.to_thread(decode_manifest, await read(tree.sha256, MAX_BYTES))
+    spent_before = budget.spent
+    encoded = await read(tree.sha256, MAX_BYTES)
+    manifest = await in_thread_if_large(len(encoded), decode_manifest, encoded)
     if manifest.checksums.keys() != manifest.chunks.keys():
         raise invalid("manifest.checksums", "must have each file of several chunks")
     contents = TreeContents()
@@ -80,7 +82,7 @@ async def list_tree(
                 extents=extents[entry.sha256, entry.size],
             )
 
-    return await asyncio.to_thread(list, convert())
+    return await in_thread_if_large(budget.spent - spent_before, list[TaskOutput], convert())
 
 
 async def stream_output(

@@ -1,6 +1,6 @@
 """Converters for tasks, specs, runs, events, plans and services (federation.v1)."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Any
 
 from intertie.api.federation.v1 import (
@@ -11,6 +11,7 @@ from intertie.api.federation.v1 import (
     task_service_pb2,
     task_spec_pb2,
 )
+from intertie.base.values import changed
 from intertie.errors import CallerError
 from intertie.model.chunks import Extent
 from intertie.model.lending import WhatIfReclaim
@@ -73,6 +74,22 @@ task_from_pb, task_to_pb = TASK.from_pb, TASK.to_pb
 run_from_pb, run_to_pb = RUN.from_pb, RUN.to_pb
 event_from_pb, event_to_pb = EVENT.from_pb, EVENT.to_pb
 plan_from_pb, plan_to_pb = PLAN.from_pb, PLAN.to_pb
+
+
+def tasks_of_page(messages: Iterable[task_pb2.Task], *, skip_unreadable: bool) -> Iterator[Task]:
+    """Convert a page in which a task without a spec has that of the task before it.
+
+    With `skip_unreadable`, a task that only a newer version can read causes a warning.
+    """
+    spec, spec_message = None, None
+    for message in messages:
+        if message.HasField("spec"):
+            spec, spec_message = None, message.spec
+        elif spec is None and spec_message is not None:  # The task that had it was unreadable.
+            message.spec.CopyFrom(spec_message)
+        for task in TASK.readable([message]) if skip_unreadable else [task_from_pb(message)]:
+            spec = task.spec or spec
+            yield changed(task, spec=spec)
 
 
 async def requested_spec(

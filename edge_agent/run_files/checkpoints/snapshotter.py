@@ -7,7 +7,7 @@ import os
 import threading
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, suppress
 from dataclasses import asdict, dataclass
 from functools import partial
 from itertools import count
@@ -103,6 +103,8 @@ _ERRORS = (RefusedError, IntertieError, OSError)
 AwaitRanks = Callable[[RunKey, SnapshotStep, bool], Awaitable[int]]
 """See `edge_agent.adapters.region.saves.await_ranks`."""
 _FinalResult = tuple[SavedCheckpoint | None, list[str]]
+UploadSpace = Callable[[], AbstractAsyncContextManager[None]]
+"""Returns the context that says how uploads behave in a full region."""
 
 _log = logger(__name__)
 
@@ -565,30 +567,34 @@ class Snapshotter:
         self,
         request: TakeSnapshot,
         end: RunEnding,
+        space: UploadSpace,
         *,
         is_moving: bool = False,
         is_evicted: bool = False,
     ) -> _FinalResult:
-        """Upload the disk that an ended run left. Also returns warnings for the user."""
+        """Upload the disk that an ended run left. Also returns warnings for the user.
+
+        `space` is entered only if there is something to upload.
+        """
         self.close()
         self.policy.on_end(end)
         await self._pinned.wait_for_upload(self._command)
         self._uploader.fills_cache = not is_moving  # It would only slow the owner and the move.
         self._uploader.waits_for_cache = not is_evicted
-        restored = await asyncio.to_thread(Restored.read, self._disk.directories)
-        self.unused_restore = self.unused_restore or restored.unused
         # Collecting then adds to the output directory, so a restarted agent must not look again.
         record = Path(self._disk.directories.final_snapshot)
-        with suppress(OSError, msgspec.DecodeError):
-            return msgspec.json.decode(
-                await asyncio.to_thread(record.read_bytes), type=_FinalResult
-            )
+        restored, earlier = await asyncio.to_thread(
+            lambda: (Restored.read(self._disk.directories), _read_final_result(record))
+        )
+        self.unused_restore = self.unused_restore or restored.unused
+        if earlier is not None:
+            return earlier
         saved, warnings = None, list[str]()
         for delay_s in _HOME_RETRIES_S if self._disk.is_home else (0,):
             await asyncio.sleep(delay_s)
             try:
                 saved, warnings = await self._upload_last(
-                    request, self._with_notice(end), is_evicted=is_evicted
+                    request, self._with_notice(end), space, is_evicted=is_evicted
                 )
                 break
             except _ERRORS as exc:
@@ -615,7 +621,7 @@ class Snapshotter:
         return saved, warnings
 
     async def _upload_last(
-        self, request: TakeSnapshot, end: RunEnding, *, is_evicted: bool
+        self, request: TakeSnapshot, end: RunEnding, space: UploadSpace, *, is_evicted: bool
     ) -> _FinalResult:
         """No process is left, so nothing needs a pin."""
 
@@ -653,9 +659,10 @@ class Snapshotter:
         may_be_torn = saved.has_cut_save or in_gang
         will_resume = is_evicted and is_restorable and not end.is_success
         announces = will_resume and self._command.announces_snapshot
-        saved = await self._upload(
-            saved, scan, self._disk.reader, may_be_torn=may_be_torn, announces=announces
-        )
+        async with space():
+            saved = await self._upload(
+                saved, scan, self._disk.reader, may_be_torn=may_be_torn, announces=announces
+            )
         if not is_restorable or (end.is_success and not self._disk.is_home):
             self._uploader.keep_cached(())
         if is_restorable and saved.has_cut_save:
@@ -843,3 +850,10 @@ def _omissions(scan: DiskScan) -> list[str]:
     if stripped := [path for path, file in scan.files.items() if file.loses_attributes]:
         warnings.append(f"saved without extended attributes or set-ID bits: {quoted(stripped)}")
     return warnings
+
+
+def _read_final_result(record: Path) -> _FinalResult | None:
+    """Blocks."""
+    with suppress(OSError, msgspec.DecodeError):
+        return msgspec.json.decode(record.read_bytes(), type=_FinalResult)
+    return None

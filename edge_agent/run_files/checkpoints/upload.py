@@ -16,6 +16,7 @@ from edge_agent.run_files.checkpoints.disk_scan import DiskScan
 from edge_agent.run_files.contents.snapshot_tree import SnapshotReader
 from edge_agent.run_files.transfer.blobs import RegionBlobs, SendChunk
 from edge_agent.run_files.transfer.reservations import reserve_tree
+from edge_agent.run_files.transfer.small_trees import SmallTrees, is_small
 from edge_agent.run_files.transfer.transfers import Transfers
 from edge_agent.run_files.transfer.workers import MAX_TRANSFERS
 from intertie.base.background import cancel_and_wait, in_order
@@ -143,6 +144,9 @@ class SnapshotUploader:
         size = min(plan.new_bytes, scan.disk_bytes + MAX_BYTES)  # The plan counts holes.
         count = _UploadCount(size, TransferMeter(""))
         count.add(0, is_new=False)
+        is_first = not (plan.memo or self._stored_memo or replace)
+        if is_first and not in_s3 and (small := await self._upload_small(plan, files, count)):
+            return small
         send = None if in_s3 else await self._reserve(plan, files, size, replace=replace)
         now_s = asyncio.get_running_loop().time
         started_s = now_s()
@@ -165,6 +169,25 @@ class SnapshotUploader:
         self._stored_memo = self.memo
         self._attempts = 0
         self.bytes_per_s = measured_rate(count.new_bytes, plan.new_bytes, now_s() - started_s)
+        return tree
+
+    async def _upload_small(
+        self, plan: TreePlan, files: SnapshotReader, count: _UploadCount
+    ) -> PackedTree | None:
+        """Upload a tree in one call. Return None if it is too large for that, or is refused."""
+        if not is_small([plan]):
+            return None
+        small, trial = SmallTrees(), dataclasses.replace(plan, memo={})
+        tree = await self._pack(Packer(files, small.add), trial)
+        contents = list(small.blobs.values())
+        await small.add(tree.manifest)
+        if not await small.upload(self._blobs):
+            return None
+        for blob in contents:
+            await self._send(None, count, blob)
+        self.memo = self._stored_memo = trial.memo
+        self._attempts = 0
+        self.bytes_per_s = 0
         return tree
 
     async def _pack(self, packer: Packer, plan: TreePlan) -> PackedTree:

@@ -6,8 +6,8 @@ The disk waits only if it is a home, or the task is about to resume from it.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import nullcontext, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, nullcontext, suppress
 
 from edge_agent.containment.bulkhead import Bulkhead
 from edge_agent.domain.events import (
@@ -185,21 +185,30 @@ class Collector:
         """Collecting the results changes the disk, so it goes first, and leaves space for them."""
         start, snapshotter = request.command, self._checkpoints.for_run(request.snapshot)
         must_wait = await self._resumes(request) or start.workspace is not None
-        headroom = 0
-        if not must_wait:
-            # A bug here must not cost the snapshot. Collecting the results meets it again.
-            with self._bulkhead.catch(request.key, "outputs", lambda _: None):
-                headroom = await asyncio.to_thread(self._headroom, request, directories, uid)
-        with nullcontext() if must_wait else fail_if_full(headroom):
-            saved, problems = await snapshotter.upload_final(
-                request.snapshot,
-                request.end,
-                is_moving=request.is_moving,
-                is_evicted=request.is_evicted,
-            )
-            is_alone = start.nodes == 1 and not (start.checkpoint_uri or start.workspace)
-            is_lost = is_alone and snapshotter.has_lost_disk
-            if is_lost and (saved := await self._checkpoint_directory(request, directories, uid)):
+        headroom: int | None = None
+
+        @asynccontextmanager
+        async def space() -> AsyncIterator[None]:
+            nonlocal headroom
+            if headroom is None and not must_wait:
+                # A bug here must not cost the snapshot. Collecting the results meets it again.
+                with self._bulkhead.catch(request.key, "outputs", lambda _: None):
+                    headroom = await asyncio.to_thread(self._headroom, request, directories, uid)
+            with nullcontext() if must_wait else fail_if_full(headroom or 0):
+                yield
+
+        saved, problems = await snapshotter.upload_final(
+            request.snapshot,
+            request.end,
+            space,
+            is_moving=request.is_moving,
+            is_evicted=request.is_evicted,
+        )
+        is_alone = start.nodes == 1 and not (start.checkpoint_uri or start.workspace)
+        if is_alone and snapshotter.has_lost_disk:
+            async with space():
+                saved = await self._checkpoint_directory(request, directories, uid)
+            if saved:
                 problems.append(
                     "only $INTERTIE_CHECKPOINT_DIR was kept (intertie task checkpoint --last-disk)"
                 )

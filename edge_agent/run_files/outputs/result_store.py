@@ -89,7 +89,7 @@ class ResultStore:
             with space:
                 if start.outputs:
                     return await self._store_declared(request, work)
-                return await self._store_written(start, work, scope)
+                return await self._store_written(request, work, scope)
         except (*_ERRORS, NeverFitsError) as error:
             if not start.outputs and not _output_directory(work).root.exists():
                 return Outputs()
@@ -104,14 +104,15 @@ class ResultStore:
             )
 
     async def _store_written(
-        self, start: StartRun, work: WorkDirectory, scope: ResultScope
+        self, request: Collect, work: WorkDirectory, scope: ResultScope
     ) -> Outputs:
+        start = request.command
         reader, outputs = await asyncio.to_thread(list_written, work, start, scope)
         if outputs.entries and secret_names(start.execution):
             secrets = list((await self._secrets.get(start)).values())
             await asyncio.to_thread(withhold_secrets, reader, outputs, secrets)
         outputs.holds_task = bool(outputs.errors)
-        await upload_outputs(reader, outputs, self._blobs)
+        await upload_outputs(reader, outputs, self._blobs, is_result=request.succeeded)
         return outputs
 
     async def _store_declared(self, request: Collect, work: WorkDirectory) -> Outputs:
@@ -131,7 +132,7 @@ class ResultStore:
             except _ERRORS as error:
                 errors.append(f"{error} The region keeps the outputs instead")
         outputs = await asyncio.to_thread(read_outputs, tree, start, exported)
-        await upload_outputs(tree, outputs, self._blobs)
+        await upload_outputs(tree, outputs, self._blobs, is_result=request.succeeded)
         outputs.errors[:0] = errors
         outputs.warnings[:0] = warnings
         return outputs

@@ -10,6 +10,7 @@ from edge_agent.domain.snapshot import quoted
 from edge_agent.run_files.contents.tool_credentials import tool_credentials_among
 from edge_agent.run_files.transfer.blobs import RegionBlobs
 from edge_agent.run_files.transfer.reservations import reserve_tree
+from edge_agent.run_files.transfer.small_trees import SmallTrees, is_small
 from intertie.base.values import changed
 from intertie.functions.protocol import RESULTS_FILE
 from intertie.model.manifest import MAX_FILES, tree_size
@@ -23,7 +24,7 @@ from intertie.model.secrets import secret_names
 from intertie.model.spec import FileRef
 from intertie.model.task import OutputTree
 from intertie.model.texts import abbreviated, relative_path_error
-from intertie.tree.packer import Listed, Packer, plan_tree
+from intertie.tree.packer import Listed, Packer, SendBlob, TreePlan, plan_tree
 from intertie.tree.reader import Pace, RefusedError, TreeReader, broken_links, link_destination
 from serverlib.model.agent_session import StartRun
 
@@ -105,8 +106,12 @@ def without_credentials(
     return [entry for entry in entries if (entry.hardlink or entry.path) not in withheld]
 
 
-async def upload_outputs(reader: TreeReader, outputs: Outputs, blobs: RegionBlobs) -> None:
+async def upload_outputs(
+    reader: TreeReader, outputs: Outputs, blobs: RegionBlobs, *, is_result: bool = False
+) -> None:
     """Upload the `entries` of some outputs, and set their `trees`.
+
+    `is_result` says that their run has succeeded.
 
     Raises:
         NeverFitsError: the region's store is too small for them.
@@ -116,27 +121,53 @@ async def upload_outputs(reader: TreeReader, outputs: Outputs, blobs: RegionBlob
     """
     if not outputs.entries:
         return
-    whole = await asyncio.to_thread(plan_tree, map(Listed, outputs.entries))
+    plans = await asyncio.to_thread(_plan_trees, outputs)
+    if is_small([plan for _, plan in plans]):
+        small = SmallTrees()
+        trees = await _pack_trees(reader, outputs, plans, small.add, small.add)
+        if await small.upload(blobs, [tree.sha256 for tree in trees] if is_result else ()):
+            outputs.trees += trees
+            return
+    whole = plans[0][1]
+    if len(plans) > 1:
+        whole = await asyncio.to_thread(plan_tree, map(Listed, outputs.entries))
     hash_tree = partial(Packer(reader).pack, whole)
     send = await reserve_tree(blobs, whole.new_bytes, hash_tree, must_fit=True)
-    # The second tree shows a reader which directories are ours, whatever names the task has used.
-    side = [entry for entry in outputs.entries if entry.path.startswith(outputs.side_directories)]
-    top = [
-        entry for entry in outputs.entries if not entry.path.startswith(outputs.side_directories)
-    ]
-    for entries in filter(None, (top, side)):
-        plan = await asyncio.to_thread(plan_tree, map(Listed, entries)) if side else whole
+    outputs.trees += await _pack_trees(
+        reader, outputs, plans, send, lambda manifest: blobs.upload([manifest])
+    )
+
+
+def _plan_trees(outputs: Outputs) -> list[tuple[list[FileRef], TreePlan]]:
+    """A second tree shows a reader which directories are ours, whatever names the task has used."""
+    top, side = list[FileRef](), list[FileRef]()
+    for entry in outputs.entries:
+        (side if entry.path.startswith(outputs.side_directories) else top).append(entry)
+    return [(entries, plan_tree(map(Listed, entries))) for entries in (top, side) if entries]
+
+
+async def _pack_trees(
+    reader: TreeReader,
+    outputs: Outputs,
+    plans: Sequence[tuple[list[FileRef], TreePlan]],
+    send: SendBlob,
+    send_manifest: SendBlob,
+) -> tuple[OutputTree, ...]:
+    trees = []
+    for entries, plan in plans:
         # Users compare the checksums with those of their copies.
         packed = await Packer(reader, send, with_checksums=True).pack(plan)
-        await blobs.upload([packed.manifest])
+        await send_manifest(packed.manifest)
+        is_side = entries[0].path.startswith(outputs.side_directories)
         tree = OutputTree(
             sha256=packed.manifest.sha256,
             size=tree_size(entries),
-            is_saved=entries is top,
-            is_undeclared=entries is side,
+            is_saved=not is_side,
+            is_undeclared=is_side,
             is_call_results=all(entry.path == RESULTS_FILE for entry in entries),
         )
-        outputs.trees += (tree,)
+        trees.append(tree)
+    return tuple(trees)
 
 
 def select_outputs(tree: TreeReader, patterns: Sequence[str], result: Outputs) -> list[FileRef]:

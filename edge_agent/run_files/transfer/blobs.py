@@ -386,6 +386,24 @@ class RegionBlobs:
 
         return send
 
+    async def upload_small_trees(
+        self, blobs: Sequence[Bytes], result_manifests: Sequence[str] = ()
+    ) -> bool:
+        """Store whole trees in one call. Return False if the region wants them blob by blob.
+
+        `result_manifests` names the trees if they are the outputs of a successful run.
+        """
+        request = pb.UploadSmallTreesRequest(
+            scope=current_scope.get(),
+            blobs=[blob.data for blob in blobs],
+            result_manifests=result_manifests,
+        )
+        try:
+            response = await self._stub().UploadSmallTrees(request)
+        except grpc.aio.AioRpcError:
+            return False  # The upload of each blob retries, waits for space and names the cause.
+        return bool(response.is_stored)
+
     async def missing(self, digests: Sequence[str]) -> set[str]:
         """Return the digests that the region lacks. Asking adds the others to the run's lease."""
         offsets = await self._resume_offsets(digests)

@@ -9,7 +9,7 @@ from intertie.sdk.calls.sweeps import read_sweep, without_metrics
 from serverlib.console.visit import Visit
 
 MAX_MEMBERS = 256
-"""The federation relays a few reads for each member."""
+"""The table is built in the event loop of the leader."""
 
 
 async def show_members(visit: Visit) -> Response:
@@ -18,7 +18,7 @@ async def show_members(visit: Visit) -> Response:
     array = await client.get_task(name)
     tasks = [each async for each in client.list_tasks(f'group = "{array.id}"', limit=MAX_MEMBERS)]
     if array.payload is None:
-        members = await read_sweep(visit.connection, tasks, MAX_LISTING_BYTES)
+        members = await read_sweep(visit.connection, array, tasks, MAX_LISTING_BYTES)
     else:
         members = [without_metrics(each, visit.connection.clock.now().utc_ms) for each in tasks]
     table = SweepTable(members)

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Protocol
 
 from federation.domain.ownership import AccessKind
@@ -16,6 +17,10 @@ from federation.server.task.event_feed import EventFeed
 from federation.server.task.lists import run_of
 from federation.server.task.reader import TaskReader, not_found
 from intertie.api.federation.v1 import task_service_pb2 as pb
+from intertie.api.federation.v1.member_outputs_pb2 import (
+    ReadMemberOutputsRequest,
+    ReadMemberOutputsResponse,
+)
 from intertie.base.values import changed
 from intertie.errors import IntertieError, invalid
 from intertie.identity.spiffe import Role
@@ -29,6 +34,7 @@ from intertie.model.states import RunState
 from intertie.model.task import OutputTree, Run, Task
 from intertie.model.task_logs import COMBINED, STREAMS
 from intertie.transport.gateways import receive_report
+from serverlib.blobs.member_outputs import read_members
 from serverlib.blobs.outputs import OutputFiles
 from serverlib.model.copies import RESULTS_COPY
 from serverlib.model.federation_session import ByteChunk, ReadBytes
@@ -103,7 +109,7 @@ class FileReader:
         run = self._tasks.readable(task, await self._find_run(name, request))
         if stream == REPORT and run.outputs and not request.tail_bytes:  # It lists the outputs.
             _check_reachable(self._tasks, task, run)
-        relay, reader = _check_residency(self._egress, task, run)
+        relay, reader = _check_residency(self._egress, task, run.stored_at)
         # Only the region knows the size of the log, so a negative offset counts from the end.
         offset = -request.tail_bytes or request.offset
         while True:
@@ -143,6 +149,25 @@ class FileReader:
         name = TaskName.parse(request.parent, "parent")
         source = await self._source(name)
         return await self._outputs.page(source, request)
+
+    async def member_outputs(
+        self, request: ReadMemberOutputsRequest
+    ) -> AsyncIterator[ReadMemberOutputsResponse]:
+        """Stream the listings and the small files of some members of an array."""
+        array = await self._tasks.get_for(TaskName.parse(request.name), caller())
+        await self._ownership.check(AccessKind.READ, array)
+        region = request.region
+        if region not in self._tasks.core.registry.records:
+            raise invalid("region", f"{region[:60]!r} is not a region")
+        relay, reader = _check_residency(self._egress, array, region)
+        template = ReadBytes(
+            id=0, task=str(array.name), run=0, rank=0, stream="", offset=0, limit=0, wait_ms=0
+        )
+        template = changed(template, relay=relay, reader=reader)
+        read = partial(self._relay.read, region)
+        async with aclosing(read_members(request, template, read)) as responses:
+            async for response in responses:
+                yield response
 
     async def locations(self, request: pb.ListRunLocationsRequest) -> pb.ListRunLocationsResponse:
         """Tell a gateway which runs a reader needs. Raises NOT_FOUND."""
@@ -200,7 +225,7 @@ class _RelayedOutputs:
                 check_listing(report, listing_digest(found.outputs), found.stored_at)
             return report.outputs
         if found.outputs:
-            _check_residency(self.egress, self.task, found)  # The listing may be cached.
+            _check_residency(self.egress, self.task, found.stored_at)  # The listing may be cached.
         return found.outputs
 
     async def read_blob(
@@ -220,7 +245,7 @@ class _RelayedOutputs:
 
     def _request(self, run: Run) -> ReadBytes:
         _check_reachable(self.tasks, self.task, run)
-        relay, reader = _check_residency(self.egress, self.task, run)
+        relay, reader = _check_residency(self.egress, self.task, run.stored_at)
         return changed(_read_request(self.task.name, run, 0), relay=relay, reader=reader)
 
 
@@ -250,9 +275,9 @@ def _reachable_snapshot(tasks: TaskReader, task: Task) -> str:
     return ""
 
 
-def _check_residency(egress: FederationEgress, task: Task, run: Run) -> tuple[str, str]:
+def _check_residency(egress: FederationEgress, task: Task, region: str) -> tuple[str, str]:
     """Check residency, and return the jurisdictions of the relay and the reader."""
-    egress.check(task, run.stored_at, caller())
+    egress.check(task, region, caller())
     # The region checks only one relay: the replica that the reader is connected to.
     return egress.relays()[-1].path, egress.reader(caller())
 

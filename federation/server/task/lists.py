@@ -6,7 +6,7 @@ limited number of tasks, so a selective filter returns short pages instead of sl
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from federation.domain.rows import DONE, LIVE, scope_of
 from federation.domain.task_state.descendants import is_visible
@@ -18,6 +18,7 @@ from federation.server.task.filters import (
     value_of,
 )
 from federation.server.task.reader import TaskReader, parse_project
+from intertie.api.federation.v1 import task_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.base.codec import decoder
 from intertie.base.values import changed
@@ -75,13 +76,19 @@ class TaskLister:
             token = self._tokens.seal_page("tasks", bound, before)
             return pb.ListTasksResponse(count=count, next_page_token=token)
         events, before = await self._matching(project, array, filter_, size, before)
-        tasks = take_batch(self._tasks.to_pb(task) for task in events)
+        tasks = take_batch(self._messages(events, omit_specs=request.omit_repeated_specs))
         if len(tasks) < len(events):
             before = order_of_id(events[len(tasks) - 1].id)
         return pb.ListTasksResponse(
             tasks=tasks,
             next_page_token=self._tokens.seal_page("tasks", bound, before),
         )
+
+    def _messages(self, tasks: Sequence[Task], *, omit_specs: bool) -> Iterator[task_pb2.Task]:
+        spec = None
+        for task in tasks:
+            yield self._tasks.to_pb(task, with_spec=not (omit_specs and task.spec is spec))
+            spec = task.spec
 
     def _check_names(self, project: str, filter_: TaskFilter) -> None:
         """Reject a filter whose region or group cannot exist. An empty value means "none"."""

@@ -34,6 +34,10 @@ from federation.server.task.watch import TaskWatcher
 from intertie.api.federation.v1 import gateway_pb2, task_pb2, task_spec_pb2
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1 import task_service_pb2_grpc as pb_grpc
+from intertie.api.federation.v1.member_outputs_pb2 import (
+    ReadMemberOutputsRequest,
+    ReadMemberOutputsResponse,
+)
 from intertie.base.interfaces import Clock
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, invalid
@@ -431,6 +435,11 @@ class TaskServicer(pb_grpc.TaskServiceServicer):
         self, request: pb.ReadTaskOutputRequest, context: Context
     ) -> AsyncIterator[pb.ReadTaskOutputResponse]:
         return self._file_reader.output(request)
+
+    def ReadMemberOutputs(
+        self, request: ReadMemberOutputsRequest, context: Context
+    ) -> AsyncIterator[ReadMemberOutputsResponse]:
+        return self._file_reader.member_outputs(request)
 
     def ReadTaskCheckpoint(
         self, request: pb.ReadTaskCheckpointRequest, context: Context

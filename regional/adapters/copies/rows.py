@@ -7,7 +7,7 @@ from intertie.model.spec import Residency
 from intertie.model.task import OutputTree, StoredFile
 from intertie.rules.residency import Constraints, build_constraints
 from intertie.rules.residency.constraints import ClassifiedInput
-from regional.storage.task_data import RESULTS, SNAPSHOT
+from regional.storage.task_data import COPY, RESULTS, SNAPSHOT
 from serverlib.blobs.references import Reference
 from serverlib.model.copies import CopyRequest
 
@@ -33,7 +33,7 @@ _decode = decoder(StoredCopy)
 
 def copy_name(run: int) -> str:
     """Return the name of the reference to the copy of a run's results, or for 0 of a checkpoint."""
-    return f"{RESULTS}{run}/copy" if run else f"{SNAPSHOT}copy"
+    return f"{RESULTS}{run}{COPY}" if run else f"{SNAPSHOT}copy"
 
 
 def copy_of(reference: Reference) -> StoredCopy | None:

@@ -6,6 +6,10 @@ from contextlib import aclosing
 
 from intertie.api.federation.v1 import task_service_pb2 as pb
 from intertie.api.federation.v1.blob_service_pb2 import BatchedBlob, BlobUrl
+from intertie.api.federation.v1.member_outputs_pb2 import (
+    ReadMemberOutputsRequest,
+    ReadMemberOutputsResponse,
+)
 from intertie.api.federation.v1.task_service_pb2_grpc import TaskServiceServicer
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
@@ -13,6 +17,7 @@ from intertie.identity.spiffe import Role
 from intertie.model.gateway import DIRECT, REPORT
 from intertie.model.task import OutputTree
 from intertie.wire.reports import decode_report
+from serverlib.blobs.member_outputs import read_members
 from serverlib.blobs.outputs import OutputFiles
 from serverlib.blobs.service import checked_batch
 from serverlib.blobs.store import check_digests
@@ -95,6 +100,17 @@ class ResultServicer(TaskServiceServicer):
         async with aclosing(self._outputs.read(source, request)) as responses:
             async for response in responses:
                 yield response
+
+    def ReadMemberOutputs(
+        self, request: ReadMemberOutputsRequest, context: Context
+    ) -> AsyncIterator[ReadMemberOutputsResponse]:
+        async def read(chunk: ReadBytes) -> ByteChunk:
+            async with aclosing(self._stream(chunk)) as chunks:
+                return await anext(chunks)
+
+        if request.name != capability().resource:
+            raise denied(f"The capability is not for the array {request.name[:200]!r}.")
+        return read_members(request, _read(1, 0, 0), read)
 
     async def ReadTaskCheckpoint(
         self, request: pb.ReadTaskCheckpointRequest, context: Context

@@ -30,7 +30,7 @@ from serverlib.blobs.references import (
 from serverlib.blobs.space import IDLE_MS, StoreSpace
 from serverlib.blobs.store import BlobStore
 from serverlib.blobs.usage import storage_report
-from serverlib.model.store import Store
+from serverlib.model.store import ShardCommit, Store
 from serverlib.store.memory import MemoryStore
 from tests.support.blob_table import digest, manifest_of, open_table, stored_digests
 from tests.support.clock import FakeClock
@@ -344,3 +344,36 @@ async def test_a_deletion_includes_what_an_interrupted_pull_has_left(tmp_path: P
     assert digest(b"code") in stored_digests(tmp_path)
     await uploads.release("ada", [tree])
     assert not stored_digests(tmp_path)
+
+
+async def test_additions_that_wait_share_a_commit(tmp_path: Path) -> None:
+    store = MemoryStore()
+    table = await open_table(tmp_path, store=store)
+    shared = digest(b"shared")
+    sizes = [{shared: 10, digest(bytes([n])): 1} for n in range(20)]
+    references = [table.new("ada", f"task{n}", "result", StorageClass.RESULT) for n in range(20)]
+    with patch.object(store, "commit", wraps=store.commit) as commit:
+        await asyncio.gather(*map(table.add, references, sizes))
+    assert commit.call_count == 1
+    assert table.usage["ada"] == {StorageClass.RESULT: 21 * MIN_BLOB_BYTES}
+    assert (await table.counted_blobs("ada", [shared]))[shared].counts == {StorageClass.RESULT: 20}
+    assert [each.size for each in await table.below("ada", "")] == [11] * 20
+
+
+async def test_a_failed_commit_fails_only_the_addition_that_made_it(tmp_path: Path) -> None:
+    store = MemoryStore()
+    table = await open_table(tmp_path, store=store)
+    references = [table.new("ada", f"task{n}", "lease") for n in range(3)]
+    failures, commit = [StoreUnavailableError("the disk is full")], store.commit
+
+    async def fail_once(commits: Sequence[ShardCommit]) -> None:
+        if failures:
+            raise failures.pop()
+        await commit(commits)
+
+    with patch.object(store, "commit", fail_once):
+        adds = (table.add(each, {digest(b"x"): 1}) for each in references)
+        first, *others = await asyncio.gather(*adds, return_exceptions=True)
+    assert isinstance(first, StoreUnavailableError)
+    assert others == [None, None]
+    assert [each.owner for each in await table.below("ada", "")] == ["task1", "task2"]

@@ -155,6 +155,9 @@ class Scene:
         await wait_for_state(self._tasks, name, "SUCCEEDED")
         return name
 
+    async def array(self) -> str:
+        return await self.submit(array=2)
+
     async def workspace(self) -> str:
         return await self.running(kind="KIND_WORKSPACE", name=f"lab{next(self._numbers)}")
 

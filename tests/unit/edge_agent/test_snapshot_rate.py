@@ -73,7 +73,9 @@ def test_a_snapshot_that_was_out_of_step_is_repeated_at_once(agent: CoreHarness)
 def snapshotter_of(request: TakeSnapshot, directories: RunDirectories) -> Snapshotter:
     """Return one whose uploads all fail."""
     work = WorkDirectory(directories=directories, tree=TreeReader(Path(directories.work)))
-    blobs = AsyncMock(upload=Mock(side_effect=OSError))
+    blobs = AsyncMock(
+        upload=Mock(side_effect=OSError), upload_small_trees=Mock(side_effect=OSError)
+    )
     uploader = upload.SnapshotUploader(request.command, blobs, Mock(), Mock())
     frozen = Mock(return_value=nullcontext(lambda: True))
     return Snapshotter(

@@ -15,7 +15,7 @@ from intertie.model.task import Task
 from intertie.model.validate.requests import max_written_bytes
 from intertie.sdk.calls.upload import OnProgress, Progress
 from intertie.tree.contents import TreeContents
-from intertie.tree.download import download_tree
+from intertie.tree.download import ReadFile, download_tree
 
 Stream = AsyncGenerator[bytes, None]
 
@@ -37,25 +37,31 @@ async def download_entries(
     declared: Collection[str] = (),
 ) -> list[str]:
     """Write entries of stored trees below `directory` and return warnings; see `download_tree`."""
-    done, total = 0, tree_size(entries)
-    done_before: dict[str, int] = {}
-
-    async def read(entry: FileRef, offset: int) -> Stream:
-        nonlocal done
-        done = done_before.setdefault(entry.path, done) + offset
-        async with aclosing(contents.read(entry, offset)) as stream:
-            async for chunk in stream:
-                yield chunk
-                done += len(chunk)
-                if on_progress is not None:
-                    on_progress(Progress(done, total))
-
     return await download_tree(
         directory,
         contents.in_stored_order(entries),
-        read,
+        counting_progress(contents.read, tree_size(entries), on_progress),
         force=force,
         declared=declared,
         max_bytes=max_bytes,
         chunked={entry.sha256 for entry in entries if not isinstance(entry, TaskOutput)},
     )
+
+
+def counting_progress(read: ReadFile, total: int, on_progress: OnProgress | None) -> ReadFile:
+    """Return a reader that also reports the bytes of a download of `total` bytes."""
+    if on_progress is None:
+        return read
+    done = 0
+    done_before: dict[str, int] = {}
+
+    async def counted(entry: FileRef, offset: int) -> Stream:
+        nonlocal done
+        done = done_before.setdefault(entry.path, done) + offset
+        async with aclosing(read(entry, offset)) as stream:
+            async for chunk in stream:
+                yield chunk
+                done += len(chunk)
+                on_progress(Progress(done, total))
+
+    return counted

@@ -18,6 +18,7 @@ from intertie.model.task import OutputTree, Run, Task
 from intertie.model.texts import abbreviated
 from intertie.sdk.calls.download import download_entries, max_run_bytes
 from intertie.sdk.calls.payloads import read_report, read_result, read_spec
+from intertie.sdk.calls.prefetch import NOTHING, Prefetched
 from intertie.sdk.calls.upload import OnProgress
 from intertie.sdk.connection import Connection
 from intertie.tree.contents import TreeContents, read_verified
@@ -43,6 +44,7 @@ async def list_outputs(
     run: int = 0,
     only_declared: bool = True,
     max_bytes: int = MAX_LISTING_BYTES,
+    prefetched: Prefetched = NOTHING,
 ) -> list[TaskOutput]:
     """Return the outputs of all ranks as one tree, sorted by path.
 
@@ -55,13 +57,15 @@ async def list_outputs(
     outputs, budget = list[TaskOutput](), ListingBudget(max_bytes)
     continued = set[int]() if run else superseded_runs(task)
     for each in [r for r in task.runs if r.n == run] if run else result_runs(task):
-        for tree in await _trees(connection, task, each):
+        # Only the run's own region decides what it has written. A copy needs its proof.
+        trees = prefetched.trees if each.stored_at == each.region else ()
+        for tree in trees or await _trees(connection, task, each):
             if not (tree.is_saved and each.n in continued):
-                open_blob = partial(_stream, connection, task, each.n)
+                open_blob = partial(_open_blob, connection, task, each.n, prefetched)
                 outputs += await list_tree(tree, each.n, open_blob, budget, is_continued=False)
     undeclared = set[str]()
     if only_declared:
-        patterns = OutputPatterns(await _patterns(connection, task))
+        patterns = OutputPatterns(await output_patterns(connection, task))
         undeclared = {output.path for output in outputs if not patterns.selects(output.path)}
     if undeclared:
         names = abbreviated([repr(path) for path in sorted(undeclared)])
@@ -81,6 +85,24 @@ async def download_outputs(
     force: bool,
 ) -> list[Path]:
     """Write listed outputs below `directory` and return their paths; see `download_tree`."""
+    warnings = await download_entries(
+        directory,
+        output_contents(connection, task, outputs),
+        outputs,
+        on_progress,
+        force=force,
+        max_bytes=max_output_bytes(task, outputs),
+        declared=await output_patterns(connection, task),
+    )
+    for warning in warnings:
+        _log.warning("%s", warning)
+    return [directory / local_name(output.path) for output in outputs]
+
+
+def output_contents(
+    connection: Connection, task: Task, outputs: Sequence[TaskOutput]
+) -> TreeContents:
+    """Return a reader for listed outputs of a task."""
 
     async def read(run: int, sha256: str, size: int) -> bytes:
         return await read_verified(_stream(connection, task, run, sha256), sha256, size)
@@ -89,18 +111,12 @@ async def download_outputs(
     contents = TreeContents()
     for output in outputs:
         contents.add_extents(output, output.extents, readers[output.run])
-    warnings = await download_entries(
-        directory,
-        contents,
-        outputs,
-        on_progress,
-        force=force,
-        max_bytes=max_run_bytes(task) * len(readers),
-        declared=await _patterns(connection, task),
-    )
-    for warning in warnings:
-        _log.warning("%s", warning)
-    return [directory / local_name(output.path) for output in outputs]
+    return contents
+
+
+def max_output_bytes(task: Task, outputs: Sequence[TaskOutput]) -> int:
+    """Return the most that the runs of listed outputs can have written."""
+    return max_run_bytes(task) * len({output.run for output in outputs})
 
 
 async def read_output(
@@ -122,7 +138,8 @@ async def read_output(
     yield chunk
 
 
-async def _patterns(connection: Connection, task: Task) -> list[str]:
+async def output_patterns(connection: Connection, task: Task) -> list[str]:
+    """Return the paths and globs that a task declares in `outputs`."""
     return [output.path for output in (await read_spec(connection, task)).outputs]
 
 
@@ -135,6 +152,25 @@ async def _trees(connection: Connection, task: Task, run: Run) -> Sequence[Outpu
             return (await read_report(connection, task, run)).outputs
     request = pb.GetRunRequest(name=f"{task.name}/runs/{run.n}")
     return run_from_pb(await connection.unary(TaskServiceStub, "GetRun", request)).outputs
+
+
+def _open_blob(
+    connection: Connection,
+    task: Task,
+    run: int,
+    prefetched: Prefetched,
+    sha256: str,
+    offset: int,
+    _size: int,
+) -> AsyncGenerator[bytes, None]:
+    if sha256 in prefetched.contents:
+        return stream_of(prefetched.contents[sha256][offset:])
+    return _stream(connection, task, run, sha256, offset)
+
+
+async def stream_of(data: bytes) -> AsyncGenerator[bytes, None]:
+    """Stream bytes that are in memory."""
+    yield data
 
 
 async def _stream(

@@ -4,19 +4,21 @@ import asyncio
 from collections import Counter
 from collections.abc import Sequence
 
+from intertie.base.background import in_thread_if_large
 from intertie.base.values import changed
 from intertie.errors import IntertieError
-from intertie.formats.sweep import MAX_METRICS_BYTES, METRICS_FILE, SweepMember, parse_metrics
+from intertie.formats.sweep import MAX_METRICS_BYTES, SweepMember, parse_metrics
 from intertie.formats.task_record import run_time_ms
 from intertie.model.arrays import parameters_of
+from intertie.model.member_outputs import METRICS_FILE, is_metrics_file
 from intertie.model.result_runs import result_runs
 from intertie.model.task import Task
 from intertie.model.units import format_size
-from intertie.sdk.calls.concurrency import run_concurrently
+from intertie.sdk.calls.array_outputs import map_listings
 from intertie.sdk.calls.outputs import list_outputs, read_output
+from intertie.sdk.calls.prefetch import Prefetched
 from intertie.sdk.connection import Connection
 
-MAX_CONCURRENT = 8
 MAX_LISTING_BYTES = 128 << 20
 TIMEOUT_S = 20.0
 MAX_TIMEOUTS = 3
@@ -30,47 +32,51 @@ def without_metrics(member: Task, now_ms: int) -> SweepMember:
 
 
 async def read_sweep(
-    connection: Connection, members: Sequence[Task], max_listing_bytes: int = MAX_LISTING_BYTES
+    connection: Connection,
+    array: Task,
+    members: Sequence[Task],
+    max_listing_bytes: int = MAX_LISTING_BYTES,
 ) -> list[SweepMember]:
     """Return members with their metrics, in the same order. See `Client.sweep_members`."""
     now_ms = connection.clock.now().utc_ms
-    rows = [without_metrics(member, now_ms) for member in members]
-    pending = iter(enumerate(members))
     timeouts = Counter[str]()
 
-    async def read_pending() -> None:
-        for at, member in pending:
-            regions = ", ".join(sorted({run.stored_at for run in result_runs(member)}))
-            metrics: dict[str, float] = {}
-            problem = f"{METRICS_FILE} was not read: {regions} did not answer in time"
-            try:
-                if timeouts[regions] < MAX_TIMEOUTS:
-                    async with asyncio.timeout(TIMEOUT_S):
-                        metrics, problem = await _read(connection, member, max_listing_bytes)
-            except IntertieError as exc:
-                problem = f"{METRICS_FILE} was not read: {exc.message}"
-            except TimeoutError:
-                timeouts[regions] += 1
-            rows[at] = changed(rows[at], metrics=metrics, problem=problem)
+    async def read(member: Task, prefetched: Prefetched) -> tuple[dict[str, float], str]:
+        regions = ", ".join(sorted({run.stored_at for run in result_runs(member)}))
+        try:
+            if prefetched.contents or timeouts[regions] < MAX_TIMEOUTS:
+                async with asyncio.timeout(TIMEOUT_S):
+                    return await _read(connection, member, prefetched, max_listing_bytes)
+        except IntertieError as exc:
+            return {}, f"{METRICS_FILE} was not read: {exc.message}"
+        except TimeoutError:
+            timeouts[regions] += 1
+        return {}, f"{METRICS_FILE} was not read: {regions} did not answer in time"
 
-    await run_concurrently(read_pending() for _ in range(MAX_CONCURRENT))
+    found = await map_listings(connection, array, members, read, with_metrics=True)
+    rows = []
+    for member in members:
+        metrics, problem = found.get(member.index, ({}, ""))
+        rows.append(changed(without_metrics(member, now_ms), metrics=metrics, problem=problem))
     return rows
 
 
 async def _read(
-    connection: Connection, member: Task, max_listing_bytes: int
+    connection: Connection, member: Task, prefetched: Prefetched, max_listing_bytes: int
 ) -> tuple[dict[str, float], str]:
     """Read the file at the top of the outputs, or else the only one in a directory."""
     outputs = await list_outputs(
-        connection, member, only_declared=False, max_bytes=max_listing_bytes
+        connection, member, only_declared=False, max_bytes=max_listing_bytes, prefetched=prefetched
     )
     files = [each for each in outputs if each.path == METRICS_FILE]
-    files = files or [each for each in outputs if each.path.endswith(f"/{METRICS_FILE}")]
+    files = files or [each for each in outputs if is_metrics_file(each.path)]
     if not files:
         return {}, ""
     if len(files) > 1:
         return {}, f"several directories have a {METRICS_FILE}; write one at the top of the outputs"
     if not files[0].is_file or files[0].size > MAX_METRICS_BYTES:
         return {}, f"{METRICS_FILE} must be a file of at most {format_size(MAX_METRICS_BYTES)}"
-    data = b"".join([chunk async for chunk in read_output(connection, member, files[0])])
-    return await asyncio.to_thread(parse_metrics, data)
+    data = prefetched.contents.get(files[0].sha256)
+    if data is None:
+        data = b"".join([chunk async for chunk in read_output(connection, member, files[0])])
+    return await in_thread_if_large(len(data), parse_metrics, data)

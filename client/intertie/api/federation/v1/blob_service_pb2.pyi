@@ -135,6 +135,22 @@ class ReserveSpaceResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class UploadSmallTreesRequest(_message.Message):
+    __slots__ = ("scope", "blobs", "result_manifests")
+    SCOPE_FIELD_NUMBER: _ClassVar[int]
+    BLOBS_FIELD_NUMBER: _ClassVar[int]
+    RESULT_MANIFESTS_FIELD_NUMBER: _ClassVar[int]
+    scope: BlobScope
+    blobs: _containers.RepeatedScalarFieldContainer[bytes]
+    result_manifests: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, scope: _Optional[_Union[BlobScope, _Mapping]] = ..., blobs: _Optional[_Iterable[bytes]] = ..., result_manifests: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class UploadSmallTreesResponse(_message.Message):
+    __slots__ = ("is_stored",)
+    IS_STORED_FIELD_NUMBER: _ClassVar[int]
+    is_stored: bool
+    def __init__(self, is_stored: bool = ...) -> None: ...
+
 class BlobUrl(_message.Message):
     __slots__ = ("store_url", "headers", "port", "path")
     class HeadersEntry(_message.Message):

@@ -56,6 +56,11 @@ class BlobServiceStub(object):
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReserveSpaceRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReserveSpaceResponse.FromString,
                 _registered_method=True)
+        self.UploadSmallTrees = channel.unary_unary(
+                '/intertie.api.federation.v1.BlobService/UploadSmallTrees',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.UploadSmallTreesRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.UploadSmallTreesResponse.FromString,
+                _registered_method=True)
 
 
 class BlobServiceServicer(object):
@@ -92,6 +97,14 @@ class BlobServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def UploadSmallTrees(self, request, context):
+        """Stores the blobs of a run's small trees in one commit, if they fit into the free space. Only
+        regions serve it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_BlobServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -114,6 +127,11 @@ def add_BlobServiceServicer_to_server(servicer, server):
                     servicer.ReserveSpace,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReserveSpaceRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReserveSpaceResponse.SerializeToString,
+            ),
+            'UploadSmallTrees': grpc.unary_unary_rpc_method_handler(
+                    servicer.UploadSmallTrees,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.UploadSmallTreesRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.UploadSmallTreesResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -226,6 +244,33 @@ class BlobService(object):
             '/intertie.api.federation.v1.BlobService/ReserveSpace',
             intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReserveSpaceRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.ReserveSpaceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UploadSmallTrees(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/intertie.api.federation.v1.BlobService/UploadSmallTrees',
+            intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.UploadSmallTreesRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2.UploadSmallTreesResponse.FromString,
             options,
             channel_credentials,
             insecure,

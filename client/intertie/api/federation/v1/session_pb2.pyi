@@ -2,6 +2,7 @@ from intertie.api.federation.v1 import debug_service_pb2 as _debug_service_pb2
 from intertie.api.federation.v1 import failure_pb2 as _failure_pb2
 from intertie.api.federation.v1 import files_pb2 as _files_pb2
 from intertie.api.federation.v1 import gateway_pb2 as _gateway_pb2
+from intertie.api.federation.v1 import member_outputs_pb2 as _member_outputs_pb2
 from intertie.api.federation.v1 import move_cost_pb2 as _move_cost_pb2
 from intertie.api.federation.v1 import pool_pb2 as _pool_pb2
 from intertie.api.federation.v1 import run_conditions_pb2 as _run_conditions_pb2
@@ -633,7 +634,7 @@ class InventoryRequest(_message.Message):
     def __init__(self, id: _Optional[int] = ...) -> None: ...
 
 class ReadBytes(_message.Message):
-    __slots__ = ("id", "task", "run", "rank", "stream", "offset", "limit", "wait_ms", "relay", "reader", "checkpoint_blob", "for_copy", "result_blob", "reader_region", "verify", "since", "until", "since_ms")
+    __slots__ = ("id", "task", "run", "rank", "stream", "offset", "limit", "wait_ms", "relay", "reader", "checkpoint_blob", "for_copy", "result_blob", "reader_region", "verify", "since", "until", "since_ms", "members", "with_metrics")
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
     RUN_FIELD_NUMBER: _ClassVar[int]
@@ -652,6 +653,8 @@ class ReadBytes(_message.Message):
     SINCE_FIELD_NUMBER: _ClassVar[int]
     UNTIL_FIELD_NUMBER: _ClassVar[int]
     SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    WITH_METRICS_FIELD_NUMBER: _ClassVar[int]
     id: int
     task: str
     run: int
@@ -670,7 +673,9 @@ class ReadBytes(_message.Message):
     since: str
     until: str
     since_ms: int
-    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., checkpoint_blob: _Optional[str] = ..., for_copy: bool = ..., result_blob: _Optional[str] = ..., reader_region: _Optional[str] = ..., verify: bool = ..., since: _Optional[str] = ..., until: _Optional[str] = ..., since_ms: _Optional[int] = ...) -> None: ...
+    members: _containers.RepeatedCompositeFieldContainer[_member_outputs_pb2.MemberRead]
+    with_metrics: bool
+    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., checkpoint_blob: _Optional[str] = ..., for_copy: bool = ..., result_blob: _Optional[str] = ..., reader_region: _Optional[str] = ..., verify: bool = ..., since: _Optional[str] = ..., until: _Optional[str] = ..., since_ms: _Optional[int] = ..., members: _Optional[_Iterable[_Union[_member_outputs_pb2.MemberRead, _Mapping]]] = ..., with_metrics: bool = ...) -> None: ...
 
 class PolicyUpdate(_message.Message):
     __slots__ = ("revision", "sha256", "body")

@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from intertie.api.federation.v1 import gateway_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_gateway__pb2
+from intertie.api.federation.v1 import member_outputs_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_member__outputs__pb2
 from intertie.api.federation.v1 import task_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__pb2
 from intertie.api.federation.v1 import task_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2
 
@@ -191,6 +192,11 @@ class TaskServiceStub(object):
                 '/intertie.api.federation.v1.TaskService/ListRunLocations',
                 request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsRequest.SerializeToString,
                 response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsResponse.FromString,
+                _registered_method=True)
+        self.ReadMemberOutputs = channel.unary_stream(
+                '/intertie.api.federation.v1.TaskService/ReadMemberOutputs',
+                request_serializer=intertie_dot_api_dot_federation_dot_v1_dot_member__outputs__pb2.ReadMemberOutputsRequest.SerializeToString,
+                response_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_member__outputs__pb2.ReadMemberOutputsResponse.FromString,
                 _registered_method=True)
 
 
@@ -425,6 +431,14 @@ class TaskServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadMemberOutputs(self, request, context):
+        """Streams the listings and the small files of many members of an array, from one region. A
+        capability for the array covers them all.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_TaskServiceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -572,6 +586,11 @@ def add_TaskServiceServicer_to_server(servicer, server):
                     servicer.ListRunLocations,
                     request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsRequest.FromString,
                     response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsResponse.SerializeToString,
+            ),
+            'ReadMemberOutputs': grpc.unary_stream_rpc_method_handler(
+                    servicer.ReadMemberOutputs,
+                    request_deserializer=intertie_dot_api_dot_federation_dot_v1_dot_member__outputs__pb2.ReadMemberOutputsRequest.FromString,
+                    response_serializer=intertie_dot_api_dot_federation_dot_v1_dot_member__outputs__pb2.ReadMemberOutputsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1368,6 +1387,33 @@ class TaskService(object):
             '/intertie.api.federation.v1.TaskService/ListRunLocations',
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsRequest.SerializeToString,
             intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2.ListRunLocationsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadMemberOutputs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/intertie.api.federation.v1.TaskService/ReadMemberOutputs',
+            intertie_dot_api_dot_federation_dot_v1_dot_member__outputs__pb2.ReadMemberOutputsRequest.SerializeToString,
+            intertie_dot_api_dot_federation_dot_v1_dot_member__outputs__pb2.ReadMemberOutputsResponse.FromString,
             options,
             channel_credentials,
             insecure,
