@@ -42,9 +42,9 @@ class CommandTime:
     cpu_s: float
 
 
-def run_command(cluster: Cluster, *command: str) -> CommandTime:
-    """Run a command in an empty directory, with the contexts of the cluster."""
-    environment = {**os.environ, VARIABLE: str(cluster.layout.context_file)}
+def run_command(cluster: Cluster, *command: str, context_file: Path | None = None) -> CommandTime:
+    """Run a command in an empty directory, by default with the contexts of the cluster."""
+    environment = {**os.environ, VARIABLE: str(context_file or cluster.layout.context_file)}
     environment.pop("PYTHONDONTWRITEBYTECODE", None)  # An installed package has its bytecode.
     with tempfile.TemporaryDirectory() as directory:
         before = resource.getrusage(resource.RUSAGE_CHILDREN)

@@ -14,7 +14,8 @@ import statistics
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -64,22 +65,26 @@ class TimeAndFloor:
     floor_s: float
     first_s: float
 
-    def figure(self, metric: str, target: float) -> Figure:
+    def figure(self, metric: str, target: float | None = None) -> Figure:
         """Return the ratio as a figure."""
-        note = (
-            f"<= {target}; {self.time_s:.3f} s against {self.floor_s:.3f} s; "
-            f"{self.first_s:.3f} s at first"
-        )
+        note = f"{self.time_s:.4f} s against {self.floor_s:.4f} s; {self.first_s:.3f} s at first"
+        note = note if target is None else f"<= {target}; {note}"
         return Figure(metric, self.time_s / self.floor_s, "x", note)
 
 
-async def _take_turns(
-    feature: Callable[[], Awaitable[object]], floor: Callable[[], Awaitable[object]]
+async def take_turns(
+    feature: Callable[[], Awaitable[object]],
+    floor: Callable[[], Awaitable[object]],
+    *,
+    rounds: int = ROUNDS,
+    prepare: Callable[[], None] = lambda: None,
 ) -> TimeAndFloor:
+    """Time a feature and its floor in turns. `prepare` runs before each, and is not timed."""
     times_s: list[float] = []
     floors_s: list[float] = []
-    for _ in range(1 + ROUNDS):
+    for _ in range(1 + rounds):
         for work, samples in ((feature, times_s), (floor, floors_s)):
+            prepare()
             started = time.perf_counter()
             await work()
             samples.append(time.perf_counter() - started)
@@ -88,28 +93,37 @@ async def _take_turns(
 
 async def sweep_show(cluster: Cluster, array_id: str) -> TimeAndFloor:
     """Time `task show` of an array, against a Python process that imports gRPC."""
-    return await _take_turns(
+    return await take_turns(
         lambda: asyncio.to_thread(run_command, cluster, *INTERTIE, "task", "show", array_id),
         lambda: asyncio.to_thread(run_command, cluster, *FLOOR),
     )
 
 
+@asynccontextmanager
+async def console_browser(client: Client) -> AsyncIterator[httpx.AsyncClient]:
+    """Log in to the console as the client's user."""
+    link = await AdminClient(client.connection).create_console_link()
+    origin, token = link.split("/login#")
+    async with httpx.AsyncClient(
+        base_url=origin, headers={"origin": origin}, trust_env=False, timeout=600
+    ) as browser:
+        response = await browser.post("/login", data={"token": token})
+        assert response.is_redirect, "the login failed"
+        yield browser
+
+
 async def console_list(cluster: Cluster, array_id: str) -> TimeAndFloor:
     """Time the console's list of tasks, with an array on it, against one page by the SDK."""
-    async with Client.from_context("dev", config=cluster.layout.context_file) as client:
-        link = await AdminClient(client.connection).create_console_link()
-        origin, token = link.split("/login#")
-        async with httpx.AsyncClient(
-            base_url=origin, headers={"origin": origin}, trust_env=False, timeout=600
-        ) as browser:
-            response = await browser.post("/login", data={"token": token})
-            assert response.is_redirect, "the login failed"
+    async with (
+        Client.from_context("dev", config=cluster.layout.context_file) as client,
+        console_browser(client) as browser,
+    ):
 
-            async def view() -> None:
-                page = await browser.get("/tasks")
-                assert array_id in page.text, "the array is not on the first page"
+        async def view() -> None:
+            page = await browser.get("/tasks")
+            assert array_id in page.text, "the array is not on the first page"
 
-            return await _take_turns(view, lambda: client.list_task_page("", ""))
+        return await take_turns(view, lambda: client.list_task_page("", ""))
 
 
 async def metering_pull(cluster: Cluster) -> TimeAndFloor:
@@ -126,7 +140,7 @@ async def metering_pull(cluster: Cluster) -> TimeAndFloor:
             command = (sys.executable, "-c", _PARSE_AND_HASH, directories[-1])
             await asyncio.to_thread(run_command, cluster, *command)
 
-        return await _take_turns(pull, parse_and_hash)
+        return await take_turns(pull, parse_and_hash)
 
 
 async def totals_figures(cluster: Cluster, array_id: str) -> list[Figure]:
