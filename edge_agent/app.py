@@ -31,6 +31,7 @@ from edge_agent.domain.state import COMMAND, RUN, SAMPLE, SHARD
 from edge_agent.drivers.setup_handover import SetupHandover
 from edge_agent.drivers.supervisor_process import SupervisorProcess
 from edge_agent.drivers.supervisor_session import SupervisorSession
+from edge_agent.drivers.translate import node_slots
 from edge_agent.drivers.watchdog import MemoryWatchdog
 from edge_agent.fingerprint.machine_id import machine_id
 from edge_agent.node_disk.directories import PAUSE_FILE
@@ -38,7 +39,6 @@ from edge_agent.node_disk.trees import RunTrees
 from edge_agent.run_files.inputs.data_step import with_input_space
 from edge_agent.run_files.transfer.workers import MAX_THREADS, ProjectExecutor
 from edge_agent.site_network.monitor import SiteMonitor
-from edge_agent.supervisor.domain.table import MAX_RUNS
 from edge_agent.telemetry.collector import TelemetryCollector
 from edge_agent.telemetry.coolant import coolant_sensors
 from edge_agent.telemetry.host_usage import OwnerUsage
@@ -398,7 +398,7 @@ class Application:
             listed += core.orphans.inventory
         capability = node.paths.advertise(self._site.advertise(node.capability))
         capability = node.region_volumes.advertise(capability)
-        capability = changed(capability, slots=min(self.settings.uid_count, MAX_RUNS))
+        capability = changed(capability, slots=node_slots(self.settings.uid_count))
         if not node.support.sandbox:
             tags = {**capability.sandbox_tags, LINKS: "true"}
             capability = changed(capability, sandbox_tags=tags)

@@ -15,6 +15,7 @@ from edge_agent.domain.events import (
     UsageMeasured,
 )
 from edge_agent.supervisor import protocol, report
+from edge_agent.supervisor.domain.table import MAX_RUNS
 from edge_agent.supervisor.protocol import Body, ProtocolError
 from edge_agent.supervisor.report import Ended, RunView, StartFailure
 from edge_agent.supervisor.spec import MAX_MS, MAX_REASON, FencingToken, task_of
@@ -43,6 +44,11 @@ _RETRYABLE = frozenset(
         protocol.DEADLINE_PASSED,
     }
 )
+
+
+def node_slots(uid_count: int) -> int:
+    """Return how many runs a node can hold. Each needs a user ID and a row of the supervisor."""
+    return min(uid_count, MAX_RUNS)
 
 
 def run_name(task: str, n: int) -> str:

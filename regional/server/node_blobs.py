@@ -47,7 +47,7 @@ from serverlib.runtime.commit_loop import CommitLoop
 
 _POLL_S = 0.1
 _MAX_SMALL_MANIFEST_BYTES = 32 << 10
-"""It is decoded in the event loop."""
+"""A result's manifest is decoded in the event loop, so it must be short."""
 _DISKS_PER_LEASE, _EXTRA_BYTES = 4, 16 << 30
 """A run's lease can have its last snapshots, outputs and logs, and a run exceeds its disk before it
 is stopped."""

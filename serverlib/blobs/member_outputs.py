@@ -9,7 +9,7 @@ from intertie.api.federation.v1 import member_outputs_pb2 as pb
 from intertie.base.values import changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.arrays import MAX_INDEX, array_id_of
-from intertie.model.member_outputs import MAX_FILES, MAX_MEMBERS, MEMBERS_STREAM, MemberRead
+from intertie.model.member_outputs import MAX_MEMBER_FILES, MAX_MEMBERS, MEMBERS_STREAM, MemberRead
 from serverlib.blobs.store import check_digests
 from serverlib.model.federation_session import ByteChunk, ReadBytes
 
@@ -57,8 +57,8 @@ def _checked_members(request: pb.ReadMemberOutputsRequest) -> list[MemberRead]:
     for member in members:
         if not (0 <= member.index <= MAX_INDEX and member.run > 0):
             raise invalid("members", "needs the index of a member, and the number of its run")
-        if len(member.files) > MAX_FILES:
-            raise invalid("members.files", f"has more than {MAX_FILES} digests")
+        if len(member.files) > MAX_MEMBER_FILES:
+            raise invalid("members.files", f"has more than {MAX_MEMBER_FILES} digests")
         check_digests(member.files)
     return members
 

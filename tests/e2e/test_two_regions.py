@@ -148,7 +148,7 @@ async def test_logs_are_readable_only_within_the_residency_of_the_task(client: C
 
 
 async def test_the_metrics_of_an_array_are_readable_only_within_its_residency(
-    client: Client,
+    cluster: RealCluster, client: Client
 ) -> None:
     run = RunSpec(command=("sh", "-c", "echo '{\"loss\": 1}' > metrics.json"))
     members = {}
@@ -159,6 +159,16 @@ async def test_the_metrics_of_an_array_are_readable_only_within_its_residency(
     assert [member.metrics for member in members["DE"]] == [{"loss": 1}] * 2
     assert [member.metrics for member in members["CN"]] == [{}] * 2
     assert all("may not" in member.problem for member in members["CN"])
+
+    best = cluster.cli("task", "list", array.id, "--sort", "loss")
+    assert (best.returncode != 0, best.stdout) == (True, "")
+    assert best.stderr.count("was not read") == 1
+    assert "The metrics of 2 of 2 members could not be read" in best.stderr
+    assert cluster.cli("task", "list", array.id, "--sort", "time").returncode == 0
+    others = cluster.cli("task", "list", array.id, "-o", "csv", "--filter", 'region != "cn-south"')
+    assert others.returncode == 0, others.stderr
+    with pytest.raises(IntertieError, match="is not a member"):
+        await client.sweep_members(array, [members["DE"][0].task])
 
 
 async def test_a_relay_outside_the_zone_needs_consent_and_is_in_the_proof(

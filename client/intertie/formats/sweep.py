@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
 from intertie.base.values import Value, field
-from intertie.errors import invalid
+from intertie.errors import Reason, error, invalid
 from intertie.model.member_outputs import METRICS_FILE
 from intertie.model.task import Task
 from intertie.model.texts import abbreviated
@@ -23,13 +23,17 @@ _OWN_COLUMNS = ("index", "name", "id", "state", "time", "time_s", "region", "rea
 
 
 class SweepMember(Value, frozen=True, kw_only=True):
-    """A member of an array. `problem` says why some or all of its metrics are missing."""
+    """A member of an array. `problem` says why some or all of its metrics are missing.
+
+    `read_error` is set if its outputs could not be read, so that it may have any metrics.
+    """
 
     task: Task
     run_ms: int = 0
     parameters: Mapping[str, str] = field(default_factory=dict)
     metrics: Mapping[str, float] = field(default_factory=dict)
     problem: str = ""
+    read_error: Reason | None = None
 
 
 def parse_metrics(data: bytes) -> tuple[dict[str, float], str]:
@@ -109,6 +113,24 @@ class SweepTable:
     def _title(self, name: str) -> str:
         is_taken = name.lower() in _OWN_COLUMNS or name in self.parameters
         return f"metrics.{name}" if is_taken or name.startswith(("metrics.", "-")) else name
+
+    def check_complete(self) -> None:
+        """Raise the error of the members whose metrics could not be read, if there are any."""
+        unread = [member.read_error for member in self._members if member.read_error]
+        if unread:
+            raise error(
+                unread[0],
+                f"The metrics of {len(unread)} of {len(self._members)} members could not be read, "
+                "so the best one may be missing.",
+                remedy="Remove the cause that the warnings name. To leave out the members of a "
+                """region, add: --filter 'region != "REGION"'""",
+            )
+
+    def needs_metrics(self, order: str) -> bool:
+        """Return whether an order is by a metric, which the table may not have."""
+        known = ("", "index", "state", "time", *self.parameters)
+        title = order.removeprefix("-")
+        return title in self.metrics or title.lower() not in map(str.lower, known)
 
     def sorted_by(self, order: str) -> list[SweepMember]:
         """Sort by a column, descending if it starts with `-`. Missing values and NaN come last.

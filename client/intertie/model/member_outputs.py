@@ -4,10 +4,10 @@ from intertie.base.values import Value
 
 MEMBERS_STREAM = "members"
 METRICS_FILE = "metrics.json"
-MAX_MEMBERS = 20_000
-"""The members of one call."""
-MAX_FILES = 256
-"""The files that one call can name for a member."""
+MAX_MEMBERS = 10_000
+"""One call can ask for so many members. Servers refuse any list of over 16,000 entries."""
+MAX_MEMBER_FILES = 256
+"""One call can name so many files of a member."""
 MAX_MEMBER_BYTES = 480 << 10
 """The content that one member can have in an answer. It fits into one relayed chunk."""
 

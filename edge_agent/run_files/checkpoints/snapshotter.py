@@ -853,7 +853,7 @@ def _omissions(scan: DiskScan) -> list[str]:
 
 
 def _read_final_result(record: Path) -> _FinalResult | None:
-    """Blocks."""
+    """Return what an earlier start of the agent has uploaded, if anything. Blocks."""
     with suppress(OSError, msgspec.DecodeError):
         return msgspec.json.decode(record.read_bytes(), type=_FinalResult)
     return None

@@ -100,7 +100,7 @@ class LingeringRuns:
         elif run.holds_only_disk and (
             run.federation in self.discarded
             or (self._is_blocked(run) and self._is_taken_back(run))
-            or self._is_in_the_way(run)
+            or self._blocks_queued_run(run)
         ):
             self._end_without_files(run)
 
@@ -121,7 +121,7 @@ class LingeringRuns:
         others = foreign(self.pool.reservations, job_of([run], self.timing.notice_ms), now_ms)
         return any(each.is_active(now_ms) and run.node in each.nodes for each in others)
 
-    def _is_in_the_way(self, run: RegionRank) -> bool:
+    def _blocks_queued_run(self, run: RegionRank) -> bool:
         node = [run.node]
         for group in self.queue.classes:
             may_displace = group.priority < FIRST_GUEST and run.request.reclaimable

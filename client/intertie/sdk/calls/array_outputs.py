@@ -12,7 +12,7 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.chunks import CHUNK_BYTES
 from intertie.model.manifest import tree_size
-from intertie.model.member_outputs import MAX_FILES, MAX_MEMBER_BYTES, MemberRead
+from intertie.model.member_outputs import MAX_MEMBER_BYTES, MAX_MEMBER_FILES, MemberRead
 from intertie.model.outputs import TaskOutput
 from intertie.model.result_runs import result_runs
 from intertie.model.spec import FileRef
@@ -77,9 +77,7 @@ async def map_listings(
     return results
 
 
-async def with_whole_spec(
-    connection: Connection, array: Task, members: Sequence[Task]
-) -> list[Task]:
+async def _with_payload(connection: Connection, array: Task, members: Sequence[Task]) -> list[Task]:
     """Give members the payload of their array, so that it is read only once."""
     if array.payload is None or not members:
         return list(members)
@@ -95,7 +93,7 @@ async def list_array_outputs(
     async def read(member: Task, prefetched: Prefetched) -> list[TaskOutput]:
         return await list_outputs(connection, member, prefetched=prefetched)
 
-    members = await with_whole_spec(connection, array, [m for m in members if result_runs(m)])
+    members = await _with_payload(connection, array, [m for m in members if result_runs(m)])
     listings = await map_listings(connection, array, members, read)
     return [
         changed(output, path=f"{index}/{output.path}")
@@ -228,6 +226,6 @@ class _ArrayFiles:
 def _small_digests(files: Sequence[TaskOutput]) -> tuple[str, ...]:
     """Many small files are quicker to read with their bundle, so then name none."""
     sizes = {file.sha256: file.size for file in files if file.size <= MAX_MEMBER_BYTES}
-    if len(sizes) > MAX_FILES or sum(sizes.values()) > MAX_MEMBER_BYTES:
+    if len(sizes) > MAX_MEMBER_FILES or sum(sizes.values()) > MAX_MEMBER_BYTES:
         return ()
     return tuple(sizes)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from intertie.base.background import in_thread_if_large
 from intertie.base.values import changed
-from intertie.errors import IntertieError
+from intertie.errors import IntertieError, Reason, invalid
 from intertie.formats.sweep import MAX_METRICS_BYTES, SweepMember, parse_metrics
 from intertie.formats.task_record import run_time_ms
 from intertie.model.arrays import parameters_of
@@ -41,24 +41,29 @@ async def read_sweep(
     now_ms = connection.clock.now().utc_ms
     timeouts = Counter[str]()
 
-    async def read(member: Task, prefetched: Prefetched) -> tuple[dict[str, float], str]:
+    async def read(member: Task, prefetched: Prefetched) -> SweepMember:
+        row = without_metrics(member, now_ms)
         regions = ", ".join(sorted({run.stored_at for run in result_runs(member)}))
+        reason, cause = Reason.REGION_UNREACHABLE, f"{regions} did not answer in time"
         try:
             if prefetched.contents or timeouts[regions] < MAX_TIMEOUTS:
                 async with asyncio.timeout(TIMEOUT_S):
-                    return await _read(connection, member, prefetched, max_listing_bytes)
+                    metrics, problem = await _read(
+                        connection, member, prefetched, max_listing_bytes
+                    )
+                return changed(row, metrics=metrics, problem=problem)
         except IntertieError as exc:
-            return {}, f"{METRICS_FILE} was not read: {exc.message}"
+            # Without its name, the members that have one cause share one warning.
+            cause = exc.message.replace(str(member.name), "the member")
+            reason = exc.reason
         except TimeoutError:
             timeouts[regions] += 1
-        return {}, f"{METRICS_FILE} was not read: {regions} did not answer in time"
+        return changed(row, problem=f"{METRICS_FILE} was not read: {cause}", read_error=reason)
 
+    if other := next((member for member in members if member.group != array.id), None):
+        raise invalid("members", f"{other.name} is not a member of {array.name}")
     found = await map_listings(connection, array, members, read, with_metrics=True)
-    rows = []
-    for member in members:
-        metrics, problem = found.get(member.index, ({}, ""))
-        rows.append(changed(without_metrics(member, now_ms), metrics=metrics, problem=problem))
-    return rows
+    return [found.get(member.index) or without_metrics(member, now_ms) for member in members]
 
 
 async def _read(
