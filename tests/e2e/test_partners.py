@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -94,6 +95,9 @@ async def borrow_for_a_pipeline(user: User) -> None:
     sweep = await step(first, "out", BORROWED, array=2)
     merged = await step(sweep, "*/out", BORROWED)
     assert await output(user, await step(merged, "out", AT_HOME), REGION) == "a\na\n"
+    with patch("intertie.sdk.calls.outputs.read_result", side_effect=AssertionError("alone")):
+        listed = [each.path async for each in user.client.list_outputs(str(sweep.name))]
+    assert listed == ["0/out", "1/out"]
 
 
 async def borrow_for_a_gang(user: User) -> Task:

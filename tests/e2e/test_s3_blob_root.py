@@ -45,3 +45,12 @@ async def test_only_a_download_crosses_the_region(s3_cluster: RealCluster, tmp_p
     content = (tmp_path / "out" / "both").read_bytes()
     assert content[SIZE:] == content[:1_000_000]
     assert count_metric(port, "out", "blob_bytes") > SIZE
+
+
+async def test_small_results_are_stored_and_read_together(s3_cluster: RealCluster) -> None:
+    script = """echo "{\\"loss\\": $INTERTIE_ARRAY_INDEX}" > "$INTERTIE_OUTPUT_DIR/metrics.json" """
+    async with connect(s3_cluster) as user:
+        array = await user.wait(await user.submit(script, array=12))
+        with patch("intertie.sdk.calls.outputs.read_result", side_effect=AssertionError("alone")):
+            members = await user.client.sweep_members(array)
+    assert [member.metrics for member in members] == [{"loss": index} for index in range(12)]

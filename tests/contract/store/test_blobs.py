@@ -549,3 +549,19 @@ async def test_full_disk_rejects_data_and_keeps_the_offset(small_disk: Path) -> 
     ballast.unlink()
     await _upload(blobs)
     assert await _read(blobs) == _DATA
+
+
+async def test_small_blobs_appear_only_after_they_are_recorded(blobs: BlobStore) -> None:
+    contents = {hashlib.sha256(data).hexdigest(): data for data in (b"other", _DATA)}
+
+    async def refuse() -> None:
+        assert not any(stat.exists for stat in await blobs.stat(list(contents)))
+        raise StoreUnavailableError("the database is full")
+
+    with pytest.raises(StoreUnavailableError):
+        await blobs.put_all(contents, refuse)
+    assert not any(stat.exists for stat in await blobs.stat(list(contents)))
+
+    await blobs.put(b"other")
+    await blobs.put_all(contents, lambda: asyncio.sleep(0))
+    assert {each: await blobs.get(each, len(_DATA)) for each in contents} == contents

@@ -355,7 +355,7 @@ async def test_user_ids_limit_the_runs_and_own_rules_explain_a_failure(site: Sit
     site.region.send("n1", first)
     await site.wait_output("n1", first, b"no coolant")
     site.region.send("n1", second)
-    assert "all slots" in (await site.region.ended(second)).evidence[Evidence.STAGING]
+    assert (await site.region.ended(second)).evidence.keys() == {Evidence.NO_SLOT}
     (site.agents[0].directory(first) / "work" / "go").touch()
     diagnosis = (await site.region.ended(first)).diagnosis
     assert diagnosis is not None
