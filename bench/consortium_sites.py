@@ -130,7 +130,7 @@ class Consortium:
         """Count an exception and continue, so that one trial finds many errors."""
         try:
             yield
-        except Exception as error:  # noqa: BLE001 - it fails the trial at the end
+        except Exception as error:
             log.info("%s failed", what, exc_info=True)
             self.count(metric, f"{what}: {type(error).__name__}: {error}")
 
@@ -165,7 +165,7 @@ class Consortium:
         """Run a script that must succeed, unless the host's site gets lost."""
         try:
             host.run(script)
-        except (AssertionError, OSError, ValueError):
+        except AssertionError, OSError, ValueError:
             if self.survives(host):
                 raise
 

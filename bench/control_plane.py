@@ -150,7 +150,7 @@ async def _freed_gpus(bench: Bench, name: str, nodes: Sequence[LightNode]) -> No
         bench.add(f"freed_gpu_idle_s.{suffix}", quantile(times_s, 0.95), "s", note)
 
 
-def life_cycles(count: int) -> "Part":
+def life_cycles(count: int) -> Part:
     """Return the part that runs 10,000 empty tasks on `count` regions."""
 
     async def measure(bench: Bench, cluster: Cluster) -> None:

@@ -43,7 +43,7 @@ class LabSite:
     has_used_source: bool
     position_ms: float
 
-    def rtt_ms(self, other: "LabSite") -> float:
+    def rtt_ms(self, other: LabSite) -> float:
         """Return the round-trip time to another lab."""
         return 2 + abs(self.position_ms - other.position_ms)
 

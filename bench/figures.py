@@ -175,7 +175,7 @@ def labs() -> None:
     delays, losses = figure.subplots(1, 2, sharey=True, width_ratios=(5, 2))
     delays.barh(labels, waits_h, 0.6, color=colors)
     bars = delays.barh(labels, repeats_h, 0.6, left=waits_h, color=LOSS_COLOR)
-    delays.bar_label(bars, list(map(_describe_delay, waits_h, repeats_h)), padding=4)
+    delays.bar_label(bars, list(map(_describe_delay, waits_h, repeats_h, strict=True)), padding=4)
     delays.set_title("Mean delay of a job", loc="left", fontsize=10)
     delays.set_xlim(0, 1.2 * max(waits_h))
     delays.invert_yaxis()

@@ -18,7 +18,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from heapq import nlargest
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.request import urlopen
 
 import httpx
@@ -38,8 +38,6 @@ from intertie.transport.credentials import anonymous_credentials
 from tests.support.cluster import LARGE, SMALL, RealCluster, connect, make_cluster
 from tests.support.hostile import calls, tenants, trees, web
 
-T = TypeVar("T")
-
 ATTACKS = ("calls", "trees", "console", "join")
 AGENTS = 2
 TIMEOUT_S = 20.0
@@ -58,7 +56,7 @@ def _now() -> float:
 # --- the attackers -------------------------------------------------------------------------------
 
 
-async def _send_all(
+async def _send_all[T](
     inputs: Iterator[T], send: Callable[[T], Awaitable[str]], workers: int, seconds: float
 ) -> None:
     """Send inputs for some time. Print each with its result and duration, as a line of JSON."""

@@ -176,7 +176,7 @@ class Easy(Baseline):
                     shadow_ms, spare = self._reserve(number)
             elif is_in_time:
                 self.start(number, nodes)
-            elif nodes := self.fit(number, list(map(min, self.free, spare))):
+            elif nodes := self.fit(number, list(map(min, self.free, spare, strict=True))):
                 self.add_devices(spare, number, nodes, -1)
                 self.start(number, nodes)
             else:

@@ -92,7 +92,7 @@ class ShortRetention(RealCluster):
 
     def _config(self, name: str) -> dict[str, configs.Table]:
         # The short leases of a development cluster expire on a busy machine.
-        tables = super()._config(name) | {"timing": {}}
+        tables: dict[str, configs.Table] = super()._config(name) | {"timing": {}}
         if name in self.description.agents:
             tables["capacity"] = {"cpu": "8", "memory": "8GiB", "disk": "8GiB"}
             return tables | {"": {**tables[""], "cache": f"{MOVING_SAVE_MIB}MiB"}}

@@ -122,7 +122,7 @@ class Caller:
             first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
             headers = dict(line.split(": ", 1) for line in lines)
             body = await reader.readexactly(int(headers["content-length"]))
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             return Answer(at_s, (clock() - started) * 1000, 0, "", "")
         ms = (clock() - started) * 1000
         if headers.get("connection") == "close":
@@ -142,7 +142,7 @@ def read_gaps(path: Path) -> list[float]:
             times = sorted(float(row["t_s"]) for row in csv.DictReader(file))
     except OSError as exc:
         sys.exit(f"--trace: cannot read {path}: {exc}")
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         sys.exit(f"--trace: {path} needs a column t_s with a number of seconds in every row")
     if len(set(times)) < 2 or not all(map(math.isfinite, times)):
         sys.exit(f"--trace: {path} needs at least two different, finite values of t_s")

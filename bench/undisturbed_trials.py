@@ -49,7 +49,7 @@ class FaultPlan:
     first_full_round: int = 0
 
     @classmethod
-    def from_seed(cls, seed: int) -> "FaultPlan":
+    def from_seed(cls, seed: int) -> FaultPlan:
         source = random.Random(seed)
         faults = [Fault.EVICTION, Fault.EVICTION, Fault.LOST_NODE]
         source.shuffle(faults)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from devcluster.identities import issue_user
 from devcluster.layout import PROJECT, Layout
@@ -18,10 +18,8 @@ from intertie.sdk.projects import ProjectClient
 ADMIN = "dev-admin"
 REASON = "intertie dev up"
 
-T = TypeVar("T")
 
-
-def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine in a separate thread, so that this also works inside an event loop."""
     with ThreadPoolExecutor(1, "dev-admin") as pool:
         return pool.submit(asyncio.run, coroutine).result()

@@ -88,7 +88,7 @@ def send_delay_command(layout: Layout, command: dict[str, Any]) -> list[dict[str
             connection.connect(str(layout.delay_control))
             connection.sendall(json.dumps(command).encode() + b"\n")
             response = json.loads(connection.makefile().readline())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             raise error(
                 Reason.UNREACHABLE,
                 "The delay proxy is not responding.",

@@ -176,7 +176,7 @@ class Description:
         regions = {name: region.ports for name, region in self.regions.items()}
         return {**self.replicas, **regions, **self.agents}
 
-    def with_telemetry(self, name: str, port: int) -> "Description":
+    def with_telemetry(self, name: str, port: int) -> Description:
         """Return a copy with a different telemetry port for one process."""
         ports = replace(self.servers[name], telemetry=port)
         if name == "federation":

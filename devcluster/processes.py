@@ -52,7 +52,7 @@ def start_time(pid: int) -> int:
     """Return a process's start time in clock ticks since boot, or 0 if it has exited."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(encoding="ascii")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0
     fields = stat.rpartition(")")[2].split()
     return 0 if fields[0] == "Z" else int(fields[19])
@@ -174,7 +174,7 @@ def _is_healthy(process: ClusterProcess) -> bool:
         try:
             connection.request("GET", f"/{path}")
             return connection.getresponse().status == HTTPStatus.OK
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
 
 

@@ -38,7 +38,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return command.main("edge_agent", Config, _exec_agent, argv, _check)
 
 
-def _check(config: "Config") -> int:
+def _check(config: Config) -> int:
     from serverlib.runtime.process.checks import check_identity
 
     config.as_settings()
@@ -51,7 +51,7 @@ def _defer_drain() -> None:
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.Signals[DRAIN_SIGNAL]])
 
 
-def _exec_agent(config: "Config") -> NoReturn:
+def _exec_agent(config: Config) -> NoReturn:
     _exec_with(config.as_settings())
 
 

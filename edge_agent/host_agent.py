@@ -271,6 +271,6 @@ class HostAgent(Application):
 def _exists(pid: int) -> bool:
     try:
         os.kill(pid, 0)
-    except (ProcessLookupError, PermissionError):  # The PID may belong to another user by now.
+    except ProcessLookupError, PermissionError:  # The PID may belong to another user by now.
         return False
     return True

@@ -23,6 +23,7 @@ from edge_agent.supervisor.disk.journal import Journal, SchemaError
 from edge_agent.supervisor.machine import tmpdir
 from edge_agent.supervisor.machine.cgroup import PREFIX, CgroupFs
 from edge_agent.supervisor.machine.containment import kill_groups, machine_mounts
+from intertie.base import lookup
 from intertie.errors import Reason, error
 from intertie.identity.load import CERT, JOIN_ENDPOINTS, KEY, PENDING_KEY, REGION_TRUST, TRUST
 from serverlib.model.upgrades import OUTCOME_FILE, PIN_FILE, RETRY_FILE, SESSION_PROBE_FILE
@@ -52,7 +53,7 @@ async def count_unsent(config: Config) -> int:
         IntertieError: STATE_DIR_IN_USE if the agent runs, or the error of a damaged journal.
     """
     journal = Directories(config.state_dir, None).journal
-    if read_owner(config.state_dir) != OWNER or not journal.exists():
+    if read_owner(config.state_dir) != OWNER or not lookup.exists(journal):
         return 0
     store = JournalStore(journal)
     try:
@@ -92,7 +93,7 @@ def remove_node(config: Config, file: Path) -> list[Path]:
         paths += [config.identity_dir / n for n in (CERT, TRUST, REGION_TRUST, JOIN_ENDPOINTS)]
     for path in paths:
         remove_tree(str(path))
-        if path.exists():
+        if lookup.exists(path):
             remedy = "Delete it as root, and repeat the command."
             raise error(Reason.WRONG_STATE, f"{path} cannot be deleted.", remedy=remedy)
     file.unlink()
@@ -100,7 +101,7 @@ def remove_node(config: Config, file: Path) -> list[Path]:
     for directory in parents:
         with suppress(OSError):
             directory.rmdir()
-    return [directory for directory in dict.fromkeys(parents) if directory.exists()]
+    return [directory for directory in dict.fromkeys(parents) if lookup.exists(directory)]
 
 
 def _stop_supervisor(directory: Path) -> None:

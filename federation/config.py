@@ -114,7 +114,7 @@ class TimingSection(Section):
         ),
     )
 
-    def with_defaults(self) -> "TimingSection":
+    def with_defaults(self) -> TimingSection:
         """Return a copy in which the unset timeouts suit `max_outage`.
 
         Raises:
@@ -139,7 +139,7 @@ class TimingSection(Section):
         return timing
 
     @model_validator(mode="after")
-    def _check_consistency(self) -> "TimingSection":
+    def _check_consistency(self) -> TimingSection:
         if self.lease < RENEWALS * self.heartbeat:
             raise ValueError(
                 f"lease must be at least {RENEWALS} heartbeats, because a region renews it "
@@ -265,7 +265,7 @@ class BlobSection(Section):
     )
 
     @model_validator(mode="after")
-    def _check_consistency(self) -> "BlobSection":
+    def _check_consistency(self) -> BlobSection:
         if self.retention < _MIN_BLOB_RETENTION_MS:
             raise ValueError(
                 "retention must be at least 10 minutes, so that a blob lasts until its task is "
@@ -301,7 +301,7 @@ class RetentionSection(Section):
     )
 
     @model_validator(mode="after")
-    def _check_consistency(self) -> "RetentionSection":
+    def _check_consistency(self) -> RetentionSection:
         if self.tasks < KEEP_MS:
             raise ValueError(
                 "tasks must be at least 8 days, so that a retried request still finds its task"
@@ -320,7 +320,7 @@ class NotificationsSection(Section):
     )
 
     @model_validator(mode="after")
-    def _check_hosts(self) -> "NotificationsSection":
+    def _check_hosts(self) -> NotificationsSection:
         for host in self.hosts:
             if not re.fullmatch(r"[a-z0-9*.-]+", host):
                 raise ValueError(f"hosts: {host!r} must be a lower-case name without a port")
@@ -340,7 +340,7 @@ class ArchiveSection(Section):
     )
 
     @model_validator(mode="after")
-    def _check_url(self) -> "ArchiveSection":
+    def _check_url(self) -> ArchiveSection:
         if not re.fullmatch(r"|/.*|s3://[a-z0-9][a-z0-9.-]+(/[\w.=-]+)*/?", self.url):
             raise ValueError("url must be an absolute path or s3://BUCKET/PREFIX")
         return self
@@ -563,7 +563,7 @@ class Config(ServiceSettings):
     replicas: ReplicasSection = ReplicasSection()
 
     @model_validator(mode="after")
-    def _check_shared_settings(self) -> "Config":
+    def _check_shared_settings(self) -> Config:
         if not self.replicas.address:
             return self
         given = {
@@ -581,7 +581,7 @@ class Config(ServiceSettings):
         return self
 
     @model_validator(mode="after")
-    def _check_jurisdictions(self) -> "Config":
+    def _check_jurisdictions(self) -> Config:
         paths = {"jurisdiction": self.jurisdiction}
         paths |= {f"readers.{name}": path for name, path in self.readers.items()}
         for name, path in paths.items():
@@ -590,7 +590,7 @@ class Config(ServiceSettings):
         return self
 
     @model_validator(mode="after")
-    def _check_prices(self) -> "Config":
+    def _check_prices(self) -> Config:
         for region in self.region_prices:
             if REGION.fullmatch(region) is None:
                 raise ValueError(f"region_prices: {region[:40]!r} is not a region id")
@@ -601,7 +601,7 @@ class Config(ServiceSettings):
         return self
 
     @model_validator(mode="after")
-    def _check_advertised_addresses(self) -> "Config":
+    def _check_advertised_addresses(self) -> Config:
         enrollment = self.enrollment
         advertised = {
             "enrollment.endpoints": enrollment.endpoints or (self.listen,),

@@ -15,6 +15,7 @@ from typing import Annotated, ClassVar, Self
 from pydantic import AfterValidator, Field, ValidationInfo, field_validator, model_validator
 from pydantic_settings import SettingsConfigDict
 
+from intertie.base import lookup
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.log.note import ED25519_COSIGNATURE, NoteKey
 from intertie.errors import IntertieError
@@ -779,7 +780,7 @@ class Config(ServiceSettings):
         if self.blobs_url.startswith("s3://"):
             return 32 << 40
         root = Path(self.blobs_url).absolute()
-        existing = next(path for path in (root, *root.parents) if path.exists())
+        existing = next(path for path in (root, *root.parents) if lookup.exists(path))
         total = shutil.disk_usage(existing).total
         return total // divisor or 1 << 40  # Some mounts report no size.
 

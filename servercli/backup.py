@@ -12,6 +12,7 @@ from typing import Annotated
 
 import typer
 
+from intertie.base import lookup
 from intertie.base.clock import SystemClock
 from intertie.base.text_input import read_text
 from intertie.cli.options import Format, Output, Systemd, reject_options
@@ -269,7 +270,7 @@ def _refuse_other_server(backup: str, key: Path | None, config: Path) -> None:
 
     present = None
     with suppress(IntertieError):
-        present = owner_of(load_server(config)) if config.exists() else None
+        present = owner_of(load_server(config)) if lookup.exists(config) else None
     if present is None:
         return
     location, manifest = _read(backup, key)
@@ -299,7 +300,7 @@ def _add_context(directory: Path, manifest: BackupManifest) -> list[str]:
         return [f"added no context for root, because the user with ID {user[0]} has {identity}"]
     config = tomllib.loads(read_text(directory / CONFIG))
     endpoints = config.get("enrollment", {}).get("endpoints")
-    if not (identity.exists() and endpoints):
+    if not (lookup.exists(identity) and endpoints):
         return []
     name, region = ADMIN, None
     if owner.service == "regional":
@@ -307,7 +308,7 @@ def _add_context(directory: Path, manifest: BackupManifest) -> list[str]:
         region = RegionAccess(id=owner.name, endpoint=endpoints[0], identity=str(identity))
         endpoints = config.get("federation", {}).get("endpoints") or endpoints
     existing = load_contexts(None, missing_ok=True).by_name.get(name)
-    if existing is not None and Path(existing.identity).exists():
+    if existing is not None and lookup.exists(Path(existing.identity)):
         return [f"kept the context {name}, which uses {existing.identity}"]
     access = FederationAccess(trust_domain=owner.trust_domain, endpoints=tuple(endpoints))
     return write_context(name, identity, access, region=region)

@@ -7,6 +7,7 @@ from typing import Annotated
 import msgspec
 import typer
 
+from intertie.base import lookup
 from intertie.base.clock import SystemClock
 from intertie.cli.options import Format, Output
 from intertie.cli.printing import Column, View, print_notice
@@ -53,7 +54,7 @@ def connections(
     except ValueError:
         raise invalid("ADDRESS", "must have the form 203.0.113.7 or 203.0.113.0/24") from None
     state_dir = Path(read_config(config).get("state_dir", ""))
-    if not (state_dir / DIRECTORY).is_dir():
+    if not lookup.is_dir(state_dir / DIRECTORY):
         remedy = "Only agents with veth have one. See sandbox_link in intertie server agent doctor."
         raise error(Reason.NOT_FOUND, f"--config: {config} has no connection log.", remedy=remedy)
     now_ms = SystemClock().now().utc_ms

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from intertie.base import lookup
 from intertie.cli.options import Format, Output, Systemd
 from intertie.cli.printing import print_result, print_text, progress_to_stderr
 from intertie.errors import invalid
@@ -93,8 +94,10 @@ def init(
     lines = [
         f"created the federation {trust_domain} in {directory}",
         f"move {directory / 'root'} off this machine",
-        f"for a restore, set backup.url and backup.recipients in {config}, and keep the key of "
-        "`intertie server backup keygen` on another machine",
+        (
+            f"for a restore, set backup.url and backup.recipients in {config}, and keep the key of "
+            "`intertie server backup keygen` on another machine"
+        ),
         *write_context(context, directory / "admin", access),
         *notes,
         *describe_ports(federation_ports(read_config(config))),
@@ -121,7 +124,7 @@ def _console_settings(url: str, cert: Path | None, key: Path | None) -> dict[str
     for option, path in files.items():
         if is_https != (path is not None):
             raise invalid(option, "is needed if, and only if, --console is an https URL.")
-        if path is not None and not path.is_file():
+        if path is not None and not lookup.is_file(path):
             raise invalid(option, f"{path} is not a file.")
     if cert and key:
         tls = {"cert_file": str(cert.absolute()), "key_file": str(key.absolute())}

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.programs import bundle_directory
 from intertie.base.removal import delete_tree
 from intertie.cli.printing import print_notice
@@ -78,12 +79,12 @@ def remove_unused_versions() -> None:
         if not unused:
             break
         with suppress(OSError):  # The process has ended.
-            content = os.fsencode(file.readlink()) if file.is_symlink() else file.read_bytes()
+            content = os.fsencode(file.readlink()) if lookup.is_symlink(file) else file.read_bytes()
             unused = {each for each in unused if f"/versions/{each.name}".encode() not in content}
     scratch = top / "versions" / ".unfinished"
     delete_tree(scratch)
     for version in unused:
-        if not ((version / "components.json").exists() and _added_packages(version)):
+        if not (lookup.exists(version / "components.json") and _added_packages(version)):
             delete_tree(version.rename(scratch))  # No half of a version may keep its name.
             print_notice(f"Removed the unused version {version.name}.")
     lock.release()
@@ -118,7 +119,7 @@ def check_digest(archive: Path, expected: Sequence[str]) -> str:
 def own_installation() -> Path:
     """Return the directory of this user's bundle. Raises WRONG_STATE or PERMISSION_DENIED."""
     top = bundle_directory()
-    if top is None or not (top / "bin").is_symlink():
+    if top is None or not lookup.is_symlink(top / "bin"):
         remedy = "Upgrade it with pip, or unpack a bundle with tar (docs/operate/upgrade.md)."
         raise error(Reason.WRONG_STATE, "This installation is not a bundle.", remedy=remedy)
     if (owner := top.stat().st_uid) != os.geteuid():
@@ -143,7 +144,7 @@ def _unpack(archive: Path, versions: Path) -> Path:
             raise invalid("ARCHIVE", "is not a bundle of Intertie.", remedy=_UNCHANGED)
         _run("does not run on this host", found[0] / "bin" / "intertie", "server", "--help")
         version = versions / found[0].name
-        if not version.exists():
+        if not lookup.exists(version):
             _run("cannot be written", "sync", "--file-system", scratch)
             found[0].rename(version)
         _run("is installed, but damaged", version / "bin" / "intertie", "--help")
@@ -156,7 +157,7 @@ def _unpack(archive: Path, versions: Path) -> Path:
 def verify_checksum(archive: Path) -> None:
     """Without the file beside the archive, only the checksum of gzip finds damage."""
     expected = Path(f"{archive}.sha256")
-    if expected.exists():
+    if lookup.exists(expected):
         with archive.open("rb") as file:
             digest = hashlib.file_digest(file, "sha256").hexdigest()
         if digest.encode() not in expected.read_bytes():

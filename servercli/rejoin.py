@@ -6,6 +6,7 @@ from typing import Annotated, Any
 import typer
 from cryptography import x509
 
+from intertie.base import lookup
 from intertie.base.clock import SystemClock
 from intertie.cli.clients import run
 from intertie.cli.options import Format, Output
@@ -57,8 +58,10 @@ def rejoin(
         output,
         [
             (f"region {region} has a new CA certificate and new scheduler and operator identities"),
-            "unless it is running: "
-            f"intertie server region serve --config {directory / 'config.toml'}",
+            (
+                "unless it is running: "
+                f"intertie server region serve --config {directory / 'config.toml'}"
+            ),
         ],
     )
 
@@ -70,7 +73,11 @@ def _rejoin(endpoint: str, directory: Path, hosts: list[str], *, force: bool) ->
     host_names = tuple(hosts or current_hosts(directory, config.get("trust_domain", "")))
     root = x509.load_pem_x509_certificate(read_public(directory / "ca" / ROOT_CERT))
     seed = _seed(Path(str(config["state_dir"])))
-    if not force and (anchors := directory / "ca" / OLD_ANCHORS).exists() and read_public(anchors):
+    if (
+        not force
+        and lookup.exists(anchors := directory / "ca" / OLD_ANCHORS)
+        and read_public(anchors)
+    ):
         rotated = x509.load_pem_x509_certificate(read_public(directory / "ca" / CA_CERT))
         check_retirable(rotated, SystemClock().now())
     key, _ = load_or_create_ca_key(directory / "ca")

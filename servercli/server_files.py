@@ -26,7 +26,7 @@ LabDirectory = Annotated[
 ]
 
 
-def load_server(file: Path) -> "ServiceSettings":
+def load_server(file: Path) -> ServiceSettings:
     """Load the configuration of a federation or region, as its server does.
 
     Raises:

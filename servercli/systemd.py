@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Literal, get_args
 
+from intertie.base import lookup
 from intertie.base.programs import intertie_command, python_variables
 from intertie.errors import Reason, error
 from intertie.identity.files import write_private
@@ -137,7 +138,7 @@ def start_hint(service: Service, config: Path) -> list[str]:
 def restart_hint(service: Service, name: str, config: Path) -> list[str]:
     """Return the line that shows the user how to apply a changed configuration."""
     unit = _unit_path(service, name)
-    if unit.exists():
+    if lookup.exists(unit):
         return [f"next: systemctl {'' if os.geteuid() == 0 else '--user '}restart {unit.name}"]
     return [f"next: restart `intertie {' '.join(_serve_arguments(service, config))}`"]
 
@@ -280,7 +281,7 @@ def wait_until_started(service: Service, name: str) -> None:
 def check_unit_is_free(service: Service, name: str, config: Path) -> None:
     """Raise ALREADY_EXISTS if the service's unit exists with another configuration."""
     unit = _unit_path(service, name)
-    if unit.exists() and unit not in units_of(config):
+    if lookup.exists(unit) and unit not in units_of(config):
         message = f"{unit} belongs to a service in another directory."
         remedy = "Use that directory, or remove it with `intertie server uninstall`."
         raise error(Reason.ALREADY_EXISTS, message, remedy=remedy)

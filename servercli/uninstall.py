@@ -4,7 +4,7 @@ import asyncio
 import os
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import typer
 
@@ -21,8 +21,7 @@ from serverlib.store.lock import check_unlocked
 _QUESTION = "Stop the service of {}, and remove its unit?"
 _KEPT = "kept {}; delete it when no bill can be disputed any more"
 
-_Settings = TypeVar("_Settings")
-_CountUnsent = Callable[[_Settings], Coroutine[None, None, int]]
+type _CountUnsent[S] = Callable[[S], Coroutine[None, None, int]]
 
 Discard = Annotated[
     bool, typer.Option("--discard-usage", help="Continue although some usage is not reported.")
@@ -133,14 +132,14 @@ def _check_owner(*paths: Path) -> None:
             raise error(Reason.PERMISSION_DENIED, message, remedy=remedy)
 
 
-def _count(count_unsent: _CountUnsent[_Settings], settings: _Settings) -> int:
+def _count[S](count_unsent: _CountUnsent[S], settings: S) -> int:
     return asyncio.run(count_unsent(settings))
 
 
-def _check_usage(
+def _check_usage[S](
     user: ServerUser,
-    count_unsent: _CountUnsent[_Settings],
-    settings: _Settings,
+    count_unsent: _CountUnsent[S],
+    settings: S,
     *,
     is_agent: bool,
     discard: bool,

@@ -13,7 +13,7 @@ import tomllib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Self, TypeVar
+from typing import Annotated, Any, ClassVar, Self
 from urllib.parse import urlsplit
 
 from pydantic import (
@@ -210,7 +210,7 @@ class ConsoleSection(Section):
     key_file: Path | None = Field(default=None, description="PEM private key of `cert_file`.")
 
     @model_validator(mode="after")
-    def _check_exposure(self) -> "ConsoleSection":
+    def _check_exposure(self) -> ConsoleSection:
         is_loopback = self.listen.rpartition(":")[0] in ("", "127.0.0.1", "localhost", "[::1]")
         if not is_loopback and not (self.cert_file and self.url.startswith("https:")):
             raise ValueError("listen is not on loopback, so set cert_file and an https url")
@@ -510,10 +510,7 @@ class ServiceSettings(Settings):
         return self.blobs or str((self.state_dir / "blobs").absolute())
 
 
-S = TypeVar("S", bound=Settings)
-
-
-def load(
+def load[S: Settings](
     settings: type[S],
     *,
     file: Path | None = None,
@@ -553,7 +550,7 @@ def load(
     return config
 
 
-def with_overrides(config: S, values: Mapping[str, str]) -> S:
+def with_overrides[S: Settings](config: S, values: Mapping[str, str]) -> S:
     """Return a copy with each `section.key` set as by a flag. Raises CONFIG_INVALID."""
     for name, text in values.items():
         [(prefix, given)] = _from_flag(type(config), f"{name}={text}").items()

@@ -7,18 +7,17 @@ A step is frozen: it works on JSON or SQL, imports no live model, and never refu
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from intertie.errors import Reason, error
 from intertie.transport.versions import software
 
-Step = TypeVar("Step")
 JsonStep = Callable[[dict[str, Any]], None]
 """Changes a JSON object in place."""
 
 
 @dataclass(frozen=True)
-class Migrations(Generic[Step]):
+class Migrations[Step]:
     """The steps of one format. The first leads from version `oldest` to the next one."""
 
     oldest: int

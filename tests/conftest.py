@@ -8,7 +8,7 @@ import re
 import signal
 import urllib.request
 import warnings
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from types import FrameType
 from unittest import mock
 
@@ -82,11 +82,9 @@ gc.disable()  # Collecting tests creates many objects and little garbage.
 atexit.register(gc.freeze)  # pytest has looked for leaks by then, so the exit need not collect.
 
 
-@pytest.fixture(scope="session")
-def event_loop_policy() -> object:
+def pytest_asyncio_loop_factories() -> dict[str, Callable[[], asyncio.AbstractEventLoop]]:
     """Run asynchronous tests on the event loop of the services."""
-    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # Python 3.14
-        return uvloop.EventLoopPolicy()
+    return {"uvloop": uvloop.new_event_loop}
 
 
 @pytest.hookimpl(wrapper=True)

@@ -234,6 +234,17 @@ def test_production_code_does_not_use_asyncio_wait_for() -> None:
     assert_none(violations, "use asyncio.timeout: in Python 3.11 wait_for may lose a cancellation")
 
 
+def test_code_that_keeps_files_does_not_take_an_error_for_absence() -> None:
+    client = ("identity", "sdk", "tree", "cli/audit", "cli/billing")
+    servers = ("serverlib", "servercli", "federation", "regional", "edge_agent/run_files")
+    violations = [
+        name
+        for name, text in python_files(*(f"client/intertie/{each}" for each in client), *servers)
+        if re.search(r"(?<!\bentry)\.(exists|is_file|is_dir|is_symlink)\(\)", text)
+    ]
+    assert_none(violations, "use intertie.base.lookup: Path answers False after any error")
+
+
 def test_the_protocol_directory_holds_no_python() -> None:
     violations = [name for name in tracked() if name.startswith("proto/") and name.endswith(".py")]
     assert_none(violations, "an __init__.py in proto/ would hide Google's proto-plus")

@@ -18,7 +18,7 @@ from intertie.model.gateway import Scope
 from intertie.model.money import Money
 from intertie.model.spec import FileRef, TaskSpec
 from intertie.wire.matching import pb_name
-from regional.adapters.edge.rules import CLASSES, ENVELOPES, inner_type, needs_class
+from regional.adapters.edge.rules import CLASSES, ENVELOPES, field_name, inner_type, needs_class
 from tools.docs.definitions import defined_in
 from tools.markers import Markers
 
@@ -181,7 +181,9 @@ def _spec_classes(
     for name, hint in get_type_hints(model).items():
         inner: Any = next(filter(is_value, (hint, *get_args(hint))), None)
         if name in marked and through in marked[name] and inner not in (None, FileRef, Money):
-            yield from _spec_classes(protocol, inner, parts[name].message_type, through)
+            below = parts[name].message_type
+            assert below is not None, name
+            yield from _spec_classes(protocol, inner, below, through)
 
 
 def _partner_classes(protocol: Protocol) -> dict[str, str]:
@@ -194,8 +196,7 @@ def _partner_classes(protocol: Protocol) -> dict[str, str]:
         markers = protocol.markers(field)
         is_ours = field.full_name.startswith("intertie.")
         if is_ours and (needs_class(field) or "partner" in markers):
-            name = f"{field.containing_type.name}.{field.name}"
-            (table[name],) = markers.names(markers.one_of("partner"), CLASSES)
+            (table[field_name(field)],) = markers.names(markers.one_of("partner"), CLASSES)
     return table
 
 

@@ -38,17 +38,17 @@ GPU_PACKAGES = (
 )
 GPU_MODULES = ("deepspeed/launcher/", "deepspeed/constants.py", "vllm/platforms/")
 """The parts of the frameworks that select devices."""
-TORCH = "torch==2.13.0"
+TORCH = "torch==2.16.0"
 """The version of examples/finetune. Nodes in tests find it in `WHEELS`."""
-PIP = "pip==26.3"
+PIP = "pip==26.3.1"
 PIP_INSTALL = (
     *(str(VENV / "bin" / "python"), "-m", "pip"),
     *("install", "-qq", "--disable-pip-version-check"),
 )
-BUF = "@bufbuild/buf@1.75.0"
-AXE = "axe-core@4.14.1"
+BUF = "@bufbuild/buf@1.76.0"
+AXE = "axe-core@4.14.2"
 AXE_PREFIX = TOOLS / AXE.replace("@", "-")
-MERMAID = TOOLS / "mermaid" / "mermaid-11.17.2.tgz"
+MERMAID = TOOLS / "mermaid" / "mermaid-13.0.0.tgz"
 STAMPED_FILES = (
     "pyproject.toml",
     "client/pyproject.toml",

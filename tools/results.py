@@ -40,7 +40,7 @@ def percent_done(path: Path) -> int | None:
     try:
         total = int(path.with_suffix(".total").read_text(encoding="ascii"))
         ended = path.read_bytes().count(b"\n")
-    except (FileNotFoundError, ValueError):  # The tests are not collected yet.
+    except FileNotFoundError, ValueError:  # The tests are not collected yet.
         return None
     return 100 * ended // max(total, 1)
 

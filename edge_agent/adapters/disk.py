@@ -272,7 +272,7 @@ class DiskMonitor:
             is_shared = not blamed and is_filled_by_tasks(
                 problem, await asyncio.to_thread(_allocated, roots), self._available
             )
-        except (WalkError, OSError):  # A task can make a scan fail.
+        except WalkError, OSError:  # A task can make a scan fail.
             is_shared = True
         if is_shared:
             blamed = {_PREPARATIONS, *(project_of(key.task) for key in commands)}

@@ -22,7 +22,7 @@ class CpuAllowance:
     An urgent job never pauses, because a frozen task waits for it.
     """
 
-    _long_jobs: ClassVar[set["CpuAllowance"]] = set()
+    _long_jobs: ClassVar[set[CpuAllowance]] = set()
 
     def __init__(self, *, is_urgent: bool = False) -> None:
         self.max_s: float = MAX_CPU_S

@@ -91,7 +91,7 @@ class NodeDevices:
                 self._exposures[index] = found.plugin, found.exposures[device.uuid]
 
     @classmethod
-    def hidden(cls) -> "NodeDevices":
+    def hidden(cls) -> NodeDevices:
         """Return a node without devices, whose runs must not see those of the machine."""
         names = ("ROCR_VISIBLE_DEVICES", "MLU_VISIBLE_DEVICES", "XILINX_VISIBLE_DEVICES")
         return cls([Discovery(plugin="pilot", status="no devices", visibility_variables=names)])

@@ -18,8 +18,10 @@ _WRITABLE_MAPPINGS = (
     (
         re.compile(r"no such device(?! or address)|\bENODEV\b", re.IGNORECASE),
         "it has mapped a shared file that is open for writing, which only rank 0 can do",
-        "open the file read-only, use seek and write instead, or give each rank its own file in "
-        "$INTERTIE_SCRATCH",
+        (
+            "open the file read-only, use seek and write instead, or give each rank its own file "
+            "in $INTERTIE_SCRATCH"
+        ),
     ),
     (
         re.compile(r"disk I/O error|SQLITE_IOERR_SHMMAP"),

@@ -38,7 +38,7 @@ class LeaseMargin(Value, frozen=True):
         """The total margin."""
         return self.kill_ms + self.delta_ms
 
-    def negotiate(self, kill_ms: int, delta_ms: int) -> "LeaseMargin":
+    def negotiate(self, kill_ms: int, delta_ms: int) -> LeaseMargin:
         """Return the margin to use with a region that assumes these values (0 if it sends none).
 
         Raises:

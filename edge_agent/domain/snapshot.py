@@ -95,7 +95,7 @@ class ChangedFile(Value, frozen=True, kw_only=True):
         """Whether its content can change while its times stay."""
         return self.entry.is_file and (self.is_open or self.is_fresh)
 
-    def is_same(self, other: "ChangedFile | None") -> bool:
+    def is_same(self, other: ChangedFile | None) -> bool:
         """Return whether another scan found the same inode, size and times."""
         mine = (self.entry, self.inode, self.ctime_ns)
         return other is not None and mine == (other.entry, other.inode, other.ctime_ns)

@@ -89,7 +89,7 @@ def _systemctl(*arguments: str, is_user_unit: bool) -> list[str]:
         done = subprocess.run(
             command, capture_output=True, text=True, check=False, timeout=_SYSTEMCTL_TIMEOUT_S
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return []
     return done.stdout.split()
 

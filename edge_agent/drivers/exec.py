@@ -117,7 +117,7 @@ class ExecProcess:
             except OSError:
                 self._close_stdin()
 
-    async def output(self, secrets: Sequence[str]) -> AsyncGenerator[tuple[str, bytes], None]:
+    async def output(self, secrets: Sequence[str]) -> AsyncGenerator[tuple[str, bytes]]:
         """Yield the name of a stream and its data, until the command has exited.
 
         Only a terminal is masked. A pipe may carry an archive, which masking would corrupt.

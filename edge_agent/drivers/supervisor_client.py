@@ -30,9 +30,7 @@ class SupervisorClient(asyncio.Protocol):
         self.closed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     @classmethod
-    async def connect(
-        cls, path: str, on_update: UpdateCallback
-    ) -> tuple["SupervisorClient", Hello]:
+    async def connect(cls, path: str, on_update: UpdateCallback) -> tuple[SupervisorClient, Hello]:
         """Connect and negotiate the protocol version.
 
         Raises:
@@ -85,7 +83,7 @@ class SupervisorClient(asyncio.Protocol):
         try:
             for line in self._framer.feed(data):
                 self._on_frame(protocol.decode(line))
-        except (ProtocolError, KeyError, TypeError, ValueError):
+        except ProtocolError, KeyError, TypeError, ValueError:
             self.close()  # The peer violated the protocol. The session reconnects.
 
     def connection_lost(self, _exc: Exception | None) -> None:

@@ -160,7 +160,7 @@ class SupervisorSession:
             try:
                 await self._serve()
                 backoff.reset()
-            except (OSError, TimeoutError):
+            except OSError, TimeoutError:
                 self._process.ensure_running()
             except ProtocolError as exc:
                 if exc.reason == protocol.UNSUPPORTED_VERSION and self.hello is None:

@@ -5,7 +5,6 @@ has, for example, no CUDA.
 """
 
 from collections.abc import Iterator, Mapping
-from typing import TypeVar
 
 from edge_agent.fingerprint.model import (
     Found,
@@ -17,8 +16,6 @@ from edge_agent.fingerprint.model import (
 from intertie.model.features import declared_features
 from intertie.model.pool import NodeCapability
 from intertie.model.units import MIB
-
-T = TypeVar("T")
 
 
 def node_capability(probes: NodeProbes) -> NodeCapability:
@@ -42,7 +39,7 @@ def node_capability(probes: NodeProbes) -> NodeCapability:
     )
 
 
-def _value(probe: Probe[T]) -> T | None:
+def _value[T](probe: Probe[T]) -> T | None:
     return probe.value if isinstance(probe, Found) else None
 
 

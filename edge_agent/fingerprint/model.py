@@ -2,9 +2,6 @@
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Generic, TypeVar
-
-T = TypeVar("T", covariant=True)
 
 
 class Absence(StrEnum):
@@ -17,7 +14,7 @@ class Absence(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Found(Generic[T]):
+class Found[T]:
     """A value and its source: a file, a call or a command."""
 
     value: T
@@ -33,7 +30,7 @@ class NotFound:
     source: str
 
 
-Probe = Found[T] | NotFound
+type Probe[T] = Found[T] | NotFound
 
 
 @dataclass(frozen=True, slots=True)

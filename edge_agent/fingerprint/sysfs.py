@@ -6,16 +6,13 @@ Probes take the file system root as an argument, so that tests can simulate othe
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from edge_agent.fingerprint.model import Absence, Found, NotFound, Probe
-
-T = TypeVar("T")
 
 ROOT = Path("/")
 
 
-def attempt(source: str, read: Callable[[], T]) -> Probe[T]:
+def attempt[T](source: str, read: Callable[[], T]) -> Probe[T]:
     """Call `read`, and convert file and parse errors to `NotFound`."""
     try:
         return Found(read(), source)

@@ -16,7 +16,6 @@ agent, and disappears with the run.
 
 import asyncio
 import ctypes
-import glob
 import hashlib
 import itertools
 import json
@@ -542,10 +541,8 @@ class DirectoryCache:
 
     def _pinned(self, except_by: Collection[str] = ()) -> set[_Entry]:
         """Return the entries that runs have pinned. `except_by` names directories of runs."""
-        # Another thread may remove a run meanwhile, which makes `Path.glob` fail in Python 3.11.
-        runs = self._directories.runs
-        pins = map(Path, glob.glob(f"*/{LOGS}/{_PIN}*", root_dir=runs))  # noqa: PTH207 - see above
-        names = {pin.name.removeprefix(_PIN) for pin in pins if pin.parts[0] not in except_by}
+        pins = self._directories.runs.glob(f"*/{LOGS}/{_PIN}*")
+        names = {pin.name.removeprefix(_PIN) for pin in pins if pin.parts[-3] not in except_by}
         return {self._entries[name] for name in names if name in self._entries}
 
     def _unused(self) -> list[_Entry]:

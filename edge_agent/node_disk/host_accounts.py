@@ -50,7 +50,7 @@ def find_account(name: str, node: str, task_uids: range) -> HostAccount:
     remedy = "Ask the operator to correct [accounts] in the region's configuration."
     try:
         entry = pwd.getpwnam(name)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         message = f"The Unix account {name[:128]!r} does not exist on the node {node}."
         remedy = "Ask the operator to create it there, or to correct [accounts] on the head."
         raise error(Reason.NOT_FOUND, message, remedy=remedy) from None

@@ -85,7 +85,7 @@ class Prepared(Value, frozen=True, kw_only=True):
         Path(directories.prepared).write_bytes(msgspec.json.encode(self))
 
     @classmethod
-    def read(cls, directories: RunDirectories) -> "Prepared":
+    def read(cls, directories: RunDirectories) -> Prepared:
         """Return the stored value, or an empty one if the run needed no staging."""
         try:
             return msgspec.json.decode(Path(directories.prepared).read_bytes(), type=cls)

@@ -24,7 +24,7 @@ def source_address(destination: str) -> str:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect((destination, 9))
             return str(probe.getsockname()[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 
@@ -36,7 +36,7 @@ def local_address(host: str) -> str:
     """
     try:
         found = str(socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM)[0][4][0])
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return ""
     if ip_address(found).is_loopback and host not in (found, "localhost"):
         return source_address(_ELSEWHERE) or source_address(found)

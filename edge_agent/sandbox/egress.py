@@ -59,10 +59,10 @@ class EgressPolicy:
     """The public networks to which the host is directly connected."""
     denied: tuple[IpNetwork, ...] = ()
     """The operator's ranges. An allow rule for a wider range does not open them."""
-    by_project: Mapping[str, "EgressPolicy"] = field(default_factory=dict)
+    by_project: Mapping[str, EgressPolicy] = field(default_factory=dict)
     """The policies of projects that may reach more. Read them with `of_project`."""
 
-    def of_project(self, project: str) -> "EgressPolicy":
+    def of_project(self, project: str) -> EgressPolicy:
         """Return the policy for the tasks and the staging of a project."""
         own = self.by_project.get(project, self)
         return replace(self, rules=own.rules, resolved=own.resolved)
@@ -86,7 +86,7 @@ class EgressPolicy:
             if port != SMTP_PORT or rule.first_port
         )
 
-    def _closed(self) -> "_ClosedRanges":
+    def _closed(self) -> _ClosedRanges:
         return _closed_ranges(self.host_addresses, self.subnets, self.denied)
 
     def _opens(self, rule: EgressRule, target: Address) -> bool:
@@ -109,7 +109,7 @@ class EgressPolicy:
         """Return whether a rule allows a server by its name."""
         return any(r.host == host and r.first_port <= port <= r.last_port for r in self.rules)
 
-    def restricted_to(self, servers: "EgressPolicy") -> "EgressPolicy":
+    def restricted_to(self, servers: EgressPolicy) -> EgressPolicy:
         """Return a policy for only those of some servers that this one allows.
 
         Each rule of `servers` has one port, and a host name or one address.

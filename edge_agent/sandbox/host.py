@@ -154,7 +154,7 @@ def _is_reachable(hosts_line: str, policy: EgressPolicy) -> bool:
     ports = {443, *(rule.first_port for rule in policy.rules)}
     try:
         return any(policy.allows(hosts_line.split()[0], port) for port in ports)
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         return False
 
 

@@ -35,7 +35,7 @@ class _Directory(NamedTuple):
     path: str
     lower: Layers
 
-    def enter(self, name: str) -> "_Directory":
+    def enter(self, name: str) -> _Directory:
         paths, status = layers.child(self.lower, name)
         return _Directory(f"{self.path}/{name}", paths if _is_directory(status) else ())
 

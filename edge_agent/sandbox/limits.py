@@ -32,7 +32,7 @@ class HelperLimits(Value, frozen=True, kw_only=True):
     """The name of that run's task, if the run is only being prepared."""
 
     @classmethod
-    def of(cls, command: StartRun, field: str, min_bytes: int) -> "HelperLimits":
+    def of(cls, command: StartRun, field: str, min_bytes: int) -> HelperLimits:
         """Return the limits of a helper that works for a run."""
         return cls(
             field=field,

@@ -81,7 +81,7 @@ def _read(root: Layers, path: str) -> bytes:
             return b""
         with file.open("rb") as stream:
             return stream.read(_MAX_FILE_BYTES)
-    except (OSError, IntertieError):
+    except OSError, IntertieError:
         return b""
 
 
@@ -90,7 +90,7 @@ def _public_url(direct_url: bytes, secrets: Collection[str]) -> str:
     try:
         source: _DirectUrl = msgspec.json.decode(direct_url, type=_DirectUrl)
         parts = urlsplit(source.url)
-    except (ValueError, RecursionError, msgspec.DecodeError):
+    except ValueError, RecursionError, msgspec.DecodeError:
         return ""
     if not parts.netloc:
         return ""

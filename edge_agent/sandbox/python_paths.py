@@ -38,7 +38,7 @@ def list_names(root: Layers, path: str) -> list[str]:
     """An unreadable directory counts as empty: a tenant's files must not count against the node."""
     try:
         return sorted(islice(list_directory(root, path), _MAX_NAMES))
-    except (OSError, IntertieError):
+    except OSError, IntertieError:
         return []
 
 

@@ -86,7 +86,7 @@ def _insert_checks(script: str) -> str | None:
     """Return a script for bash with a check after each pipe, or None if that is not possible."""
     try:
         insertions = list(_block_insertions(parse(script), ends_script=True))
-    except (UnknownSyntaxError, RecursionError):
+    except UnknownSyntaxError, RecursionError:
         return None
     parts = []
     position = 0

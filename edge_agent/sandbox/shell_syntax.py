@@ -17,9 +17,9 @@ class ShellPipeline:
     end: int = 0
     has_pipe: bool = False
     is_negated: bool = False
-    bodies: list[list["Statement"]] = field(default_factory=list)
+    bodies: list[list[Statement]] = field(default_factory=list)
     """The branches, loop bodies and groups within its commands, without their conditions."""
-    functions: list[list["Statement"]] = field(default_factory=list)
+    functions: list[list[Statement]] = field(default_factory=list)
 
 
 @dataclass

@@ -64,7 +64,7 @@ class TrialSettings(Value, frozen=True, kw_only=True):
     is_full: bool = False
 
     @classmethod
-    def of(cls, settings: AgentSettings) -> "TrialSettings":
+    def of(cls, settings: AgentSettings) -> TrialSettings:
         """Select them from all settings. Trials have the last user ID, as staging helpers do."""
         first_uid = settings.first_uid
         return cls(

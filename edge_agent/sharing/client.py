@@ -70,7 +70,7 @@ class MountedDirectory:
         self,
         connection: socket.socket,
         address: tuple[str, int],
-        mounts: Sequence["MountedDirectory"],
+        mounts: Sequence[MountedDirectory],
     ) -> None:
         """Connect, and carry packets until the connection is closed. `mounts` are all of the rank.
 

@@ -46,7 +46,7 @@ class FuseRequest:
 
 
 @types.coroutine
-def until(condition: Condition) -> Generator[Condition, None, None]:
+def until(condition: Condition) -> Generator[Condition]:
     """Wait. The condition is checked after each message, and regularly if `is_polling`."""
     if not condition():
         yield condition
@@ -140,7 +140,7 @@ class Dispatcher:
     def _read_request(self) -> None:
         try:
             length = os.readv(self._device_fd, [self._buffer])
-        except (BlockingIOError, FileNotFoundError):  # The second is for a killed thread.
+        except BlockingIOError, FileNotFoundError:  # The second is for a killed thread.
             return
         _, opcode, unique, node, _, _, thread = fuse.IN_HEADER.unpack_from(self._buffer)
         body = memoryview(bytes(self._buffer[fuse.IN_HEADER.size : length]))

@@ -80,7 +80,7 @@ class DirectoryServer:
                     if len(self._strangers) > expected + _MAX_STRANGERS:
                         socket.socket.shutdown(self._strangers.pop(0), socket.SHUT_RDWR)
                 threading.Thread(target=self._serve, args=(connection,)).start()
-            except (OSError, RuntimeError):
+            except OSError, RuntimeError:
                 time.sleep(_POLL_S)
         listener.close()
 

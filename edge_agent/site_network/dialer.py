@@ -125,6 +125,6 @@ def _resolve(host: str, is_numeric: bool) -> list[str]:
     name = host.rstrip(".")
     try:
         found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM, flags=flags)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
     return [str(each[4][0]) for each in sorted(found, key=lambda each: each[0])]

@@ -52,7 +52,7 @@ class SavedSite(Value, frozen=True):
     relay: RelayAddress = RelayAddress()
 
     @classmethod
-    def read(cls, state_dir: str) -> "SavedSite | None":
+    def read(cls, state_dir: str) -> SavedSite | None:
         """Return None if the agent has never attached. Blocks."""
         with suppress(OSError, msgspec.DecodeError):
             saved: SavedSite = msgspec.json.decode(Path(state_dir, _FILE).read_bytes(), type=cls)

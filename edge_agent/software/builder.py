@@ -109,7 +109,7 @@ class BuildReport(Value, frozen=True, kw_only=True):
     activation: conda.Activation | None = None
 
     @classmethod
-    def read(cls, entry: Path) -> "BuildReport":
+    def read(cls, entry: Path) -> BuildReport:
         """Return the report of a cache entry."""
         return msgspec.json.decode(entry.with_name("report.json").read_bytes(), type=cls)
 
@@ -621,7 +621,7 @@ def _report_of(result: HelperResult, run: StagingContext) -> BuildReport:
     line = result.stdout[-_MAX_REPORT_BYTES:].rpartition(b"\n")[2]
     try:
         report: BuildReport = msgspec.json.decode(line, type=BuildReport)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         raise invalid("run.python", "the build ended without a valid list of packages") from None
     output = result.stderr.decode(errors="replace")
     return changed(report, warnings=warnings_in(output, run.secrets.values()))

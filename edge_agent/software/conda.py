@@ -56,7 +56,7 @@ class Activation(Value, frozen=True, kw_only=True):
 
     variables: Mapping[str, str] = field(default_factory=dict)
     path: tuple[str, ...] = ()
-    before_scripts: "Activation | None" = None
+    before_scripts: Activation | None = None
     packages: tuple[str, ...] = ()
     python_version: tuple[int, ...] = ()
 

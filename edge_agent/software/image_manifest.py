@@ -6,13 +6,11 @@ All functions raise a `CallerError` for `run.image` if the image is invalid.
 import hashlib
 import platform
 import signal
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 
 from intertie.errors import invalid
-
-T = TypeVar("T")
 
 MAX_STRINGS = 250
 MAX_LAYERS = 256
@@ -136,7 +134,7 @@ def describe_image(manifest: bytes, configuration: bytes) -> ImageDescription:
     return ImageDescription(digest_of(manifest), process, layers, any(each.urls for each in blobs))
 
 
-def _decode(document: bytes, kind: type[T], name: str) -> T:
+def _decode[T](document: bytes, kind: type[T], name: str) -> T:
     try:
         return msgspec.json.decode(document, type=kind)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as exc:
@@ -170,7 +168,7 @@ def _check_process(process: ImageProcess) -> None:
     for name, texts in fields.items():
         if any("\0" in text for text in texts):
             raise invalid("run.image", f"has a NUL byte in the field {name} of its configuration")
-    if any(text[:1] in "=" for text in fields["Env"]):
+    if any(text[:1] == "=" for text in fields["Env"]):
         raise invalid("run.image", "has a variable without a name in the field Env")
     if len(process.user) > _MAX_USER_CHARS:
         raise invalid("run.image", f"has more than {_MAX_USER_CHARS} characters in the field User")

@@ -210,7 +210,7 @@ class ImageStep:
             return "public", {}
         try:
             return "operator", json.loads(Path(settings.auth_file).read_bytes())["auths"]
-        except (OSError, ValueError, LookupError, TypeError):
+        except OSError, ValueError, LookupError, TypeError:
             raise OSError(0, "images.auth_file is not a readable JSON file with `auths`") from None
 
     async def _check_access(self, source: _Source) -> bytes:
@@ -436,7 +436,7 @@ def _auths_of_secret(secret: str, registry: str) -> Mapping[str, object]:
     try:
         entries = json.loads(secret)["auths"].items()
         return {name: _with_auth(entry) for name, entry in entries}
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError:
         raise invalid(
             "run.image_pull_secret", "must hold USER:PASSWORD, or a Docker config.json with `auths`"
         ) from None

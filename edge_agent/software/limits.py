@@ -4,7 +4,6 @@ import asyncio
 import shutil
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TypeVar
 
 from edge_agent.node_disk.steps import StagingContext
 from edge_agent.node_disk.tree_scan import scan_tree
@@ -15,8 +14,6 @@ from intertie.errors import Reason, error
 from intertie.model.run_conditions import StagingProgress
 from intertie.model.spec import Resources
 from intertie.model.units import format_size
-
-T = TypeVar("T")
 
 _MIN_INTERVAL_S = 0.25
 _FAST_BYTES_PER_S = 1 << 30
@@ -47,7 +44,7 @@ def error_output(result: HelperResult) -> str:
     return result.stderr.decode(errors="replace").strip() or status
 
 
-async def with_size_limit(
+async def with_size_limit[T](
     work: Awaitable[T],
     directory: Path | Callable[[], int],
     run: StagingContext,

@@ -16,7 +16,7 @@ def _is_down(url: str) -> bool:
             response.read(1 << 16)
     except urllib.error.HTTPError as exc:
         return exc.code >= 500 or exc.code in (408, 429)
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return True
     return False
 

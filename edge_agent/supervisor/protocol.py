@@ -78,7 +78,7 @@ class ProtocolError(Exception):
         return {"reason": self.reason, "message": self.message, "field": self.field}
 
     @classmethod
-    def from_body(cls, body: Body) -> "ProtocolError":
+    def from_body(cls, body: Body) -> ProtocolError:
         """Parse the `error` object of a reply."""
         return cls(str(body["reason"]), str(body["message"]), str(body.get("field", "")))
 
@@ -104,7 +104,7 @@ class Hello(NamedTuple):
         return self._asdict()
 
     @classmethod
-    def from_body(cls, body: Body) -> "Hello":
+    def from_body(cls, body: Body) -> Hello:
         """Parse JSON, ignoring unknown keys from a newer supervisor."""
         return cls(**{name: body[name] for name in cls._fields})
 

@@ -88,7 +88,7 @@ class Ended(NamedTuple):
         return {**self._asdict(), "start_failure": error}
 
     @classmethod
-    def from_body(cls, body: Body) -> "Ended":
+    def from_body(cls, body: Body) -> Ended:
         """Parse JSON, ignoring unknown keys from a newer supervisor."""
         known = {name: body[name] for name in cls._fields if name in body}
         if known.get("start_failure"):
@@ -121,7 +121,7 @@ class RunView(NamedTuple):
         }
 
     @classmethod
-    def from_body(cls, body: Body) -> "RunView":
+    def from_body(cls, body: Body) -> RunView:
         """Parse JSON, ignoring unknown keys from a newer supervisor."""
         known = {name: body[name] for name in cls._fields}
         known["token"] = FencingToken(*body["token"])

@@ -29,7 +29,7 @@ def _celsius(value: Any, divisor: int = 1) -> float | None:  # noqa: ANN401 - fr
     """Return a plausible temperature of a liquid. Unplugged sensors report 0, -40, 127 or text."""
     try:
         degrees = float(value) / divisor
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     return degrees if 0 < degrees <= 100 else None
 

@@ -162,7 +162,7 @@ def main() -> None:
             problem = str(exc)
         except MemoryError:
             problem = "the server's answer is too large"
-        except (TypeError, ValueError):  # Their messages quote tokens.
+        except TypeError, ValueError:  # Their messages quote tokens.
             problem = f"it is not a valid URL for {scheme}"
     json.dump({"address": f"{scheme}://{guard.server}", "problem": problem[:300]}, sys.stdout)
 

@@ -75,7 +75,7 @@ class Relay:
         """
         return await self._receive(region, self._request(region, request, 0))
 
-    async def stream(self, region: str, request: ReadBytes) -> AsyncGenerator[ByteChunk, None]:
+    async def stream(self, region: str, request: ReadBytes) -> AsyncGenerator[ByteChunk]:
         """Yield the response to `request`, and then the rest of what the file holds at present.
 
         Later chunks are requested ahead, so that the rate does not depend on the round trip. If the

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from federation.adapters.ban_watcher import BanWatcher
+from intertie.base import lookup
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.errors import InfrastructureError
@@ -101,7 +102,7 @@ class ReplicaSession:
         try:
             async with asyncio.timeout(SLACK_S):
                 entry = await self._client.get(self._key)
-        except (InfrastructureError, TimeoutError):
+        except InfrastructureError, TimeoutError:
             return False
         return entry is not None and incarnation_of(entry.value) not in self._earlier
 
@@ -142,7 +143,7 @@ def remember_incarnation(directory: Path, incarnation: str) -> tuple[str, ...]:
     The caller must hold the state directory's lock, which proves that they are dead.
     """
     path = directory / "incarnations.json"
-    earlier = tuple(json.loads(read_private(path))) if path.exists() else ()
+    earlier = tuple(json.loads(read_private(path))) if lookup.exists(path) else ()
     incarnations = [*earlier[-MAX_INCARNATIONS:], incarnation]
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # missing with a remote store
     write_private(path, json.dumps(incarnations).encode())

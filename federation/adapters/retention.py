@@ -94,9 +94,7 @@ class TaskRetention:
             purged += await self._purge(shard, tasks=batch, index_keys=keys)
         return purged
 
-    async def _created_before(
-        self, shard: int, kind: str, before_ms: int
-    ) -> AsyncGenerator[Row, None]:
+    async def _created_before(self, shard: int, kind: str, before_ms: int) -> AsyncGenerator[Row]:
         async for row in self._commit_loop.store.scan(shard, kind):
             if created_ms_of(row.key) >= before_ms:
                 return

@@ -125,7 +125,7 @@ class FederationSnapshots:
         try:
             profile = _PROFILE.decode(summary.profile if summary else "{}")
             check_policy(profile.lending)
-        except (msgspec.MsgspecError, RecursionError, IntertieError):
+        except msgspec.MsgspecError, RecursionError, IntertieError:
             profile = RegionProfile()
             notes.append(f"{name} reported no valid settings, so it has the default ones.")
         reliability = core.router.history.reliability(name, Kind.GENERIC, snapshot.captured_ms)

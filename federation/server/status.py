@@ -109,7 +109,7 @@ def _billing(billing: Billing) -> Source:
             async with asyncio.timeout(_BILLING_TIMEOUT_S):
                 counts = await billing.store.count_open_disputes()
                 forged = await billing.forged_usage()
-        except (TimeoutError, StoreUnavailableError):
+        except TimeoutError, StoreUnavailableError:
             return []  # The store's own condition reports an outage.
         failed = [
             Condition(
@@ -150,7 +150,7 @@ def spending_service_accounts(
         try:
             async with asyncio.timeout(_BILLING_TIMEOUT_S):
                 stored = await credentials.all()
-        except (TimeoutError, StoreUnavailableError, IntertieError):
+        except TimeoutError, StoreUnavailableError, IntertieError:
             return []  # The condition of the store or of etcd reports an outage.
         identities = {
             credential.id: parse(credential.newest.subject, trust_domain)

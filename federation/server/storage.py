@@ -43,5 +43,5 @@ async def _ask(deps: ServiceDeps, region: str, name: str) -> StorageReport | Non
     try:
         chunk = await deps.relay.read(region, changed(_REQUEST, task=name))
         return STORAGE.from_pb(pb.StorageReport.FromString(chunk.data))
-    except (IntertieError, DecodeError):
+    except IntertieError, DecodeError:
         return None

@@ -160,7 +160,7 @@ class PayloadLoader:
             data = data or await self._fetch(task, ref)
             spec = await _complete(event.spec, data, task)
             await self._payloads.claim(project, ref.sha256, data)
-        except (OSError, StoreUnavailableError):
+        except OSError, StoreUnavailableError:
             reason, message = Reason.STORE_UNAVAILABLE, "the region cannot store the payload"
         except IntertieError as exc:
             reason, message = exc.reason, str(exc)

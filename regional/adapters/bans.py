@@ -7,6 +7,7 @@ unreachable.
 import json
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.identity.files import read_private, write_private
 from serverlib.identity.bans import SESSION, Bans
 from serverlib.model.federation_session import BanList
@@ -22,7 +23,7 @@ class FederationBans:
 
     def load(self) -> None:
         """Apply the list that an earlier process saved."""
-        if self._path.exists():
+        if lookup.exists(self._path):
             stored = json.loads(read_private(self._path))
             self._apply(BanList(ids=tuple(stored["ids"]), serials=tuple(stored["serials"])))
 

@@ -224,7 +224,7 @@ class CheckpointImport:
 
 async def _read_until_done(
     read: ReadBlob, status: _Status, source: str, sha256: str, offset: int
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Retry here, because a new pull could take longer to start than a flapping link stays up."""
     backoff = Backoff(max_s=MAX_BACKOFF_S)
     while True:

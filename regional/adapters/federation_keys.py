@@ -11,6 +11,7 @@ import grpc.aio
 
 from intertie.api.metering.v1 import key_service_pb2 as pb
 from intertie.api.metering.v1.key_service_pb2_grpc import KeyServiceStub
+from intertie.base import lookup
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
 from intertie.billing.metering.dsse import StatementKey
@@ -64,7 +65,7 @@ class FederationKeys:
         self._roots_pem = roots_pem
         self._refusal = ""
         try:
-            saved = read_private(self._path) if self._path.exists() else b"[]"
+            saved = read_private(self._path) if lookup.exists(self._path) else b"[]"
             self._successions = Successions.restore(decode_statements(saved, FILE))
             self._grant_keys, self._witness_keys = self._follow(self._successions)
         except MeteringError as exc:

@@ -36,7 +36,7 @@ def parse_feed(content: bytes, *, written_ms: int, max_age_ms: int, pue: float) 
             since_ms = _time_ms(entry.get("from") or entry.get("datetime")) or written_ms
             until_ms = max(_time_ms(entry.get("to")), since_ms + max_age_ms)
             points.append(GridPoint(since_ms, until_ms, intensity, _number(entry["pue"])))
-    except (json.JSONDecodeError, TypeError, OverflowError, RecursionError):
+    except json.JSONDecodeError, TypeError, OverflowError, RecursionError:
         raise ValueError("it is not JSON in a supported format") from None
     if not points:
         raise ValueError("it has no value for g_per_kwh, carbonIntensity or intensity")

@@ -9,6 +9,7 @@ token.key  32 bytes; authenticates page tokens
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.interfaces import IdSource
 from intertie.billing.metering.log.note import Signer
 from intertie.identity.files import (
@@ -39,7 +40,7 @@ def load_keys(directory: Path, origin: str, ids: IdSource, *, has_log: bool) -> 
         IntertieError: CONFIG_INVALID naming the file.
     """
     make_private_directory(directory)
-    if has_log and not (directory / "log.key").exists():
+    if has_log and not lookup.exists(directory / "log.key"):
         raise file_error(directory / "log.key", f"is missing, but {origin} has records", _RESTORE)
     log = Signer.from_seed(origin, load_or_create_secret(directory / "log.key", ids, _RESTORE))
     write_private(directory / "log.vkey", log.key.vkey.encode() + b"\n")

@@ -64,7 +64,7 @@ class MemberReader:
             response.members.add()  # Its reader asks for it alone.
         return response.SerializeToString()
 
-    async def _answers(self, request: ReadBytes) -> AsyncGenerator[pb.MemberOutputs, None]:
+    async def _answers(self, request: ReadBytes) -> AsyncGenerator[pb.MemberOutputs]:
         blobs = self._references.blobs.of(project_of(request.task))
         # A disk is quicker than a change of threads, and a bucket slower.
         per_thread, threads = (1, MAX_LOOKUPS) if blobs.bucket else (_GROUP, 1)

@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.interfaces import Clock, StoreUnavailableError
 from intertie.errors import FieldViolation, IntertieError, Reason, error
 from intertie.identity.files import make_private_directory, write_private
@@ -150,7 +151,7 @@ class PayloadStore:
         """Return whether the federation relies on this region for a payload."""
         # Clients upload only at the gateway, which serves no partner.
         was_uploaded = not federation_of(project) and self._config.region in ref.regions
-        return was_uploaded or self._path(project, ref.sha256, "taken").exists()
+        return was_uploaded or lookup.exists(self._path(project, ref.sha256, "taken"))
 
     async def delete(self, project: str, sha256: str) -> None:
         """Delete a payload, and its files that no other payload uses."""

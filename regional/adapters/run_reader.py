@@ -126,7 +126,7 @@ class RunReader:
         report = await storage_report(self._references, name, lambda each: not federation_of(each))
         return STORAGE.to_pb(report).SerializeToString()
 
-    async def stream(self, request: ReadBytes) -> AsyncGenerator[ByteChunk, None]:
+    async def stream(self, request: ReadBytes) -> AsyncGenerator[ByteChunk]:
         """Yield chunks up to the end. With `wait_ms`, follow a log until its run ends."""
         if request.checkpoint_blob or request.result_blob:
             blob, check_egress = await self._find_blob(request)
@@ -158,9 +158,7 @@ class RunReader:
         logs = [file for rank in ranks for file in await self._logs.files(rank)]
         return changed(_report(ranks), logs=tuple(logs), proof_salt=proof_salt(ranks[0]))
 
-    async def result(
-        self, task: str, n: int, sha256: str, offset: int
-    ) -> AsyncGenerator[bytes, None]:
+    async def result(self, task: str, n: int, sha256: str, offset: int) -> AsyncGenerator[bytes]:
         """Stream a blob of a run's results for use within this region. Raises NOT_FOUND."""
         request = _local_request(task, n)
         await self._reference_with(request, sha256)

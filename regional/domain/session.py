@@ -40,7 +40,7 @@ class Leader(Value, frozen=True, kw_only=True):
     replica: str
     """Used only in messages."""
 
-    def is_after(self, other: "Leader") -> bool:
+    def is_after(self, other: Leader) -> bool:
         """Return whether this leader is newer. A new generation outranks all earlier epochs."""
         return (self.generation, self.shard_epoch) > (other.generation, other.shard_epoch)
 
@@ -59,7 +59,7 @@ class FederationSession:
     effects: EffectBuffer
     runs: RunStore
     restore: RestoreStatus
-    build_summary: Callable[["FederationSession", int], Summary]
+    build_summary: Callable[[FederationSession, int], Summary]
     on_lease_change: Callable[[], None]
 
     def __post_init__(self) -> None:

@@ -35,17 +35,17 @@ class CachedInput(Value, frozen=True, kw_only=True):
     index: str = ""
     readers: tuple[str, ...] = ()
 
-    def satisfies(self, wanted: "CachedInput") -> bool:
+    def satisfies(self, wanted: CachedInput) -> bool:
         """Return whether this is the wanted version, and the caller has shown its access to it."""
         if wanted.version:
             return wanted.version == self.version
         return bool(self.version) and self.knows_reader(wanted)
 
-    def knows_reader(self, wanted: "CachedInput") -> bool:
+    def knows_reader(self, wanted: CachedInput) -> bool:
         """Return whether the origin has accepted the caller's credentials before."""
         return not set(wanted.readers).isdisjoint(self.readers)
 
-    def used_by(self, wanted: "CachedInput") -> "CachedInput":
+    def used_by(self, wanted: CachedInput) -> CachedInput:
         """Return the entry after a request that it satisfies."""
         readers = tuple(dict.fromkeys((*self.readers, *wanted.readers)))
         return changed(self, used_ms=wanted.used_ms, readers=readers[-_MAX_READERS:])

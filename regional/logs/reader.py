@@ -9,7 +9,6 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Generic, TypeVar
 
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.values import changed
@@ -33,13 +32,12 @@ _POLL_MS = 250
 """How long a follower waits if no node can notify it."""
 _CACHE_ENTRIES = 16
 
-T = TypeVar("T")
 ReadFromNode = Callable[[str, AgentRead], Awaitable[AgentByteChunk]]
 CheckBlob = Callable[[ReadBytes, str], Awaitable[object]]
 """Raises NOT_FOUND unless the results of the requested run have the blob with a digest."""
 
 
-class _RecentValues(Generic[T]):
+class _RecentValues[T]:
     """A small cache, because a reader needs the same segment for many chunks."""
 
     def __init__(self) -> None:

@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.billing.metering.errors import MeteringError
 from intertie.billing.metering.log.note import NoteKey, Signer
 from intertie.billing.metering.log.rotation import MAX_ROTATIONS, open_rotation, sign_rotation
@@ -30,9 +31,9 @@ class LogKey:
         self.signer = signer
         path = directory / ROTATIONS
         try:
-            notes = json.loads(read_private(path)) if path.exists() else []
+            notes = json.loads(read_private(path)) if lookup.exists(path) else []
             old_keys = [open_rotation(note)[0] for note in notes]
-        except (ValueError, MeteringError):
+        except ValueError, MeteringError:
             raise file_error(path, "is damaged", "Restore it from a backup.") from None
         if old_keys[-1:] == [signer.key]:  # The last rotation stopped before it replaced the key.
             del notes[-1], old_keys[-1]

@@ -6,6 +6,7 @@ This runs after `recovery` has completed the log. The core interprets the result
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.billing.metering import canonical
 from regional.domain.core import RegionCore
 from regional.domain.events import LogReplayed, NoFederation, RestoreDetected
@@ -54,7 +55,7 @@ class LogReplayer:
         it must start before those of the partners. A standalone region has no witness to wait for,
         so it continues immediately.
         """
-        if not self._log.federation and self._mark.exists():
+        if not self._log.federation and lookup.exists(self._mark):
             await self.on_behind(_SIZE_UNKNOWN)
             self._mark.unlink()
         if is_standalone:

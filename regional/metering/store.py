@@ -19,7 +19,6 @@ import json
 import sys
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from intertie.base.interfaces import FencedError
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
@@ -45,7 +44,6 @@ LEAVES, TILE, HEAD, SPAN, COSIGNED, REJECTED = (
 )
 RID = "rid"
 
-T = TypeVar("T")
 
 _ROWS = 32
 """Number of bundle rows per read."""
@@ -124,7 +122,7 @@ class LogStore:
         hashes = await self._with_tiles(lambda tiles: load_range(tiles, size))
         return CompactRange(size, hashes)
 
-    async def _with_tiles(self, compute: Callable[[TileReader], T]) -> T:
+    async def _with_tiles[T](self, compute: Callable[[TileReader], T]) -> T:
         return await with_tiles(
             compute, lambda tile: self._store.get(METERING_LOG_SHARD, self._kind(TILE), _row(tile))
         )

@@ -65,7 +65,7 @@ class JoinSettings:
     join_endpoints: Sequence[str]
 
     @classmethod
-    def of(cls, config: Config, address: str, join_address: str) -> "JoinSettings":
+    def of(cls, config: Config, address: str, join_address: str) -> JoinSettings:
         """Build from the configuration. The listen addresses are the default endpoints."""
         return cls(
             region=config.region,

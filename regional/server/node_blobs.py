@@ -292,7 +292,7 @@ class _RunCaller(_NodeCaller):
         if not any(manifest in chain(*each.trees) for each in await data.usable_by(rank)):
             raise error(Reason.NOT_FOUND, "The snapshot is missing or damaged where it was saved.")
 
-    def fetch(self, sha256: str) -> AsyncGenerator[int, None]:
+    def fetch(self, sha256: str) -> AsyncGenerator[int]:
         return self._nodes.source.fetch(self._rank, sha256)
 
     @contextmanager

@@ -53,7 +53,7 @@ class LocalResults(Protocol):
         """Return the report of a run, which lists its outputs."""
         ...
 
-    def result(self, task: str, n: int, sha256: str, offset: int) -> AsyncGenerator[bytes, None]:
+    def result(self, task: str, n: int, sha256: str, offset: int) -> AsyncGenerator[bytes]:
         """Stream a blob of its results."""
         ...
 
@@ -123,7 +123,7 @@ class InputServicer(InputServiceServicer):
 
     async def _list_files(
         self, run: RegionRank, uri: str
-    ) -> AsyncGenerator[pb.ListInputFilesResponse, None]:
+    ) -> AsyncGenerator[pb.ListInputFilesResponse]:
         upstream, path = split_task_uri(uri)
         count = ready_bytes = 0
         sent: set[tuple[str, int]] = set()
@@ -199,7 +199,7 @@ class InputServicer(InputServiceServicer):
 
     def _read(
         self, run: RegionRank, origin: CheckpointOrigin, sha256: str, offset: int, _size: int = 0
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         if origin.region == run.region_id(self._region):
             return self._local.result(origin.task, origin.run, sha256, offset)
         source = self._peers(run.project).source(
@@ -209,7 +209,7 @@ class InputServicer(InputServiceServicer):
 
     def _pull(
         self, run: RegionRank, producer: ProducerRuns, location: RunLocation, blobs: dict[str, int]
-    ) -> AsyncGenerator[int, None]:
+    ) -> AsyncGenerator[int]:
         """Copy some blobs of a run from another region, and yield how many bytes have arrived."""
         origin = _origin(producer, location)
         if 0 < producer.max_run_bytes < sum(blobs.values()):

@@ -66,7 +66,7 @@ class BlobSource:
         self._keep_ms = keep_ms
         self._on_transfer = on_transfer
 
-    async def fetch(self, run: RegionRank, sha256: str) -> AsyncGenerator[int, None]:
+    async def fetch(self, run: RegionRank, sha256: str) -> AsyncGenerator[int]:
         """Pull the upload of a run that has a blob, and yield the bytes received so far.
 
         Raises:
@@ -152,7 +152,7 @@ async def _read(
     sha256: str,
     offset: int,
     verify: bool = False,
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     call = stub.ReadBlob(
         pb.ReadBlobRequest(sha256=sha256, offset=offset, scope=scope, verify=verify),
         metadata=metadata,

@@ -117,9 +117,7 @@ class Peers:
         method = "ReadTaskOutput" if results else "ReadTaskCheckpoint"
         new_request = pb.ReadTaskOutputRequest if results else pb.ReadTaskCheckpointRequest
 
-        async def read(
-            sha256: str, offset: int, verify: bool = False
-        ) -> AsyncGenerator[bytes, None]:
+        async def read(sha256: str, offset: int, verify: bool = False) -> AsyncGenerator[bytes]:
             request = new_request(
                 name=origin.task,
                 run=origin.run,

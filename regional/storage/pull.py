@@ -51,7 +51,7 @@ _MIN_MEASURED_BLOB_BYTES = 1 << 20
 _PERMANENT = frozenset({Reason.NOT_FOUND, Reason.INVALID_FIELD, Reason.TOO_LARGE})
 _WRONG_CONTENT = frozenset({Reason.DIGEST_MISMATCH, Reason.OFFSET_MISMATCH, Reason.TOO_LARGE})
 
-ReadBlob = Callable[[str, int], AsyncGenerator[bytes, None]]
+ReadBlob = Callable[[str, int], AsyncGenerator[bytes]]
 """Streams the blob with a digest from an offset in bytes. Raises IntertieError."""
 BlobLocation = tuple[BlobRoute, str]
 """The route to a data server, and a signed path there."""
@@ -401,7 +401,7 @@ def _manifests(reference: Reference) -> Collection[str]:
     return dict.fromkeys(chain(*reversed(reference.trees)))
 
 
-async def _read_manifest(stream: AsyncGenerator[bytes, None]) -> bytes:
+async def _read_manifest(stream: AsyncGenerator[bytes]) -> bytes:
     manifest = bytearray()
     async with aclosing(stream):
         async for data in stream:

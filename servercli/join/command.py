@@ -6,6 +6,7 @@
 from dataclasses import asdict, replace
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.cli.clients import run
 from intertie.cli.joining.checks import check_join
 from intertie.cli.joining.join import INTERRUPTED, JoinArguments
@@ -109,9 +110,9 @@ def _check_machine(
     """Find every problem of this machine while the token is still unused."""
     region.features.check()
     config = region.directory / CONFIG_FILE
-    current = read_config(config) if request.directory and config.exists() else {}
+    current = read_config(config) if request.directory and lookup.exists(config) else {}
     if purpose is Purpose.REGION:
-        if region.directory.exists() and (owner := owner_of_path(config)):
+        if lookup.exists(region.directory) and (owner := owner_of_path(config)):
             problem = f"{region.directory} belongs to the user with ID {owner[0]}."
             raise invalid("--dir", problem, remedy="Run this as that user, or name a new one.")
         terms.check(required=region.wait and not request.is_dry_run)

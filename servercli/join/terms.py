@@ -12,6 +12,7 @@ from pathlib import Path
 
 import typer
 
+from intertie.base import lookup
 from intertie.base.text_input import read_bytes, read_text
 from intertie.cli.clients import run
 from intertie.cli.printing import print_lines
@@ -59,12 +60,12 @@ class LendingOptions:
             parse_tariff(read_bytes(self.tariff), str(self.tariff))
         if not required or sys.stdin.isatty():
             return
-        if not self.lend and not (self.directory / LENDING_FILE).exists():
+        if not self.lend and not lookup.exists(self.directory / LENDING_FILE):
             remedy = (
                 "Pass a share such as --lend 50%, or a policy file (docs/operate/run-a-region.md)."
             )
             raise invalid("--lend", "is required for a region.", remedy=remedy)
-        if not (self.tariff or self.free or (self.directory / TARIFF_FILE).exists()):
+        if not (self.tariff or self.free or lookup.exists(self.directory / TARIFF_FILE)):
             remedy = "Pass --tariff FILE with your prices (docs/billing/tariffs.md), or --free."
             raise invalid("--tariff", "is required for a region.", remedy=remedy)
 
@@ -72,12 +73,12 @@ class LendingOptions:
         """Ask for what is missing, write both files, and return the path of the tariff."""
         self.check(required=True)
         lending, tariff = self.directory / LENDING_FILE, self.directory / TARIFF_FILE
-        if self.lend or not lending.exists():
+        if self.lend or not lookup.exists(lending):
             text = _lending_text(self.lend) if self.lend else _ask_lending()
             write_private(lending, (_LENDING_HEADER + text).encode())
         if self.tariff:
             write_private(tariff, read_bytes(self.tariff))
-        elif self.free or not tariff.exists():
+        elif self.free or not lookup.exists(tariff):
             prices = {} if self.free else _ask_prices(currency)
             write_private(tariff, _tariff_text(region, currency, prices).encode())
         return tariff
@@ -112,7 +113,7 @@ def _lending_text(answer: str) -> str:
     found = re.fullmatch(r"(\d{1,3}(?:\.\d)?) ?%", answer.strip(), re.ASCII)
     if found and Decimal(found[1]) <= 100:
         return f"share: {Decimal(found[1]) / 100}\n"
-    if not Path(answer).is_file():
+    if not lookup.is_file(Path(answer)):
         raise invalid("--lend", f"{answer[:80]!r} is not a share from 0% to 100%, or a file.")
     load_lending(Path(answer))
     return read_text(Path(answer))

@@ -6,6 +6,7 @@ region's configuration means an unfinished move, also after `intertie auth set-a
 
 from dataclasses import replace
 
+from intertie.base import lookup
 from intertie.cli.printing import print_lines
 from intertie.identity.files import write_private
 from intertie.sdk.membership.addresses import AddressChange
@@ -22,7 +23,7 @@ _APPLIED_FILE = "applied-host"
 def applied_host(lab: LabSettings) -> str:
     """Return the host with which the lab has last started."""
     file = lab.directory / _APPLIED_FILE
-    return file.read_text() if file.exists() else lab.host
+    return file.read_text() if lookup.exists(file) else lab.host
 
 
 def wanted_host(lab: LabSettings) -> str:
@@ -38,7 +39,7 @@ def record_host(lab: LabSettings) -> None:
 
 def configured_host(lab: LabSettings) -> str:
     """Return the host that the region advertises."""
-    if not lab.config("region").exists():
+    if not lookup.exists(lab.config("region")):
         return lab.host
     return host_of(read_config(lab.config("region"))["enrollment.endpoints"][0])
 
@@ -52,7 +53,7 @@ def begin_move(lab: LabSettings, host: str) -> LabSettings:
         lab.stop(part)
     for part in ("region", "federation", "node"):
         config = lab.config(part)
-        if not config.exists():
+        if not lookup.exists(config):
             continue
         for change in changes:
             change.in_service(config)

@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.clock import SystemClock
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.removal import delete_tree
@@ -80,7 +81,7 @@ class BackupPlan:
 def read_plan(lab: LabSettings) -> BackupPlan:
     """Return the lab's plan. Raises CONFIG_INVALID."""
     file = lab.directory / _PLAN_FILE
-    plan = read_table(file, BackupPlan) if file.exists() else BackupPlan()
+    plan = read_table(file, BackupPlan) if lookup.exists(file) else BackupPlan()
     if plan.keep < 1:
         raise file_error(file, "must have a `keep` of at least 1", "Correct that line.")
     return replace(plan, directory=plan.directory and str(lab.directory / plan.directory))
@@ -127,7 +128,7 @@ def describe(lab: LabSettings) -> list[str]:
 def describe_key(lab: LabSettings) -> list[str]:
     """Return what to do with the recovery key, if it is still on the head."""
     key = lab.directory / _RECOVERY_KEY
-    if not key.exists():
+    if not lookup.exists(key):
         return []
     return [f"next: move {key} to another machine; no restore is possible without it"]
 
@@ -232,7 +233,9 @@ def _record(lab: LabSettings, location: str, manifest: BackupManifest, max_age_m
 def _expire_default_backups(lab: LabSettings, plan: BackupPlan, series: str) -> None:
     """Remove the default backups when `keep` others are newer, or they would keep deleted data."""
     default = lab.directory / _DEFAULT_DIRECTORY
-    if not default.exists() or Path(plan.directory).resolve().is_relative_to(default.resolve()):
+    if not lookup.exists(default) or Path(plan.directory).resolve().is_relative_to(
+        default.resolve()
+    ):
         return
     if len(BackupDirectory(plan.directory).of_series(series)) >= plan.keep:
         delete_tree(default)
@@ -240,7 +243,7 @@ def _expire_default_backups(lab: LabSettings, plan: BackupPlan, series: str) -> 
 
 def _create_recovery_key(lab: LabSettings) -> str:
     file = lab.directory / _RECOVERY_KEY
-    return recipient_of(file) if file.exists() else create_key(file)
+    return recipient_of(file) if lookup.exists(file) else create_key(file)
 
 
 def _disk_error(plan: BackupPlan, cause: Exception) -> IntertieError:
@@ -347,11 +350,11 @@ def _collect(
     for pattern in _OWN_FILES:
         for path in lab.directory.glob(pattern):
             target = root / path.relative_to(lab.directory)
-            if path.is_dir():
+            if lookup.is_dir(path):
                 with ServerUser(path) as user:
                     copy_keys(user, path, target)
             else:
                 shutil.copyfile(path, target)
-    if lab.config("node").exists():
+    if lookup.exists(lab.config("node")):
         left_out.append("the head's own worker, which --worker adds again")
     return replace(manifest, settings=settings, left_out=tuple(left_out))

@@ -8,6 +8,7 @@ from typing import Any
 
 import typer
 
+from intertie.base import lookup
 from intertie.errors import invalid
 from intertie.identity.hosts import check_host_syntax, check_hosts
 from intertie.model.jurisdiction import Jurisdiction
@@ -37,7 +38,7 @@ def find_lab(directory: Path, given: dict[str, Any], backup: str, key: Path | No
         with explain_failures():
             restore.restore_lab(backup, key, directory, check_restored)
     restore.move_into_place(directory)
-    if not (directory / steps.SETTINGS_FILE).exists():
+    if not lookup.exists(directory / steps.SETTINGS_FILE):
         settings = asdict(lab_of_servers(directory) or _choose(directory, given))
         del settings["directory"]
         directory.mkdir(parents=True, exist_ok=True)

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.programs import program
 from intertie.cli.printing import print_notice
 from intertie.errors import Reason, error
@@ -89,7 +90,7 @@ def confine(lab: LabSettings, part: str) -> None:
     drop_in = systemd.drop_in_path(*lab.unit(part), "confinement")
     text = _drop_in_text(user, paths)
     owners = {each.stat().st_uid for each in (paths.state, paths.identity)}
-    if owners == {user.pw_uid} and drop_in.exists() and drop_in.read_text() == text:
+    if owners == {user.pw_uid} and lookup.exists(drop_in) and drop_in.read_text() == text:
         return
     lab.stop(part)
     owner = f"{user.pw_uid}:{user.pw_gid}"
@@ -124,7 +125,7 @@ def _find_paths(lab: LabSettings, part: str) -> _ServerPaths:
     return _ServerPaths(
         state=config.state_dir,
         identity=config.identity_path,
-        reads=[path for path in reads if path.exists()],
+        reads=[path for path in reads if lookup.exists(path)],
         writes=writes,
     )
 
@@ -153,7 +154,7 @@ def _obstacles(
             )
         yield f"The user {name} cannot write to {path} ({setting}). {remedy}"
     if paths.state.stat().st_uid == 0:
-        if (blobs := paths.state / "blobs").is_symlink():
+        if lookup.is_symlink(blobs := paths.state / "blobs"):
             yield f"{blobs} is a link. Set `blobs` in {config} to its target, and remove the link."
         if any(key.startswith("providers") for key in read_config(config)):
             yield f"The providers in {config} use the rights of root. Give them their own region."
@@ -176,9 +177,9 @@ def _provide(lab: LabSettings, path: Path, gid: int) -> None:
         # What root later adds to a server's directory, such as a new root CA, stays private.
         parent.chmod(0o750 if str(relative) in lab.parts else PROVIDED_DIRECTORY)
     for each in (path, *path.rglob("*")):
-        if not each.is_symlink():
+        if not lookup.is_symlink(each):
             os.chown(each, 0, gid)
-            each.chmod(PROVIDED_DIRECTORY if each.is_dir() else PROVIDED_FILE)
+            each.chmod(PROVIDED_DIRECTORY if lookup.is_dir(each) else PROVIDED_FILE)
 
 
 def _drop_in_text(user: pwd.struct_passwd, paths: _ServerPaths) -> str:

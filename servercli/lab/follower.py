@@ -14,11 +14,12 @@ from contextlib import suppress
 from http import HTTPStatus
 from http.client import HTTPException
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.error import HTTPError
 
 import msgspec
 
+from intertie.base import lookup
 from intertie.base.clock import SystemClock
 from intertie.base.programs import running_build
 from intertie.errors import IntertieError, Reason, error, invalid
@@ -42,7 +43,6 @@ from serverlib.model.upgrades import (
 )
 from serverlib.store.backup.workspace import workspace
 
-T = TypeVar("T")
 _CHUNK_BYTES = 1 << 20
 _MAX_FAILURE_LENGTH = 600
 _REPORTED_AFTER_DOWNLOADS = 3
@@ -62,7 +62,7 @@ def follow(config: Path) -> str:
     if "node" not in settings:
         raise invalid("--config", f"{config} does not configure a worker.")
     pin_file = Path(settings["identity_dir"], PIN_FILE)
-    if not pin_file.exists():
+    if not lookup.exists(pin_file):
         return "this worker does not follow its head's upgrades"
     pin = UpgradePin.parse(pin_file.read_text(errors="replace"), str(pin_file))
     state = Path(settings["state_dir"])
@@ -92,7 +92,7 @@ def follow(config: Path) -> str:
     return f"this worker has version {archive.build}"
 
 
-def _read(file: Path, model: type[T]) -> T:
+def _read[T](file: Path, model: type[T]) -> T:
     with suppress(FileNotFoundError, msgspec.DecodeError):
         return msgspec.json.decode(file.read_bytes(), type=model)
     return model()
@@ -142,7 +142,7 @@ def _await_session(settings: Mapping[str, Any], restarted: list[Path]) -> None:
     write_private(probe, b"")
     for _ in range(_SESSION_TIMEOUT_S):
         time.sleep(1)
-        if not probe.exists():
+        if not lookup.exists(probe):
             return
     raise error(Reason.WRONG_STATE, "The new agent does not connect to its region.")
 

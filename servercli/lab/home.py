@@ -1,5 +1,6 @@
 """Make a lab the home of its project: in the region's lending policy, and at the federation."""
 
+from intertie.base import lookup
 from intertie.base.values import changed
 from intertie.cli.printing import print_lines
 from intertie.identity.files import write_private
@@ -15,14 +16,14 @@ async def set_home_once(lab: LabSettings) -> None:
     """
     chosen = lab.directory / "home-chosen"
     accepted = lab.directory / "home-accepted"
-    if accepted.exists():
+    if lookup.exists(accepted):
         return
     async with (
         PoolClient.from_context(lab.name) as pool,
         ProjectClient.from_context(lab.name) as projects,
     ):
         project = await projects.get(lab.project)
-        if not (chosen.exists() or project.home):
+        if not (lookup.exists(chosen) or project.home):
             project = await projects.set_home(
                 lab.project, lab.name, on_disconnect=project.on_disconnect, reason="server init"
             )

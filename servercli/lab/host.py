@@ -10,6 +10,7 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
+from intertie.base import lookup
 from intertie.base.clock import SystemClock
 from intertie.errors import Reason, error, invalid
 from intertie.identity.authority import is_address
@@ -59,7 +60,7 @@ def subnet_rules() -> list[str]:
 def ensure_certificate(cert_file: Path, key_file: Path, host: str) -> str:
     """Write a self-signed certificate if one is needed. Return the file's SHA-256 fingerprint."""
     now = datetime.fromtimestamp(SystemClock().now().utc_ms / 1000, UTC)
-    if not cert_file.exists() or _is_outdated(cert_file, host, now):
+    if not lookup.exists(cert_file) or _is_outdated(cert_file, host, now):
         key, _ = load_or_create_key(key_file)
         subject = x509.IPAddress(ip_address(host)) if is_address(host) else x509.DNSName(host)
         start = now - timedelta(days=1)

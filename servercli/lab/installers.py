@@ -18,6 +18,7 @@ from importlib import metadata
 from pathlib import Path
 from typing import NamedTuple
 
+from intertie.base import lookup
 from intertie.base.programs import bundle_directory
 from intertie.base.removal import delete_tree
 from intertie.cli.printing import print_notice
@@ -54,7 +55,9 @@ def check_archive(archive: Path) -> None:
     if bundle_directory() is None:
         raise invalid("--archive", "needs a head that runs from a bundle.")
     prefix = f"intertie-{metadata.version('intertie')}-linux-"
-    if not (archive.is_file() and re.fullmatch(rf"{re.escape(prefix)}\w+\.tar\.gz", archive.name)):
+    if not (
+        lookup.is_file(archive) and re.fullmatch(rf"{re.escape(prefix)}\w+\.tar\.gz", archive.name)
+    ):
         raise invalid("--archive", f"{archive} is not a file named {prefix}ARCHITECTURE.tar.gz.")
 
 

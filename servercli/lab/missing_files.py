@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from io import BufferedReader
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.cli.printing import print_notice
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.identity.files import PRIVATE, make_private_directory
@@ -154,14 +155,14 @@ def _recheck(store: RepairedStore) -> None:
 
 
 def _prepare_root(root: Path, last_root: Path) -> None:
-    if last_root.exists() and not (root / OWNER_FILE).exists():
+    if lookup.exists(last_root) and not lookup.exists(root / OWNER_FILE):
         remedy = f"Mount its disk. If the data is lost, delete {last_root} and repeat the command."
         raise error(Reason.CONFIG_INVALID, f"{root} lacks {OWNER_FILE}.", remedy=remedy)
     make_private_directory(root / UPLOADS)  # A running server does not create it again.
 
 
 def _absent(root: Path, paths: Collection[str]) -> Iterator[RelativeName]:
-    return (path for path in paths if not (root / path).exists())
+    return (path for path in paths if not lookup.exists(root / path))
 
 
 def _write(root: Path, path: str, blob: BufferedReader) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.programs import commands_directory
 from intertie.base.removal import delete_tree
 from intertie.cli.printing import print_lines, print_notice
@@ -57,7 +58,7 @@ def reconcile(lab: LabSettings, host: str = "") -> LabSettings:
     identities.ensure_owner(lab)
     _link_installers(lab)
     _start(lab, "region")
-    if lab.config("node").exists():
+    if lookup.exists(lab.config("node")):
         start = systemd.install_unit if is_moving else systemd.ensure_running
         start("agent", read_config(lab.config("node"))["node"], lab.config("node"))
     with suppress(OSError):  # It exists, or the user is not root.
@@ -84,7 +85,7 @@ def _ensure_certificates(lab: LabSettings) -> str:
     """Return the fingerprint of the region's console."""
     fingerprint = ""
     for part in lab.parts:
-        settings = read_config(lab.config(part)) if lab.config(part).exists() else {}
+        settings = read_config(lab.config(part)) if lookup.exists(lab.config(part)) else {}
         cert_file, key_file = (
             Path(settings.get(f"console.{key}", lab.console(part)[key]))
             for key in ("cert_file", "key_file")
@@ -120,7 +121,7 @@ def _link_installers(lab: LabSettings) -> None:
 
 
 def _replace_with_link(link: Path, target: Path) -> None:
-    if not (link.is_symlink() and link.readlink() == target):
+    if not (lookup.is_symlink(link) and link.readlink() == target):
         delete_tree(link)
         link.symlink_to(target)
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.cli.printing import print_notice
 from intertie.errors import invalid
 from intertie.formats.restore_checklist import restore_notice
@@ -47,7 +48,7 @@ def restore_lab(
         IntertieError: For a wrong key, a damaged backup or a used directory, which is unchanged.
         OSError: A disk operation failed.
     """
-    if (directory / _COMMITTED).exists():
+    if lookup.exists(directory / _COMMITTED):
         print_notice("Continuing the restore that was interrupted, with its backup.")
         return
     if not is_unused(directory):
@@ -94,7 +95,7 @@ def move_into_place(directory: Path) -> None:
 
 def finish(lab: LabSettings) -> None:
     """If the lab has just started from a backup, print what it has lost."""
-    if (lab.directory / _COMMITTED).exists():
+    if lookup.exists(lab.directory / _COMMITTED):
         print_notice("\n".join(restore_notice(federation=True, region=True)))
         (lab.directory / _COMMITTED).rmdir()
 
@@ -122,7 +123,7 @@ def _check_old_head_is_gone(lab: LabSettings) -> None:
 
 def _extract_blobs(staged: LabSettings, mirror: FileMirror, key_file: Path | None) -> None:
     index = staged.directory / FILE_INDEX
-    if not index.exists():
+    if not lookup.exists(index):
         return
     for part, names in json.loads(index.read_bytes()).items():
         print_notice(f"Restoring the stored files of the {part}.")

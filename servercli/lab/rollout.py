@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from intertie.base import lookup
 from intertie.base.clock import SystemClock, SystemIds
 from intertie.base.values import changed
 from intertie.cli.printing import print_lines, print_notice
@@ -115,7 +116,7 @@ def batches(names: Sequence[str]) -> list[tuple[str, ...]]:
 def _next_serial(lab: LabSettings) -> int:
     """The time keeps serials growing after a restore, and the file after a wrong clock."""
     file = lab.directory / "upgrade.serial"
-    last = int(file.read_text()) if file.exists() else 0
+    last = int(file.read_text()) if lookup.exists(file) else 0
     serial = max(last + 1, SystemClock().now().utc_ms)
     write_private(file, str(serial).encode())
     return serial

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 
+from intertie.base import lookup
 from intertie.base.values import changed
 from intertie.cli.options import confirm
 from intertie.cli.pools.partners import describe_loss, wait_for_removal
@@ -103,7 +104,7 @@ def suggested_name(lab: LabSettings) -> str:
 
 
 @asynccontextmanager
-async def open_sharing(lab: LabSettings) -> AsyncIterator["LabSharing"]:
+async def open_sharing(lab: LabSettings) -> AsyncIterator[LabSharing]:
     """Connect to the region and the federation of a lab."""
     async with (
         PoolClient.from_context(lab.name) as pool,
@@ -289,7 +290,7 @@ class LabSharing:
 
     def _invited(self) -> list[str]:
         file = self._lab.directory / _INVITED_FILE
-        return list(read_config(file).get("invited", [])) if file.exists() else []
+        return list(read_config(file).get("invited", [])) if lookup.exists(file) else []
 
     async def _ensure_default_tariff(self, currency: str) -> None:
         """A region that has not joined cannot have a tariff, so other labs use the default one."""

@@ -10,11 +10,11 @@ import tempfile
 from contextlib import redirect_stdout
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 from babel.numbers import get_territory_currencies
 
+from intertie.base import lookup
 from intertie.cli.clients import call_api, run
 from intertie.cli.joining.user import join_as_user
 from intertie.cli.printing import print_lines, print_notice
@@ -48,7 +48,6 @@ from serverlib.store.lock import LOCK_NAME
 SYSTEM_DIRECTORY = Path("/var/lib/intertie")
 SETTINGS_FILE = "lab.toml"
 DEFAULT_NAME = "lab"
-T = TypeVar("T")
 _PORTS = {
     "federation": {"listen": 7443, "enrollment.listen": 7444, "console.listen": 8443},
     "region": {"listen": 7171, "enrollment.listen": 7172, "console.listen": 8444},
@@ -108,7 +107,7 @@ class LabSettings:
     @property
     def has_joined(self) -> bool:
         """Whether the region and the project are set up. The region's state is created last."""
-        return self.config("region").exists() and self.state("region").exists()
+        return lookup.exists(self.config("region")) and lookup.exists(self.state("region"))
 
     @property
     def init_command(self) -> str:
@@ -161,7 +160,7 @@ class LabSettings:
         """Return the ports that the lab's servers open."""
         federation = federation_ports(self.listeners("federation"))
         region = {**self.listeners("region"), "data_port": self.data_port}
-        if self.config("region").exists():
+        if lookup.exists(self.config("region")):
             configured = read_config(self.config("region"))
             optional = ("gateway.", "beacon.")
             region |= {key: configured[key] for key in configured if key.startswith(optional)}
@@ -172,8 +171,10 @@ def installed_labs() -> list[Path]:
     """Return the directories of the labs whose regions have a unit of this user."""
     regions = (config.parent for config in systemd.configs_of("regional"))
     files = (each.with_name(SETTINGS_FILE) for each in regions if each.name == "region")
-    own = (file.parent for file in files if file.exists() and file.lstat().st_uid == os.geteuid())
-    return [directory for directory in own if (directory / "federation").exists()]
+    own = (
+        file.parent for file in files if lookup.exists(file) and file.lstat().st_uid == os.geteuid()
+    )
+    return [directory for directory in own if lookup.exists(directory / "federation")]
 
 
 def find_directory(given: Path | None) -> Path:
@@ -190,13 +191,13 @@ def is_unused(directory: Path) -> bool:
 
 def load_lab(directory: Path, other_remedy: str = "") -> LabSettings:
     """Read the settings of a lab. Raises INVALID_FIELD if there is none, or CONFIG_INVALID."""
-    if not (directory / SETTINGS_FILE).exists():
+    if not lookup.exists(directory / SETTINGS_FILE):
         remedy = f"Run this on the head, as the user who set up the lab. {other_remedy}"
         raise invalid("--dir", f"{directory} has no lab.", remedy=remedy.strip())
     return read_table(directory / SETTINGS_FILE, LabSettings, directory=directory)
 
 
-def read_table(file: Path, model: type[T], **others: object) -> T:
+def read_table[T](file: Path, model: type[T], **others: object) -> T:
     """Read a TOML file with the fields of a dataclass, except `others`. Raises CONFIG_INVALID."""
     values = read_config(file)
     if unknown := sorted(set(values) - set(model.__annotations__)):
@@ -223,8 +224,8 @@ def ensure_federation(lab: LabSettings) -> None:
         console=lab.console("federation"),
         network=network_settings((lab.host,), with_mirrors=False)[0],
     )
-    if not config.exists() and not lab.config("region").exists():
-        if config.parent.exists():  # An interrupted run has left keys that nobody uses yet.
+    if not lookup.exists(config) and not lookup.exists(lab.config("region")):
+        if lookup.exists(config.parent):  # An interrupted run has left keys that nobody uses yet.
             config.parent.rename(tempfile.mkdtemp(prefix="unfinished-", dir=lab.directory))
         create_federation(settings)
 
@@ -299,7 +300,7 @@ def start_node(lab: LabSettings, token: str) -> None:
         async with await JoinClient.open("", token) as joiner:
             await join_node(joiner, config.parent, choose_node_id(), print_lines)
 
-    if not config.exists():
+    if not lookup.exists(config):
         systemd.check_unit_is_free("agent", choose_node_id(), config)
         run(join())
         edit_config(config, optional_services(read_config(config)))

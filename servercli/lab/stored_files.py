@@ -19,6 +19,7 @@ from contextlib import contextmanager
 from io import BufferedIOBase
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.errors import IntertieError
 from intertie.identity.files import make_private_directory, write_private
 from intertie.identity.sudo import DATABASE_IDLE_LIMIT_S, RelativeName, ServerUser
@@ -117,7 +118,7 @@ class FileMirror:
             with ServerUser(config.state_dir, root) as user:
                 for path in list(user.iterate(_list_blobs, root)):
                     name = self._name(part, path)
-                    if (self.directory / name).exists() or self._copy(user, root, path, name):
+                    if lookup.exists(self.directory / name) or self._copy(user, root, path, name):
                         self.index.setdefault(part, {})[path] = name
         for directory in {path.parent for path in self._added}:
             sync_directory(directory)
@@ -142,14 +143,14 @@ class FileMirror:
         count = 0
         for path in needed_blobs(config).keys() - self.index.setdefault(part, {}).keys():
             name = self._name(part, path)
-            if (self.directory / name).exists():
+            if lookup.exists(self.directory / name):
                 self.index[part][path] = name
                 count += 1
         return count
 
     def write_list(self, backup: str) -> None:
         """Record the files of a backup, before that is stored under its name."""
-        if self.directory.exists():
+        if lookup.exists(self.directory):
             names = (name for names in self.index.values() for name in names.values())
             data = zlib.compress("\n".join(names).encode())  # Its checksum reveals damage.
             write_private(self.directory / f"{backup}{_LIST}", data)
@@ -183,10 +184,12 @@ class FileMirror:
         for path in lists:
             try:
                 kept.update(zlib.decompress(path.read_bytes()).decode().split())
-            except (FileNotFoundError, zlib.error):
+            except FileNotFoundError, zlib.error:
                 return
         for path in self.directory.glob("[0-9a-f][0-9a-f]/*.age"):
-            if str(path.relative_to(self.directory)) not in kept and not path.parent.is_symlink():
+            if str(path.relative_to(self.directory)) not in kept and not lookup.is_symlink(
+                path.parent
+            ):
                 path.unlink()
 
     def extract(self, names: Mapping[str, str], root: Path, key_file: Path | None) -> int:

@@ -1,5 +1,6 @@
 """Replace a lab's worker, and let its workers serve models."""
 
+from intertie.base import lookup
 from intertie.cli.clients import call_api
 from intertie.cli.printing import print_lines
 from intertie.sdk.membership.config_file import edit_config, read_config
@@ -30,7 +31,7 @@ def enable_services(lab: LabSettings) -> None:
     features.check()
     check_ports(lab.host, new.values(), "Stop the program that `ss -ltnp` names.")
     _apply(lab, "region", features.region_settings(current))
-    if lab.config("node").exists():
+    if lookup.exists(lab.config("node")):
         node = read_config(lab.config("node"))
         _apply(lab, "node", optional_services(node))
     ports = f"{port_of(gateway)} and {port_of(services)} here, and {REPLICAS_PORT} on the workers"

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from datetime import timedelta
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.errors import Reason, error
 from intertie.identity.files import write_private
 from intertie.tree.s3 import address_config
@@ -87,7 +88,7 @@ class Archive:
 
 
 def _write_durably(path: Path, data: bytes) -> None:
-    created = [parent for parent in path.parents if not parent.exists()]
+    created = [parent for parent in path.parents if not lookup.exists(parent)]
     path.parent.mkdir(parents=True, exist_ok=True)
     write_private(path, data)
     for entry in (path, *created):

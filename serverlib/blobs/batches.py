@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from serverlib.blobs.window import TransferWindow
 
@@ -22,17 +21,15 @@ MAX_BATCH_CHUNKS = 16
 """The most further chunks that a server accepts with a request."""
 MAX_WAIT_S = 1.0
 
-T = TypeVar("T")
-
 
 @dataclass(slots=True)
-class _Batch(Generic[T]):
+class _Batch[T]:
     digests: list[str]
     answers: dict[str, T] = field(default_factory=dict)
     has_ended: asyncio.Event = field(default_factory=asyncio.Event)
 
 
-class RequestBatches(Generic[T]):
+class RequestBatches[T]:
     """The batches that are still open."""
 
     def __init__(self) -> None:

@@ -14,11 +14,10 @@ from copy import copy
 from datetime import timedelta
 from itertools import groupby
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, override
 
 import obstore
 from obstore.exceptions import BaseError
-from typing_extensions import override
 
 from intertie.tree.s3 import open_bucket, sign_again
 from serverlib.blobs.root import (
@@ -54,7 +53,7 @@ class BucketRoot(BlobRoot):
         self._blob_prefix = self._prefix
 
     @override
-    def of(self, project: str) -> "BucketRoot":
+    def of(self, project: str) -> BucketRoot:
         part = copy(self)
         part._blob_prefix = f"{self._prefix}/{PROJECTS}/{project}"  # noqa: SLF001 - its own class
         return part
@@ -216,7 +215,7 @@ class BucketRoot(BlobRoot):
 class _Reader:
     """Implements `BlobFile` with range requests."""
 
-    def __init__(self, file: "ReadableFile") -> None:
+    def __init__(self, file: ReadableFile) -> None:
         self._file = file
         self.close = file.close
 

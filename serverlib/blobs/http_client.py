@@ -15,7 +15,6 @@ from contextlib import contextmanager, suppress
 from functools import lru_cache, partial
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPResponse
-from typing import TypeVar
 
 from intertie.base.logs import logger
 from intertie.base.system_trust import system_tls_context
@@ -37,7 +36,6 @@ _MFD_CLOEXEC = 1
 _MIN_PAUSE_S = 30.0
 _MAX_PAUSE_S = 1800.0
 
-T = TypeVar("T")
 _log = logger(__name__)
 
 
@@ -128,7 +126,7 @@ class BlobClient:
 
     async def get(
         self, route: BlobRoute, path: str, offset: int, size: int
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Stream a blob of `size` bytes from an offset, unverified. Raises BlobRequestError."""
         with self._connection(route) as connection:
             response = await connection.exchange("GET", path, {"Range": f"bytes={offset}-"})
@@ -156,7 +154,7 @@ class BlobClient:
             self._close_idle(connection)
 
     @contextmanager
-    def _connection(self, route: BlobRoute) -> Iterator["_Connection"]:
+    def _connection(self, route: BlobRoute) -> Iterator[_Connection]:
         connection = next((each for each in reversed(self._idle) if each.route == route), None)
         if connection is None:
             connection = _Connection(route, self._identity_pem())
@@ -172,7 +170,7 @@ class BlobClient:
         loop = asyncio.get_running_loop()
         self._idle[connection] = loop.call_later(KEEP_ALIVE_S, self._close_idle, connection)
 
-    def _close_idle(self, connection: "_Connection") -> None:
+    def _close_idle(self, connection: _Connection) -> None:
         self._idle.pop(connection).cancel()
         connection.abort()
 
@@ -225,7 +223,7 @@ class _Connection(HTTPConnection):
             raise self._error(f"status {response.status}")
         return response
 
-    async def call(self, work: Callable[[], T]) -> T:
+    async def call[T](self, work: Callable[[], T]) -> T:
         try:
             return await asyncio.wrap_future(self._thread.submit(work))
         except OSError as exc:

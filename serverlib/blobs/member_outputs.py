@@ -23,7 +23,7 @@ async def read_members(
     request: pb.ReadMemberOutputsRequest,
     template: ReadBytes,
     read: Callable[[ReadBytes], Awaitable[ByteChunk]],
-) -> AsyncGenerator[pb.ReadMemberOutputsResponse, None]:
+) -> AsyncGenerator[pb.ReadMemberOutputsResponse]:
     """Ask a region for one chunk after another. `template` names the array and the reader."""
     members = _checked_members(request)
     template = changed(

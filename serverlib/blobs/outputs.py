@@ -41,9 +41,7 @@ class OutputSource(Protocol):
         """Return the trees of a run."""
         ...
 
-    def read_blob(
-        self, run: int, sha256: str, offset: int, size: int = 0
-    ) -> AsyncGenerator[bytes, None]:
+    def read_blob(self, run: int, sha256: str, offset: int, size: int = 0) -> AsyncGenerator[bytes]:
         """Stream a blob of a run. The caller needs only `size` bytes, unless that is 0."""
         ...
 
@@ -78,7 +76,7 @@ class OutputFiles:
 
     async def read(
         self, source: OutputSource, request: pb.ReadTaskOutputRequest
-    ) -> AsyncGenerator[pb.ReadTaskOutputResponse, None]:
+    ) -> AsyncGenerator[pb.ReadTaskOutputResponse]:
         """Stream one file, or one blob."""
         if not (request.path or request.sha256):
             raise invalid("path", "is required")

@@ -11,7 +11,7 @@ from intertie.base.background import cancel_and_wait
 
 async def progress_of(
     work: Awaitable[object], count: Callable[[], int], interval_s: float = 1.0
-) -> AsyncGenerator[int, None]:
+) -> AsyncGenerator[int]:
     """Run `work`, and periodically yield `count` if it has grown.
 
     The error of `work` is raised after its last count. Closing the generator cancels the work.

@@ -25,7 +25,7 @@ from collections.abc import (
 from contextlib import contextmanager
 from enum import StrEnum
 from itertools import islice
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from intertie.base.codec import decoder, encode_body
 from intertie.base.interfaces import Clock
@@ -55,7 +55,6 @@ UNKNOWN_MS = 14 * 86_400_000
 """How long blobs stay that the table does not know, because it was restored from a backup."""
 _GARBAGE = "garbage"
 
-T = TypeVar("T")
 _log = logger(__name__)
 
 
@@ -494,7 +493,7 @@ class References:
 
     # --- rows ------------------------------------------------------------------------------------
 
-    async def _locked(self, project: str, work: Callable[[], Awaitable[T]]) -> T:
+    async def _locked[T](self, project: str, work: Callable[[], Awaitable[T]]) -> T:
         """A commit can outlive a cancelled caller, so the lock must too."""
 
         async def run() -> T:

@@ -8,9 +8,7 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Protocol
-
-from typing_extensions import override
+from typing import Protocol, override
 
 from intertie.errors import IntertieError, Reason, error
 from serverlib.store.durable import sync_directory
@@ -42,7 +40,7 @@ class BlobFile(Protocol):
 class BlobRoot(Protocol):
     """Stores each blob at `projects/<project>/<first two digits>/<digest>`. May raise OSError."""
 
-    def of(self, project: str) -> "BlobRoot":
+    def of(self, project: str) -> BlobRoot:
         """Return the part that has the blobs of one project."""
 
     def claim(self, owner: str) -> None:
@@ -96,7 +94,7 @@ class DirectoryRoot(BlobRoot):
         self._synced: set[str] = set()
 
     @override
-    def of(self, project: str) -> "DirectoryRoot":
+    def of(self, project: str) -> DirectoryRoot:
         return DirectoryRoot(self._directory, project)
 
     @override

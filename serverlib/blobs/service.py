@@ -82,7 +82,7 @@ class BlobCaller:
     async def check_restore(self, manifest: str) -> None:
         """Raise an error unless the caller may restore a snapshot."""
 
-    def fetch(self, sha256: str) -> AsyncGenerator[int, None]:
+    def fetch(self, sha256: str) -> AsyncGenerator[int]:
         """Try to fetch a missing blob from elsewhere, and yield the bytes received so far."""
         raise blob_not_found(sha256)
 

@@ -414,7 +414,7 @@ class StoreSpace:
 
     async def _extend(
         self, write: _Write, plan: DropPlan, storage_class: StorageClass
-    ) -> AsyncGenerator[Reference, None]:
+    ) -> AsyncGenerator[Reference]:
         """Add one reference after another to a plan. A project gives what expires first."""
         references = self.references
         projects = self._projects_that_give(write, storage_class)
@@ -434,7 +434,7 @@ class StoreSpace:
 
     async def _candidates(
         self, write: _Write, storage_class: StorageClass
-    ) -> AsyncGenerator[Reference, None]:
+    ) -> AsyncGenerator[Reference]:
         projects = self._projects_that_give(write, storage_class)
         async for page in self.references.of_class(storage_class):
             page = [each for each in page if each.project in projects]

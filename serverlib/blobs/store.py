@@ -26,7 +26,7 @@ from copy import copy
 from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
 from intertie.base.background import in_order
@@ -55,8 +55,6 @@ Record = Callable[[str, int], Awaitable[None]]
 """Takes the digest and the size of a blob."""
 Pace = Callable[[int], Awaitable[None]]
 """Waits after a number of bytes were read."""
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _finishing: set[asyncio.Task[Any]] = set()
 """The event loop keeps only weak references to its tasks."""
@@ -129,7 +127,7 @@ class BlobStore:
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._blob_locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    def of(self, project: str) -> "BlobStore":
+    def of(self, project: str) -> BlobStore:
         """Return the blobs of one project. Raises INVALID_FIELD, as its ID becomes a path."""
         if project not in self._parts:
             if not QUALIFIED_PROJECT.fullmatch(project):
@@ -166,7 +164,7 @@ class BlobStore:
         """Return the lock to hold while a blob and its metadata must change together."""
         return self._blob_locks.setdefault(f"{self.project}/{sha256}", asyncio.Lock())
 
-    async def while_locked(self, sha256: str, change: Callable[[], Awaitable[T]]) -> T:
+    async def while_locked[T](self, sha256: str, change: Callable[[], Awaitable[T]]) -> T:
         """Make a change. The blob's lock is held until it ends, even if the caller is cancelled."""
 
         async def run() -> T:
@@ -177,7 +175,7 @@ class BlobStore:
 
     async def begin(
         self, sha256: str, size: int, *, owner: str = "", prove: bool = False
-    ) -> "Upload":
+    ) -> Upload:
         """Start or resume an upload. Continue at `Upload.offset`.
 
         Args:
@@ -245,9 +243,7 @@ class BlobStore:
         """Return the bytes of a project's unfinished and rejected uploads, except for this one."""
         return self._uploads.other_usage(self._uploads.name(sha256, owner, self.project))[1]
 
-    async def read(
-        self, sha256: str, offset: int = 0, limit: int = 0
-    ) -> AsyncGenerator[bytes, None]:
+    async def read(self, sha256: str, offset: int = 0, limit: int = 0) -> AsyncGenerator[bytes]:
         """Yield a blob in chunks, starting at `offset`. `limit` is in bytes; 0 means no limit.
 
         Raises:
@@ -374,7 +370,7 @@ class BlobStore:
         parts = (map(self.root.delete, digests[start::threads]) for start in range(threads))
         # After an error, the other deletions must also have ended before a blob is written again.
         results = await asyncio.gather(
-            *(in_thread(list[None], part) for part in parts), return_exceptions=True
+            *(in_thread(list, part) for part in parts), return_exceptions=True
         )
         for result in results:
             if isinstance(result, BaseException):
@@ -562,7 +558,7 @@ def blobs_of_tree(sha256: str, manifest: bytes) -> dict[str, int]:
     return {**decode_manifest(manifest).blobs, sha256: len(manifest)}
 
 
-async def uninterrupted(work: Coroutine[None, None, T]) -> T:
+async def uninterrupted[T](work: Coroutine[None, None, T]) -> T:
     """Await work that goes on if the caller is cancelled."""
     task = asyncio.create_task(work)
     _finishing.add(task)
@@ -576,7 +572,7 @@ def _on_finished(task: asyncio.Task[Any]) -> None:
         task.exception()  # If its caller has left, the retry meets the same error.
 
 
-def _open_bucket(url: str, staging: Path | None) -> tuple["BucketRoot | None", Path]:
+def _open_bucket(url: str, staging: Path | None) -> tuple[BucketRoot | None, Path]:
     """Return the root if it is in S3, and the directory for its unfinished uploads."""
     if not url.startswith("s3://"):
         return None, Path(url) / UPLOADS
@@ -617,7 +613,7 @@ async def _read_health(root: BlobRoot, sha256: str, pace: Pace | None = None) ->
     return BlobHealth.INTACT if digest.hexdigest() == sha256 else BlobHealth.DAMAGED
 
 
-async def in_thread(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def in_thread[**P, T](call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Make a blocking call to a blob root. An OSError becomes a StoreUnavailableError."""
     with _translate_os_errors():
         return await asyncio.to_thread(call, *args, **kwargs)

@@ -16,6 +16,7 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from intertie.base import lookup
 from intertie.base.interfaces import Clock
 from intertie.errors import IntertieError, Reason, error
 from intertie.identity.identity import ANONYMOUS
@@ -74,7 +75,7 @@ def make_application(
     ]
     steps: dict[str, LoginPage] = {"POST /login": partial(_redeem, sessions), **site.login_pages}
     public: tuple[str, ...] = ()
-    if site.installers is not None and site.installers.is_dir():
+    if site.installers is not None and lookup.is_dir(site.installers):
         routes.append(Mount("/install", StaticFiles(directory=site.installers)))
         public = ("/install/",)
     for route, step in steps.items():

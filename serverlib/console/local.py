@@ -24,7 +24,7 @@ class _RelayOnly(Gateways):
 
     def read(
         self, target: Target, method: str, request: Read, *, is_confidential: bool
-    ) -> AsyncGenerator[Any, None]:
+    ) -> AsyncGenerator[Any]:
         return self._read_relayed(target, method, request, is_confidential)
 
 

@@ -126,6 +126,6 @@ async def read_form(request: Request) -> dict[str, str]:
                     raise error(
                         Reason.TOO_LARGE, f"A form may have at most {MAX_FORM_BYTES} bytes."
                     )
-    except (TimeoutError, ClientDisconnect):
+    except TimeoutError, ClientDisconnect:
         raise invalid("form", "did not arrive in time", remedy="Send it again.") from None
     return dict(parse_qsl(body.decode(errors="replace")))

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import grpc
 import grpc.aio
@@ -18,9 +18,6 @@ from google.protobuf.message import Message
 
 from intertie.base.timeouts import scaled
 from intertie.identity.files import read_private, read_public
-
-Req = TypeVar("Req", bound=Message)
-Resp = TypeVar("Resp", bound=Message)
 
 REQUIRE_LEADER = (("hasleader", "true"),)
 """Metadata that makes a member without a leader fail the request instead of waiting."""
@@ -70,7 +67,7 @@ class Tls:
 
 
 @dataclass(frozen=True, slots=True)
-class Method(Generic[Req, Resp]):
+class Method[Req: Message, Resp: Message]:
     """An etcd RPC method: its path and message types."""
 
     path: str
@@ -101,13 +98,13 @@ def _translate_ended_calls() -> Iterator[None]:
         raise CallEndedError("the channel is closed") from closed
 
 
-class Stream(Generic[Req, Resp]):
+class Stream[Req: Message, Resp: Message]:
     """A bidirectional stream: send, receive, close. Raises AioRpcError or CallEndedError."""
 
     def __init__(
         self,
         call: grpc.aio.StreamStreamCall[Req, Resp],
-        on_close: Callable[["Stream[Any, Any]"], None],
+        on_close: Callable[[Stream[Any, Any]], None],
     ) -> None:
         self._call = call
         self._on_close = on_close
@@ -150,7 +147,9 @@ class EtcdMember:
         """Return whether the channel is connected, and start connecting if it is not."""
         return self._channel.get_state(try_to_connect=True) is grpc.ChannelConnectivity.READY
 
-    async def call(self, method: Method[Req, Resp], request: Req, *, timeout_s: float) -> Resp:
+    async def call[Req: Message, Resp: Message](
+        self, method: Method[Req, Resp], request: Req, *, timeout_s: float
+    ) -> Resp:
         """Make a unary call without retries. It fails immediately if there is no connection.
 
         Raises AioRpcError or CallEndedError.
@@ -163,7 +162,7 @@ class EtcdMember:
         with _translate_ended_calls():
             return await invoke(request, timeout=timeout_s, metadata=REQUIRE_LEADER)
 
-    def stream(
+    def stream[Req: Message, Resp: Message](
         self, method: Method[Req, Resp], *, timeout_s: float | None = None
     ) -> Stream[Req, Resp]:
         """Open a stream. Without `timeout_s`, the caller must detect an idle stream."""

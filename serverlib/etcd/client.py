@@ -133,7 +133,7 @@ class EtcdClient:
 
         await self._attempts(f"revoke lease {lease:x}", is_write=True, repeatable=True).run(attempt)
 
-    def watch(self, prefix: str) -> AsyncGenerator[WatchEvent, None]:
+    def watch(self, prefix: str) -> AsyncGenerator[WatchEvent]:
         """See `Membership.watch`."""
         return follow(self._cluster, prefix, self._limits)
 

@@ -178,7 +178,7 @@ class Membership(Protocol):
         """Revoke a lease and delete its keys. Idempotent."""
         ...
 
-    def watch(self, prefix: str) -> AsyncGenerator[WatchEvent, None]:
+    def watch(self, prefix: str) -> AsyncGenerator[WatchEvent]:
         """Watch a prefix: yield a Resync, then each change exactly once, in order.
 
         The watch reconnects after any outage. Close the generator with `contextlib.aclosing`.

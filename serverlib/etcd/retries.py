@@ -5,7 +5,6 @@ After a failure, the error type shows whether the operation may have been applie
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import grpc
 import grpc.aio
@@ -20,8 +19,7 @@ from tenacity import (
 from serverlib.etcd.channels import CallEndedError, EtcdLimits, EtcdMember, EtcdMembers
 from serverlib.etcd.errors import EtcdRefusedError, EtcdUnavailableError, OutcomeUnknownError
 
-T = TypeVar("T")
-Call = Callable[[EtcdMember, float], Awaitable[T]]
+type Call[T] = Callable[[EtcdMember, float], Awaitable[T]]
 """Calls a member, with a timeout in seconds."""
 
 _AMBIGUOUS_CODES = frozenset(
@@ -72,7 +70,7 @@ class RetryLoop:
         self._repeatable = repeatable
         self._maybe_applied = False
 
-    async def run(self, call: Call[T]) -> T:
+    async def run[T](self, call: Call[T]) -> T:
         """Retry until the call succeeds, the deadline passes, or a retry would be unsafe."""
         backoff_s = self._limits.backoff_s
         retrying = AsyncRetrying(
@@ -84,7 +82,7 @@ class RetryLoop:
         )
         return await retrying(self._attempt, call)
 
-    async def _attempt(self, call: Call[T]) -> T:
+    async def _attempt[T](self, call: Call[T]) -> T:
         member = await self._cluster.connected(self._attempt_timeout_s())
         if member is None:
             raise self._error(await self._connection_errors())

@@ -85,7 +85,7 @@ class WatchCursor:
 
 async def follow(
     cluster: EtcdMembers, prefix: str, limits: EtcdLimits
-) -> AsyncGenerator[WatchEvent, None]:
+) -> AsyncGenerator[WatchEvent]:
     """Yield the state of a prefix, then every change, until the cluster is closed."""
     cursor: WatchCursor | None = None
     backoff = Backoff(limits.backoff_s, limits.backoff_max_s)
@@ -153,7 +153,7 @@ async def _listing(
 
 async def _batches(
     member: EtcdMember, prefix: str, start_revision: int, limits: EtcdLimits
-) -> AsyncGenerator[WatchEvents, None]:
+) -> AsyncGenerator[WatchEvents]:
     """Yield the responses of one stream. Raises one of `_STREAM_ERRORS` on failure or timeout."""
     first, end = prefix_range(prefix)
     create = pb.WatchCreateRequest(key=first, range_end=end, start_revision=start_revision)

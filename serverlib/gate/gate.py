@@ -5,7 +5,7 @@ import sys
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -31,7 +31,6 @@ FORCED_TIMEOUT_MS = 10_000
 """A forced change waits no longer for its report, so that a slow rehearsal cannot delay it."""
 MAX_REASON = 500
 
-T = TypeVar("T")
 _log = logger(__name__)
 
 
@@ -61,7 +60,7 @@ class ChangeGate:
         # One waiting rehearsal per scope, so that an operator cannot fill the queue.
         self._turns = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
-    async def run(
+    async def run[T](
         self,
         request: Any,  # noqa: ANN401 - a message with `gate` and `request_id`
         change: Change,

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Generic
 
 from intertie.api.federation.v1 import change_service_pb2 as pb
 from intertie.api.federation.v1 import change_service_pb2_grpc as pb_grpc
@@ -12,7 +11,7 @@ from intertie.errors import Reason, error, invalid
 from intertie.rules.scheduling.rehearsal import Change
 from intertie.wire.canonical import check_request_id, request_digest
 from intertie.wire.changes import REHEARSAL, SETTING
-from serverlib.config import S
+from serverlib import config
 from serverlib.gate.gate import ChangeGate
 from serverlib.gate.settings import Overrides, RuntimeSettings
 from serverlib.model.store import NameClaim
@@ -21,7 +20,7 @@ from serverlib.rpc.server import Server
 
 
 @dataclass
-class ChangeServicer(pb_grpc.ChangeServiceServicer, Generic[S]):
+class ChangeServicer[S: config.Settings](pb_grpc.ChangeServiceServicer):
     """Implements ChangeService. `as_change` describes new settings to the twin."""
 
     settings: RuntimeSettings[S]

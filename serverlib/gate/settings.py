@@ -3,7 +3,6 @@
 import asyncio
 import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from typing import Generic
 
 from intertie.base.codec import decoder, encode
 from intertie.base.values import Value, changed, field
@@ -11,7 +10,7 @@ from intertie.errors import Reason, error, invalid
 from intertie.model.changes import Setting
 from intertie.model.shards import GATE_SHARD
 from intertie.model.tags import suggestion
-from serverlib.config import S, explain_removal, with_overrides
+from serverlib.config import Settings, explain_removal, with_overrides
 from serverlib.gate.store import GateStore
 from serverlib.model.store import NameClaim, Put
 
@@ -29,7 +28,7 @@ class Overrides(Value, frozen=True, kw_only=True):
 _decode = decoder(Overrides)
 
 
-class RuntimeSettings(Generic[S]):
+class RuntimeSettings[S: Settings]:
     """Overrides `sections` of a configuration. `on_change` gets each result once it is stored."""
 
     def __init__(

@@ -92,7 +92,7 @@ def render(template: Path, **values: object) -> str:
 
 
 @functools.cache
-def _environment(directory: Path) -> "jinja2.Environment":
+def _environment(directory: Path) -> jinja2.Environment:
     import jinja2  # Only processes that serve requests pay for the import.
 
     environment = jinja2.Environment(

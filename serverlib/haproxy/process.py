@@ -19,6 +19,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import NamedTuple
 
+from intertie.base import lookup
 from intertie.base.programs import program
 from intertie.base.timeouts import scaled
 from intertie.identity.files import PRIVATE
@@ -95,7 +96,7 @@ class HAProxy:
             os.getpgid(self._worker)  # The master can stay alive with only old workers.
         except ProcessLookupError:
             return False
-        return all((self._directory / name).exists() for name in self._sockets)
+        return all(lookup.exists(self._directory / name) for name in self._sockets)
 
     async def load(self, files: Mapping[str, str], keep: str = "") -> None:
         """Write `CONFIG` and the files that it names, then start or reload.

@@ -37,7 +37,7 @@ class TrustAnchors:
         try:
             chain = x509.load_pem_x509_certificates(chain_pem)
             names = chain[0].issuer.get_attributes_for_oid(NameOID.COMMON_NAME)
-        except (ValueError, x509.InvalidVersion):
+        except ValueError, x509.InvalidVersion:
             return False
         if region is None:
             return _leads_to(chain, self.federation)
@@ -59,5 +59,5 @@ def _leads_to(chain: Sequence[x509.Certificate], anchors_pem: bytes) -> bool:
 def _is_ca(cert: x509.Certificate) -> bool:
     try:
         return cert.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
-    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
+    except ValueError, x509.ExtensionNotFound, x509.DuplicateExtension:
         return False

@@ -72,7 +72,7 @@ def _issuers(ca: Authority, cert_pem: bytes) -> list[x509.Certificate]:
             if any(is_issued_by(cert, root) for root in roots)
             and cert.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
         ]
-    except (ValueError, x509.ExtensionNotFound):
+    except ValueError, x509.ExtensionNotFound:
         earlier = []
     return [ca.cert, *roots, *earlier]
 

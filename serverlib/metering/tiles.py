@@ -5,13 +5,11 @@ This module does no I/O. It reads stored hashes through a `TileReader`.
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from intertie.billing.metering.errors import ErrorCode, MeteringError
 from intertie.billing.metering.log.merkle import HASH_BYTES, CompactRange, NodeReader
 from intertie.billing.metering.log.tiles import HEIGHT, WIDTH, Tile
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,7 +156,7 @@ class _LoadedTiles(dict[tuple[int, int], bytes]):
         return self[tile.level, tile.index]
 
 
-async def with_tiles(
+async def with_tiles[T](
     compute: Callable[[TileReader], T], load: Callable[[Tile], Awaitable[bytes | None]]
 ) -> T:
     """Run a synchronous computation over tiles that must be loaded asynchronously.

@@ -205,7 +205,7 @@ def request_origin(body: bytes) -> str:
     """Return the origin in an add-checkpoint request, or an empty string if it is malformed."""
     try:
         return LogCheckpoint.parse(Note.parse(parse_request(body).signed).text).origin
-    except (MeteringError, UnicodeDecodeError):
+    except MeteringError, UnicodeDecodeError:
         return ""
 
 

@@ -38,7 +38,7 @@ class HighWater(Value, frozen=True, kw_only=True):
     mark_ms: int
     proof: str = ""
 
-    def is_newer_than(self, other: "HighWater") -> bool:
+    def is_newer_than(self, other: HighWater) -> bool:
         """Return whether this mark is later than `other`."""
         return (self.generation, self.mark_ms) > (other.generation, other.mark_ms)
 

@@ -24,7 +24,7 @@ class UpgradePin(Value, frozen=True, kw_only=True):
     key: str
 
     @classmethod
-    def parse(cls, text: str, field: str) -> "UpgradePin":
+    def parse(cls, text: str, field: str) -> UpgradePin:
         """Parse `PORT:KEY`. Raises INVALID_FIELD."""
         found = re.fullmatch(r"([0-9]{1,5}):([0-9a-f]{64})", text.strip())
         if found is None or not 0 < int(found[1]) < 65_536:

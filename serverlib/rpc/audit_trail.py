@@ -12,7 +12,7 @@ are not affected.
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.json_format import MessageToDict
 from google.protobuf.message import Message
@@ -40,7 +40,6 @@ MAX_REMEMBERED = 1_000
 REPEAT_WINDOW_MS = 600_000
 _DENIED = frozenset({"PERMISSION_DENIED", "UNAUTHENTICATED"})
 
-T = TypeVar("T")
 _log = logger(__name__)
 
 
@@ -85,7 +84,9 @@ class AuditTrail:
         is_dry_run = getattr(getattr(call.request, "gate", None), "dry_run", False)
         return None if is_dry_run or getattr(call.request, "validate_only", False) else rule
 
-    async def record(self, call: Call, rule: AuditRule, handler: Callable[[], Awaitable[T]]) -> T:
+    async def record[T](
+        self, call: Call, rule: AuditRule, handler: Callable[[], Awaitable[T]]
+    ) -> T:
         """Run `handler` and record the action and its outcome."""
         entry = _entry(call, rule, self._clock.now().utc_ms)
         if rule.on_success_only:
@@ -121,7 +122,7 @@ class AuditTrail:
         """Write an entry now if possible. A failure must not hide the result of the action."""
         try:
             await self._log.append(entry)
-        except (StoreUnavailableError, IntertieError):
+        except StoreUnavailableError, IntertieError:
             self._buffer.append(entry)
 
     async def record_exec(self, actor: str, task: str, details: Mapping[str, object]) -> None:

@@ -18,10 +18,8 @@ MAX_HOSTS = 1_024
 """Maximum hosts with their own rate limit. The least recently seen host is evicted first."""
 SHARE = 4
 """One host may use at most 1/SHARE of the total rate."""
-_IP_PKTINFO = 8
-"""Linux's value. Python names it only since 3.12."""
 _PACKET_INFO = {
-    socket.AF_INET: (socket.IPPROTO_IP, _IP_PKTINFO),
+    socket.AF_INET: (socket.IPPROTO_IP, socket.IP_PKTINFO),
     socket.AF_INET6: (socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO),
 }
 """The socket option that reports the address to which a datagram was sent."""

@@ -84,4 +84,4 @@ class Call:
     abort_error: IntertieError | None = None
     refusal_delay_s: float = 0.0
     release_slot: Callable[[], None] = lambda: None
-    task: "asyncio.Task[Any] | None" = field(default=None, repr=False)
+    task: asyncio.Task[Any] | None = field(default=None, repr=False)

@@ -27,7 +27,7 @@ async def check_field_count(data: bytes, descriptor: Any, limit: int = MAX_FIELD
         return
     try:
         await Slices().run(_count(data, descriptor, limit))
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         raise invalid("request", "is not a valid message of this method") from None
 
 

@@ -7,20 +7,17 @@ reconnects and recovers the lost messages through resends and run inventories.
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
-from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
 
 from intertie.errors import IntertieError, Reason, error
-
-M = TypeVar("M", bound=Message)
 
 MAX_BATCH_BYTES = 1 << 20
 """A batch ends with the message that exceeds this size. Session messages are at most about 2 MiB.
 """
 
 
-def take_batch(messages: Iterable[M]) -> list[M]:
+def take_batch[M: Message](messages: Iterable[M]) -> list[M]:
     """Take messages until they reach `MAX_BATCH_BYTES`. The rest is not consumed."""
     batch: list[M] = []
     size = 0
@@ -32,7 +29,7 @@ def take_batch(messages: Iterable[M]) -> list[M]:
     return batch
 
 
-class Outbox(Generic[M]):
+class Outbox[M: Message]:
     """Messages waiting to be sent to one peer. Use it from one event loop.
 
     Args:

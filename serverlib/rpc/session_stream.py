@@ -6,7 +6,7 @@ A session is a bidirectional stream of message batches whose first message is a 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from google.protobuf.message import Message
 
@@ -21,9 +21,6 @@ STEP_S = 0.01
 """A session lets other tasks run after it has handled messages for this long."""
 MAX_QUEUED_PER_SESSION = 1_000
 """Messages of one session that may wait for the core. Other sessions queue behind them."""
-
-In = TypeVar("In", covariant=True)
-Out = TypeVar("Out", bound=Message)
 
 
 class EventSink(Protocol):
@@ -50,7 +47,7 @@ class SessionSink(EventSink, Protocol):
         ...
 
 
-class MessageBatch(Protocol[In]):
+class MessageBatch[In](Protocol):
     """One request of a session stream."""
 
     @property
@@ -59,7 +56,7 @@ class MessageBatch(Protocol[In]):
         ...
 
 
-async def read_first_batch(
+async def read_first_batch[In](
     requests: AsyncIterator[MessageBatch[In]], timeout_s: float
 ) -> Sequence[In]:
     """Return the messages of the first request, which starts with the hello.
@@ -78,7 +75,7 @@ async def read_first_batch(
 
 
 @asynccontextmanager
-async def receiving(
+async def receiving[In, Out: Message](
     first: Sequence[In],
     requests: AsyncIterator[MessageBatch[In]],
     handle: Callable[[Sequence[In]], None],

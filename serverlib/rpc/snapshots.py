@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import TypeVar
 
 import msgspec
 
@@ -15,7 +14,6 @@ from serverlib.rpc.call import Context, caller
 from serverlib.rpc.server import Server
 from serverlib.scheduling.capture import DEFAULT_SINCE_MS
 
-T = TypeVar("T")
 MAX_PROJECTS = 2
 """How many projects may capture at once. Administrators and operators have a slot of their own."""
 LOOKBACK = 500
@@ -25,7 +23,7 @@ MAX_CALL_S = 300.0
 _CHUNK = 1 << 20
 
 
-async def paced(items: Iterable[T]) -> AsyncIterator[T]:
+async def paced[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Yield items, and pause for other work after every 50."""
     for count, item in enumerate(items, 1):
         yield item

@@ -45,7 +45,7 @@ _ALL_KINDS = frozenset(SessionKind)
 _CALL_ENDED = (grpc.aio.BaseError, asyncio.InvalidStateError)
 
 Requests = AsyncIterator[DebugRequest]
-Responses = AsyncGenerator[DebugResponse, None]
+Responses = AsyncGenerator[DebugResponse]
 Handler = Callable[[DebugStart, Requests], Responses]
 """Serves a session, given its first message and the later ones. Raises IntertieError."""
 
@@ -279,7 +279,7 @@ class _Queued:
     def __init__(self, queue: asyncio.Queue[DebugRequest]) -> None:
         self._queue = queue
 
-    def __aiter__(self) -> "_Queued":
+    def __aiter__(self) -> _Queued:
         return self
 
     async def __anext__(self) -> DebugRequest:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Generic, TypeVar, cast
+from typing import Any, cast
 
 import structlog
 
@@ -14,8 +14,6 @@ from serverlib.runtime.bulkhead import BatchFailedError, Origin, request_failed_
 from serverlib.runtime.effects import Fail, Reply, Request
 from serverlib.runtime.ownership import AcquireShards, ShardOwnership
 from serverlib.runtime.runtime import (
-    EventT,
-    ExternalT,
     LoadedRow,
     LogEntry,
     Released,
@@ -32,8 +30,7 @@ core's deadlines do not.
 MAX_WAITING = 50_000
 """Maximum number of waiting callers. Further calls fail with RATE_LIMITED."""
 
-T = TypeVar("T")
-EventFactory = Callable[[int], EventT]
+type EventFactory[EventT = Any] = Callable[[int], EventT]
 """Builds an event from the correlation ID assigned to its caller."""
 
 RequestKey = tuple[str, str, str]
@@ -42,7 +39,7 @@ RequestKey = tuple[str, str, str]
 log = structlog.get_logger(__name__)
 
 
-class CommitLoop(Generic[EventT, ExternalT]):
+class CommitLoop[EventT = Any, ExternalT = Any]:
     """Runs a `Runtime` against a store, on asyncio.
 
     The loop recovers from FencedError and StoreUnavailableError by reloading the core. Any other
@@ -283,7 +280,7 @@ class CommitLoop(Generic[EventT, ExternalT]):
     async def _commit(self, commits: Sequence[ShardCommit]) -> None:
         try:
             await self.store.commit(commits)
-        except (FencedError, StoreUnavailableError):
+        except FencedError, StoreUnavailableError:
             raise
         except Exception as exc:
             if self.runtime.bulkhead is None:
@@ -455,7 +452,7 @@ class CommitLoop(Generic[EventT, ExternalT]):
                 yield LoadedRow(kind, row.key, decode(row.body))
 
 
-async def _gather_all(awaitables: Iterable[Awaitable[T]]) -> Sequence[T]:
+async def _gather_all[T](awaitables: Iterable[Awaitable[T]]) -> Sequence[T]:
     """Run all awaitables concurrently. Raise the first error only after all have finished."""
     done = await asyncio.gather(*awaitables, return_exceptions=True)
     for result in done:

@@ -23,9 +23,7 @@ Guarantees:
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Generic, Protocol, cast
-
-from typing_extensions import TypeVar
+from typing import Any, Protocol, cast
 
 from intertie.base.interfaces import Now
 from intertie.base.values import Value
@@ -53,16 +51,12 @@ from serverlib.runtime.view import CommittedView, IndexFunction
 _DURABLE = frozenset({Write, Erase, Record, Reserve, CheckOwnership})
 
 
-EventT = TypeVar("EventT", default=Any)
-"""The union of a domain's events. Every core also handles `Tick`."""
-ExternalT = TypeVar("ExternalT", default=Any)
-"""The union of a domain's external effects: all effects except durable ones and replies."""
-_EventT_contra = TypeVar("_EventT_contra", contravariant=True, default=Any)
-_ExternalT_co = TypeVar("_ExternalT_co", covariant=True, default=Any)
+class Core[EventT = Any, ExternalT = Any](Protocol):
+    """The pure decision logic of a service.
 
-
-class Core(Protocol[_EventT_contra, _ExternalT_co]):
-    """The pure decision logic of a service, generic over its events and external effects."""
+    `EventT` is the union of its events, besides `Tick`. `ExternalT` is the union of its effects,
+    except durable ones and replies.
+    """
 
     @property
     def deadline(self) -> int | None:
@@ -70,8 +64,8 @@ class Core(Protocol[_EventT_contra, _ExternalT_co]):
         ...
 
     def handle(
-        self, event: _EventT_contra | Tick, now: Now
-    ) -> Sequence[Durable | Reply | Fail | _ExternalT_co]:
+        self, event: EventT | Tick, now: Now
+    ) -> Sequence[Durable | Reply | Fail | ExternalT]:
         """Apply one event and return its effects. No other method changes state."""
         ...
 
@@ -84,7 +78,7 @@ class LoadedRow(Value, frozen=True):
     value: object
 
 
-class Released(Value, Generic[ExternalT], frozen=True, gc=True):
+class Released[ExternalT = Any](Value, frozen=True, gc=True):
     """The output of a durable commit: effects in event order, and the new log entries."""
 
     effects: Sequence[Reply | Fail | ExternalT]
@@ -100,7 +94,7 @@ class _Decided(Value, frozen=True, gc=True):
     """The events with durable effects. None stands for a replacement."""
 
 
-class Runtime(Generic[EventT, ExternalT]):
+class Runtime[EventT = Any, ExternalT = Any]:
     """Batches events for one core and holds back its effects until they are committed.
 
     Args:

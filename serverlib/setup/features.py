@@ -12,6 +12,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
+from intertie.base import lookup
 from intertie.base.programs import find_program
 from intertie.errors import invalid
 from intertie.identity.authority import is_address
@@ -88,7 +89,7 @@ class MemberFeatures:
         for directory in self._account_directories():
             if problem := volume_path_error(directory):
                 raise invalid(NODE_OPTION, f"{problem}.", remedy="Name another directory.")
-            if not Path(directory).is_dir():
+            if not lookup.is_dir(Path(directory)):
                 problem = f"{directory} is not a directory that root can reach."
                 raise invalid(NODE_OPTION, problem, remedy="Mount it first.")
         if os.geteuid() != 0:
@@ -103,7 +104,7 @@ class MemberFeatures:
 
     def for_new_region(
         self, current: Mapping[str, Any], warn: Callable[[str], None]
-    ) -> "MemberFeatures":
+    ) -> MemberFeatures:
         """Return these features with the gateway and the beacon on, unless options decide that.
 
         One that cannot work with the region's first settings stays off, and `warn` gets the reason.

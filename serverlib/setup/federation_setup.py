@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.clock import SystemIds
 from intertie.errors import Reason, error
 from intertie.identity.files import FEDERATION_KEYS, load_or_create_secret, make_private_directory
@@ -54,7 +55,7 @@ def create_federation(settings: FederationSettings) -> Path:
         IntertieError: ALREADY_EXISTS if the directory is not empty.
     """
     base = settings.directory.absolute()
-    if base.exists() and any(base.iterdir()):
+    if lookup.exists(base) and any(base.iterdir()):
         raise error(
             Reason.ALREADY_EXISTS,
             f"--dir: {settings.directory} is not empty.",

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.programs import commands_directory
 from intertie.errors import Reason, error, invalid
 from intertie.identity.issue import create_csr
@@ -107,7 +108,7 @@ async def join_node(
         report: Called with lines of output for the user.
     """
     config = directory / "config.toml"
-    if config.exists():
+    if lookup.exists(config):
         _check_same_node(config, node, joiner.token.region)
     identity = directory / "identity"
     key, _ = load_or_create_identity_key(identity)
@@ -119,7 +120,7 @@ async def join_node(
     task_path, python_note = _task_python()
     # A node inherits its region's table. It needs its own only to reach the region.
     network = proxy_settings() if proxy_for(enrollment.endpoints[0]) else {}
-    notes = [] if config.exists() else describe_network(network)
+    notes = [] if lookup.exists(config) else describe_network(network)
     settings = {
         "node": node,
         "region": enrollment.region,

@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.text_input import read_text
 from intertie.errors import IntertieError, Reason, error
 from intertie.formats.toml_edit import nest_settings
@@ -105,7 +106,9 @@ async def join_region(
     write_private(plan.directory / "operator" / JOIN_ENDPOINTS, join_endpoint.encode())
     config = plan.directory / "config.toml"
     messages = []
-    if not config.exists():  # Joining again must not open ports that the operator has not chosen.
+    if not lookup.exists(
+        config
+    ):  # Joining again must not open ports that the operator has not chosen.
         messages = notes
         settings = flatten_settings(_config(plan, region, join.federation))
         settings |= plan.features.for_new_region(settings, notice).region_settings(settings)
@@ -125,7 +128,7 @@ async def join_region(
 async def _check_directory(joiner: JoinClient, plan: RegionSettings, csr_pem: bytes) -> None:
     """Reject a directory that belongs to another region, whose CA key must not be reused."""
     config = plan.directory / "config.toml"
-    if not config.exists():
+    if not lookup.exists(config):
         return
     existing_region = tomllib.loads(read_text(config)).get("region", "")
     try:
@@ -226,7 +229,7 @@ def issue_identities(directory: Path, ca: Authority, hosts: Sequence[str], only:
 def current_hosts(directory: Path, trust_domain: str) -> list[str]:
     """Return the hosts in the scheduler's certificate, or none if it is lost."""
     cert = directory / "identity" / CERT
-    if not cert.exists():
+    if not lookup.exists(cert):
         return []
     try:
         hosts = hosts_of(call_as_owner(cert.parent, read_public, cert))

@@ -5,6 +5,7 @@ import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.system_trust import SYSTEM_BUNDLES
 from intertie.errors import IntertieError
 from intertie.model.site_network import CA_VARIABLES, MIRROR_KINDS
@@ -33,7 +34,7 @@ def network_settings(
     for name in CA_VARIABLES:
         path = os.environ.get(name, "")
         # A region's nodes may lack a CA that its host has installed for the proxy.
-        if Path(path).is_file() and (table or path not in SYSTEM_BUNDLES):
+        if lookup.is_file(Path(path)) and (table or path not in SYSTEM_BUNDLES):
             table.setdefault("ca_file", str(Path(path).absolute()))
     mirrors: dict[str, str] = {}
     for key, kind in MIRROR_KINDS.items() if with_mirrors else ():

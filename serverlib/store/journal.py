@@ -253,7 +253,7 @@ def check_journal_format(directory: Path) -> int:
     body = _body(line[:-1])
     try:
         version = -1 if body is None else msgspec.json.decode(body, type=dict[str, int])["v"]
-    except (msgspec.DecodeError, KeyError):
+    except msgspec.DecodeError, KeyError:
         version = -1
     if version < 1:
         raise _corruption_error(path, "its header is invalid")

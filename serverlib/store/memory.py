@@ -53,7 +53,7 @@ class MemoryStore:
         self._contents = _Contents()
         self._closed = False
 
-    def reopened(self) -> "MemoryStore":
+    def reopened(self) -> MemoryStore:
         """Return a new store with the same contents, as after a restart."""
         store = MemoryStore()
         store._contents = self._contents

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.interfaces import IdSource
 from intertie.base.sqlite_errors import translate_errors
 from intertie.errors import Reason, error
@@ -42,7 +43,7 @@ def move_to_postgres(
     """
     transfer = import_postgres("transfer")
     location = import_postgres("server").PostgresServer(url).location
-    if not source.exists():
+    if not lookup.exists(source):
         remedy = "A server that has never started has nothing to move: set `store` and start it."
         raise error(Reason.NOT_FOUND, f"The store {source} does not exist.", remedy=remedy)
     SqliteDatabase(source).check_version()

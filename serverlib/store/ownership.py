@@ -7,6 +7,7 @@ location only if none of those names holds anything, and no other service has ta
 from collections.abc import Iterable
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.errors import Reason, error
 from intertie.identity.files import file_error, make_private_directory, write_private
 from serverlib.store.durable import sync_directory
@@ -37,7 +38,7 @@ def claim_directory(setting: str, directory: Path, owner: str, names: Iterable[s
 def check_mounted(root: Path, owner: str, state_dir: Path) -> None:
     """Raise CONFIG_INVALID if the blob root of the last start has lost its mark. Blocks."""
     last = state_dir / LAST_ROOT
-    if last.exists() and Path(last.read_text()) == root and not read_owner(root):
+    if lookup.exists(last) and Path(last.read_text()) == root and not read_owner(root):
         message = f"blobs: {root} no longer has the data of the {owner}."
         remedy = f"Mount its disk. If the data is lost, delete {last} to start without it."
         raise error(Reason.CONFIG_INVALID, message, remedy=remedy)
@@ -46,7 +47,7 @@ def check_mounted(root: Path, owner: str, state_dir: Path) -> None:
 def remember_root(url: str, state_dir: Path) -> None:
     """Record the blob root for `check_mounted`. Blocks."""
     last = state_dir / LAST_ROOT
-    if not last.exists() or last.read_text() != url:
+    if not lookup.exists(last) or last.read_text() != url:
         write_private(last, url.encode())
 
 
@@ -75,6 +76,6 @@ def check_claim(location: str, owner: str, recorded: str, used: Iterable[str]) -
 
 
 def _has_content(path: Path) -> bool:
-    if path.is_dir():  # The operator may have mounted a new disk there.
+    if lookup.is_dir(path):  # The operator may have mounted a new disk there.
         return any(each.name != "lost+found" for each in path.iterdir())
-    return path.exists()
+    return lookup.exists(path)

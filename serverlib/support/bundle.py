@@ -19,6 +19,7 @@ import httpx
 from cryptography import x509
 from prometheus_client.parser import text_string_to_metric_families
 
+from intertie.base import lookup
 from intertie.base.programs import find_program
 from intertie.errors import IntertieError, invalid
 from intertie.identity.files import read_public, write_private
@@ -61,7 +62,7 @@ class SupportBundle:
             "programs": {name: bool(find_program(name)) for name in _PROGRAMS},
             "packages": {each.name: each.version for each in metadata.distributions()},
         }
-        if self._state.is_dir():
+        if lookup.is_dir(self._state):
             host["state_disk_bytes"] = shutil.disk_usage(self._state)._asdict()
         self._add("host.json", host)
         self._add("config.json", filter_settings(self._settings))
@@ -154,7 +155,7 @@ class SupportBundle:
         for line in lines:
             try:
                 record = json.loads(line)
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 record = None
             if not isinstance(record, dict):
                 record = {"event": line.decode(errors="replace")}

@@ -11,7 +11,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import ContextVar
 from time import thread_time_ns
-from typing import Any, ParamSpec, Protocol, TypeVar
+from typing import Any, Protocol, Self
 
 from intertie.base.logs import logger
 
@@ -20,8 +20,6 @@ SLOW_STEP_NS = 100_000_000
 SHARED_STEP_NS = 25_000_000
 """A step that works for several requests starts no further one after this time."""
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _log = logger(__name__)
 
@@ -81,7 +79,7 @@ class SharedStep:
         self._current: Payer | None = None
         self._started_ns = self._since_ns = thread_time_ns()
 
-    def __enter__(self) -> "SharedStep":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -104,7 +102,7 @@ class SharedStep:
 class ChargingExecutor(ThreadPoolExecutor):
     """A thread pool that charges each job to the payer of the task that submitted it."""
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Schedule a job."""
         to, context = payer.get(), step_context.get()
         if to is None and context is _NOTHING:
@@ -123,7 +121,7 @@ class ChargingExecutor(ThreadPoolExecutor):
         return super().submit(run)
 
 
-class _Measured(Coroutine[Any, Any, T]):
+class _Measured[T](Coroutine[Any, Any, T]):
     """A coroutine that times each step of another."""
 
     __slots__ = ("_inner",)

@@ -6,7 +6,6 @@ registered on first use, so a process exports only the metrics that it uses.
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from prometheus_client import (
     CollectorRegistry,
@@ -28,7 +27,6 @@ from serverlib.telemetry.metrics import (
     Metric,
 )
 
-Instrument = TypeVar("Instrument", Counter, Gauge, Histogram)
 Sample = tuple[CounterMetric | GaugeMetric, tuple[str, ...], float]
 """A metric, its label values, and the value of that series."""
 
@@ -106,7 +104,7 @@ class _Reader(Collector):
         return families.values()
 
 
-def _child(
+def _child[Instrument: (Counter, Gauge, Histogram)](
     known: dict[tuple[str, ...], Instrument],
     metric: Metric,
     labels: tuple[str, ...],

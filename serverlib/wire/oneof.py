@@ -1,7 +1,7 @@
 """Converter for session messages: an envelope with a oneof, and one value class per member."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from google.protobuf.message import Message
 
@@ -10,9 +10,6 @@ from intertie.base.partial import known_part
 from intertie.errors import IntertieError, Reason, invalid
 from intertie.wire.mapping import Mapper, mapper
 from intertie.wire.strictness import check_known, is_unknown_kind
-
-M = TypeVar("M")
-P = TypeVar("P", bound=Message)
 
 _STAND_ALONE = frozenset(
     {
@@ -29,7 +26,7 @@ started again, and the acknowledgement of a later usage sample would cover a ref
 _log = logger(__name__)
 
 
-class OneOf(Generic[M, P]):
+class OneOf[M, P: Message]:
     """Converts between the values of a union and an envelope whose only oneof is `message`."""
 
     __slots__ = ("_by_field", "_by_type", "_envelope")

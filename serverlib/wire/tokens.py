@@ -9,11 +9,8 @@ import binascii
 import hashlib
 import hmac
 from collections.abc import Sequence
-from typing import TypeVar
 
 from intertie.errors import FieldViolation, IntertieError, Reason, error
-
-T = TypeVar("T")
 
 MAC_BYTES = 16
 MAX_TOKEN = 8_192
@@ -51,7 +48,7 @@ class Tokens:
         """Return the token of the next page, or empty if `position` is empty."""
         return self.seal(purpose, bound, position.encode()) if position else ""
 
-    def paginate(
+    def paginate[T](
         self, purpose: str, bound: Sequence[str], token: str, items: Sequence[T], size: int
     ) -> tuple[Sequence[T], str]:
         """Return one page of an in-memory list, by offset, and the token of the next page."""
@@ -80,7 +77,7 @@ def _decoded(token: str) -> bytes:
         return b""
     try:
         sealed = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         return b""
     canonical = base64.urlsafe_b64encode(sealed).rstrip(b"=").decode()
     return sealed if canonical == token else b""  # accept only the canonical encoding

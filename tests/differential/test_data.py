@@ -261,14 +261,19 @@ def names_of(cases: Mapping[str, object]) -> list[object]:
     return [name if name in FAST else pytest.param(name, marks=pytest.mark.heavy) for name in cases]
 
 
+def fill_bucket(s3: httpx.Client, name: str) -> None:
+    case = BUCKETS[name]
+    s3.put(f"/{name}").raise_for_status()
+    for key, content in case.objects.items():
+        s3.put(f"/{name}/{quote(key)}", content=content, headers=case.headers).raise_for_status()
+
+
 @pytest.mark.parametrize("name", names_of(BUCKETS))
 async def test_s3_gives_the_files_of_the_aws_client(
     user: User, s3: httpx.Client, tmp_path: Path, name: str
 ) -> None:
     case = BUCKETS[name]
-    s3.put(f"/{name}").raise_for_status()
-    for key, content in case.objects.items():
-        s3.put(f"/{name}/{quote(key)}", content=content, headers=case.headers).raise_for_status()
+    fill_bucket(s3, name)
     uri = f"s3://{name}/{case.key}"
     env = {
         "AWS_ENDPOINT_URL": str(s3.base_url),

@@ -48,7 +48,7 @@ def wheels() -> Path:
     """Download the packages of all recipes, because the hosts have no package index."""
     directory = TOOLS / "launcher-wheels"
     packages = re.findall(r"\w+==[\d.]+", "".join(RECIPES.values()))
-    pip = [sys.executable, "-m", "pip", "--python", SYSTEM_PYTHON, "wheel", "-q"]
+    pip = [sys.executable, "-m", "pip", "--python", str(SYSTEM_PYTHON), "wheel", "-q"]
     sources = [f"--find-links={WHEELS}", f"--find-links={directory}", "-r", "requirements.txt"]
     command = [*pip, f"--wheel-dir={directory}", *sources, *packages]
     subprocess.run(command, check=True, cwd=EXAMPLES / "launchers")

@@ -15,7 +15,7 @@ from serverlib.rpc.methods import PARTNER_METHODS
 
 def partner_methods() -> dict[str, MethodDescriptor]:
     """Return the methods that a region calls at a partner, by path."""
-    find = TaskSpec.DESCRIPTOR.file.pool.FindMethodByName
+    find: Any = TaskSpec.DESCRIPTOR.file.pool.FindMethodByName
     return {path: find(path[1:].replace("/", ".")) for path in sorted(PARTNER_METHODS)}
 
 
@@ -40,6 +40,7 @@ def fill(message: Message, text_of: Callable[[FieldDescriptor], str]) -> None:
 
     Flags and enums keep their defaults. Of the members of a oneof, the last one stays.
     """
+    field: Any
     for field in message.DESCRIPTOR.fields:
         value: Any = getattr(message, field.name)
         if field.message_type is not None and field.message_type.GetOptions().map_entry:

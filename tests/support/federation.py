@@ -98,7 +98,8 @@ def make_node_class(**changes: Any) -> NodeClass:
         "free_memory": 32 << 30,
         "free_disk": 100 << 40,
     }
-    return NodeClass(**({"features": declared_features()} | fields | changes))
+    fields["features"] = declared_features()
+    return NodeClass(**fields | changes)
 
 
 def make_gpu_class() -> NodeClass:

@@ -17,6 +17,7 @@ import httpx
 import jwt
 import oidc_provider_mock
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from werkzeug.serving import make_server
 
 from intertie.base.clock import SystemClock
@@ -25,6 +26,10 @@ from tests.support.waiting import WAIT_TIMEOUT_S
 
 GROUPS = {"leads": ["manager/vision"], "ops": ["admin", "billing"], "ml": ["project/vision"]}
 CLAIMS = {"email": "Ann.Lee@example.org", "groups": ["ops", "ml", "unmapped"]}
+
+
+def signed(claims: dict[str, Any], key: EllipticCurvePrivateKey, **headers: str) -> str:
+    return jwt.encode(claims, jwt.Key.load(key, "ES256"), headers=headers)
 
 
 class Provider:
@@ -54,7 +59,7 @@ class Provider:
         return {"iss": self.url, "aud": "intertie", "sub": "u1", **CLAIMS, **times, **changes}
 
     def token(self, **changes: Any) -> str:
-        return jwt.encode(self.claims(**changes), self.key, "ES256", {"kid": "extra"})
+        return signed(self.claims(**changes), self.key, kid="extra")
 
     def authorize(self, url: str, **form: str) -> str:
         """Fill in the login form, and return the address to which the browser is redirected."""

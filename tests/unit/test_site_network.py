@@ -73,7 +73,7 @@ def test_an_oidc_provider_under_a_private_ca(
             monkeypatch.setattr(system_trust, "SYSTEM_BUNDLES", (str(web.certificate),))
         else:
             use_site_network(NetworkSection(ca_file=web.certificate).as_settings(), tmp_path)
-        token = jwt.encode({"iss": web.url("")}, key, "ES256")
+        token = jwt.encode({"iss": web.url("")}, jwt.Key.load(key, "ES256"))
         # The claims are checked only after the signature.
         with pytest.raises(IntertieError, match='missing the "sub" claim'):
             IdTokenVerifier(OidcSection.model_construct(issuer=web.url(""))).verify(token, "", 1e9)

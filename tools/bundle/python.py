@@ -14,7 +14,7 @@ from intertie.base.system_trust import SYSTEM_BUNDLES
 from tools.bundle.components import Component
 from tools.environment import ROOT
 
-VERSION = "3.12"
+VERSION = "3.15"
 GLIBC = "2.28"
 _LIBRARY = f"lib/python{VERSION}"
 _EXTRAS = "postgres,stacks,twin"

@@ -32,6 +32,7 @@ def descriptions(
             sys.exit(f"{match.descriptor.full_name} needs a comment in proto/")
         yield f"{model.__name__}.{match.name}", text
         if match.inner is not None and match.kind is not FieldKind.ENUM:
+            assert match.descriptor.message_type is not None, match.name
             yield from descriptions(match.inner, match.descriptor.message_type, known)
 
 

@@ -164,8 +164,6 @@ def schemas() -> dict[str, Schema]:
             for field in definition.get("properties", {}).values():
                 if field.get("uniqueItems") and "default" in field:  # A set has no stable order.
                     field["default"] = sorted(field["default"])
-            if "description" in definition:  # Python 3.13 and later remove the indentation.
-                definition["description"] = inspect.cleandoc(definition["description"]).strip()
     draft = policy_schema()["$schema"]
     return {
         name: {"$schema": draft, "$id": f"urn:intertie:schema:{name}", **schema}

@@ -105,7 +105,7 @@ class RegionContext:
     conditions: TrueConditions
     places: Mapping[str, str]
     send: Callable[[str, FromRegion], None]
-    on_change: Callable[["SimulatedRegion"], None]
+    on_change: Callable[[SimulatedRegion], None]
     on_progress: Callable[[SimulatedTask], None]
 
 

@@ -52,5 +52,5 @@ def known_part(value: T) -> T:
         cls = complete_class(type(value))
         result = cls(**{name: known_part(getattr(value, name)) for name in cls.__struct_fields__})
     elif type(value) is tuple:
-        result = tuple(map(known_part, value))
+        result = tuple(map(known_part, result))
     return result  # type: ignore[no-any-return] # it has the type of `value`

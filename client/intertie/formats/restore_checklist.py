@@ -10,8 +10,10 @@ _FEDERATION = (
     "Invoices and credit notes. Import them with `intertie bill import` before the next close.",
 )
 _REGION = (
-    "Maintenance, reservations, reclaims and changes of the lending policy. See `intertie pool "
-    "lending` and `intertie pool reservation list`.",
+    (
+        "Maintenance, reservations, reclaims and changes of the lending policy. See `intertie pool "
+        "lending` and `intertie pool reservation list`."
+    ),
     "Removals of nodes and partners, quarantines, and revocations of tokens.",
     "New nodes. Connect them or switch them off, because the region does not wait for their runs.",
     "Runs of native tasks. Cancel each unfinished one that must not run again.",

@@ -178,6 +178,7 @@ class _Reader:
         return [root for root in roots if root.value is not None] or roots[:1]
 
     def _node(self, event: _Event, depth: int) -> YamlNode:
+        assert event.start_mark is not None, "the parser marks every event"
         line = event.start_mark.line + 1
         if depth > MAX_DEPTH:
             raise _syntax_error(self._source, line, f"is nested more than {MAX_DEPTH} levels deep")

@@ -90,7 +90,7 @@ class CallRunner:
         except BaseException as exc:  # noqa: BLE001 - the caller gets every error
             return self._error(exc)
 
-    def _iterate_async(self, items: AsyncGenerator[object, None]) -> Iterator[object]:
+    def _iterate_async(self, items: AsyncGenerator[object, Any]) -> Iterator[object]:
         """Run a generator in one task, which its timeouts and task groups depend on."""
         loop = self._asyncio.get_loop()
         ready: list[object] = []

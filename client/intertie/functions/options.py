@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -102,7 +102,7 @@ def _accelerators_hint(value: object) -> str:
 
 
 def _patterns(value: object) -> tuple[str, ...]:
-    patterns = value if isinstance(value, list | tuple) else [value]
+    patterns: Sequence[Any] = value if isinstance(value, list | tuple) else [value]
     if not all(each and isinstance(each, str | os.PathLike) for each in patterns):
         raise invalid("include", 'must be a list of paths or patterns, as in ["conf/*.yaml"]')
     return tuple(map(os.fspath, patterns))

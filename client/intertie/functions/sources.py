@@ -20,6 +20,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from types import CodeType
 
+from intertie.base import lookup
 from intertie.base.clock import SystemClock
 from intertie.errors import Reason, error, invalid
 from intertie.functions.protocol import MAX_VALUE_BYTES
@@ -91,7 +92,7 @@ class SourceSnapshot:
         )
 
     def _glob(self, pattern: str) -> list[str]:
-        if (self._base / pattern).exists():
+        if lookup.exists(self._base / pattern):
             return [pattern]
         return sorted(glob.glob(pattern, root_dir=self._base, recursive=True))  # noqa: PTH207 - Path.glob matches hidden files
 
@@ -124,7 +125,7 @@ class SourceSnapshot:
             if self._is_ignored(location, top, below=root):
                 continue
             # An import hook can give a module another name than its file has.
-            entry = name if location.is_dir() else name + location.suffix
+            entry = name if lookup.is_dir(location) else name + location.suffix
             for path in self._walk(location, top, only_code=True):
                 target = Path(self._add_root(root), entry, path.relative_to(location))
                 self._add_file(str(target), path)
@@ -136,13 +137,13 @@ class SourceSnapshot:
 
     def _walk(self, path: Path, top: Path, *, only_code: bool) -> Iterator[Path]:
         """Yield a file, or the files in a directory that the ignore files from `top` on allow."""
-        if path.is_file():
+        if lookup.is_file(path):
             yield path
-        is_loop = path.is_symlink() and path.resolve() in map(Path.resolve, path.parents)
-        if is_loop or not path.is_dir():
+        is_loop = lookup.is_symlink(path) and path.resolve() in map(Path.resolve, path.parents)
+        if is_loop or not lookup.is_dir(path):
             return
         self._watch(path)
-        in_package = any((each / "__init__.py").exists() for each in (path, *path.parents))
+        in_package = any(lookup.exists(each / "__init__.py") for each in (path, *path.parents))
         omitted = 0
         for entry in list(os.scandir(path)):
             name = entry.name
@@ -166,7 +167,7 @@ class SourceSnapshot:
             self._watch(parent / ".gitignore")
         for part in path.relative_to(below).parts:
             below /= part
-            if self._rules(top).excludes(str(below), is_directory=below.is_dir()):
+            if self._rules(top).excludes(str(below), is_directory=lookup.is_dir(below)):
                 self.omitted["ignored"].add(below)
                 return True
         return False
@@ -201,7 +202,7 @@ def _stamp(path: Path, now_ms: int) -> object:
         # Another change could still get the same timestamp, as in "racy git".
         if status.st_size > MAX_VALUE_BYTES:
             return None
-        return stamp, hash(frozenset(path.iterdir()) if path.is_dir() else path.read_bytes())
+        return stamp, hash(frozenset(path.iterdir()) if lookup.is_dir(path) else path.read_bytes())
     except OSError:
         return None
 
@@ -229,7 +230,7 @@ def is_local(path: object) -> bool:
     """Return whether a module's file or directory is outside Python, its packages and Intertie."""
     if not isinstance(path, str) or path.startswith(_INSTALLED) or path in ("built-in", "frozen"):
         return False
-    return not re.search("/(site|dist)-packages/", path) and Path(path).exists()
+    return not re.search("/(site|dist)-packages/", path) and lookup.exists(Path(path))
 
 
 @functools.lru_cache(maxsize=4_096)

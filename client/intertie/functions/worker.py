@@ -81,7 +81,7 @@ class _Worker:
         self._client, idle_since = [client], perf_counter()
         client.sendall(frame(Frame.STDOUT))
         while (remaining_s := idle_since + self._idle_s - perf_counter()) > 0:
-            if client in select([client, *self._outputs], [], [], remaining_s)[0]:
+            if client.fileno() in select([client.fileno(), *self._outputs], [], [], remaining_s)[0]:
                 self.receive(self._read(client), client.sendall)
                 idle_since = perf_counter()
             elif output := self._read_output():
@@ -217,7 +217,8 @@ class _Worker:
         # A process that the function started may keep the socket open after a crash.
         was_dead = self._child.poll() is not None
         child = [] if is_paused else [self._socket]
-        ready = select([*child, *self._client, *self._outputs], [], [], _FLUSH_S)[0]
+        watched: list[socket.socket | int] = [*child, *self._client, *self._outputs]
+        ready = select(watched, [], [], _FLUSH_S)[0]
         for client in self._client:
             if client in ready:
                 self._read_frames(self._read(client), write)

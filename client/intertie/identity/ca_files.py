@@ -8,6 +8,7 @@ from pathlib import Path
 
 from cryptography import x509
 
+from intertie.base import lookup
 from intertie.identity.authority import Authority, to_pem
 from intertie.identity.files import (
     file_error,
@@ -68,7 +69,7 @@ def load_authority(path: Path, federation: str, region: str | None = None) -> Au
         region_trust_domain(region, federation)
         return _load(path, federation, region)
     authority = _load(path, federation, None)
-    if not (path / REGION_ISSUER).is_dir():
+    if not lookup.is_dir(path / REGION_ISSUER):
         raise file_error(
             path,
             f"is not a CA of the federation: it has no directory {REGION_ISSUER}/",
@@ -96,7 +97,7 @@ def _certificate(path: Path) -> x509.Certificate:
 
 
 def _chain(path: Path) -> tuple[x509.Certificate, ...]:
-    if not path.exists():
+    if not lookup.exists(path):
         return ()
     pem = read_public(path)
     if not pem.strip():

@@ -9,6 +9,7 @@ import os
 import stat
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.interfaces import IdSource
 from intertie.errors import IntertieError, Reason, error
 
@@ -49,7 +50,7 @@ def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
 
 def make_private_directory(path: Path) -> None:
     """Create a directory with mode 0700, and its parents. An existing one is not changed."""
-    missing = [each for each in (path, *path.parents) if not each.exists()]
+    missing = [each for each in (path, *path.parents) if not lookup.exists(each)]
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     for created in reversed(missing):
         fd = os.open(created, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
@@ -89,7 +90,7 @@ def _give_to_service(fd: int, path: Path, replaces: str = "") -> None:
         if _is_provided(owner):
             _provide(fd, owner.st_gid)
             return
-        if owner.st_uid == 0 or not any(marker.exists() for marker in markers):
+        if owner.st_uid == 0 or not any(lookup.exists(marker) for marker in markers):
             owner = os.lstat(replaces or path.name, dir_fd=directory)
     except FileNotFoundError:
         return
@@ -145,7 +146,7 @@ def load_or_create_secret(
     Raises:
         IntertieError: CONFIG_INVALID, with `remedy`, if the file is malformed.
     """
-    if not path.exists():
+    if not lookup.exists(path):
         try:
             write_private(path, ids.token_hex(SECRET_BYTES).encode() + b"\n", replace=False)
         except IntertieError as exc:

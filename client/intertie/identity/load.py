@@ -19,6 +19,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from intertie.base import lookup
 from intertie.errors import IntertieError
 from intertie.identity.check import read_leaf
 from intertie.identity.files import (
@@ -140,7 +141,7 @@ def _read_pair(path: Path) -> tuple[bytes, bytes]:
 def read_join_endpoints(path: Path) -> list[str]:
     """Return the join ports at which an identity can be refreshed; none if it cannot be."""
     file = path / JOIN_ENDPOINTS
-    return read_public(file).decode().split() if file.exists() else []
+    return read_public(file).decode().split() if lookup.exists(file) else []
 
 
 def load_tls_key(path: Path, pem: bytes) -> ec.EllipticCurvePrivateKey:

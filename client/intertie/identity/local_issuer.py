@@ -9,6 +9,7 @@ from pathlib import Path
 
 from cryptography import x509
 
+from intertie.base import lookup
 from intertie.base.interfaces import Now
 from intertie.identity.ca_files import CA_KEY, load_authority
 from intertie.identity.files import read_public
@@ -21,7 +22,7 @@ ISSUER_FILE = "issuer"
 def issue_locally(identity: IdentityDirectory, csr_pem: bytes, now: Now) -> Issued | None:
     """Return the next certificate, or None if this machine lacks the identity's CA."""
     file = identity.path / ISSUER_FILE
-    if not file.exists():
+    if not lookup.exists(file):
         return None
     directory = Path(os.fsdecode(read_public(file)))
     if not os.access(directory / CA_KEY, os.R_OK):

@@ -27,6 +27,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from intertie.base import lookup
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.errors import FieldViolation, Reason, error
 
@@ -282,7 +283,7 @@ def owner_of_path(path: Path) -> tuple[int, int] | None:
 
 def writer_path(file: Path) -> Path:
     """Return the path whose owner can replace a file. In a directory of root, only root can."""
-    return file if file.is_symlink() or owner_of_path(file.parent) else file.parent
+    return file if lookup.is_symlink(file) or owner_of_path(file.parent) else file.parent
 
 
 def _statuses_along(path: Path) -> list[os.stat_result]:

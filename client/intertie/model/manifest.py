@@ -9,7 +9,6 @@ import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
-from posixpath import commonprefix
 from typing import Any
 
 import msgspec
@@ -231,7 +230,10 @@ def count_directories(entries: Iterable[FileRef]) -> int:
     """Return how many directories a tree has, including those that its paths only imply."""
     count, previous = 0, ""
     for path in sorted(f"{ref.path}/" if ref.directory else ref.path for ref in entries):
-        count += path.count("/", len(commonprefix([previous, path])))
+        end = path.rfind("/")
+        while end > 0 and not previous.startswith(path[: end + 1]):
+            count += 1
+            end = path.rfind("/", 0, end)
         previous = path
     return count
 

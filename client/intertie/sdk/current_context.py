@@ -3,6 +3,7 @@
 import os
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.errors import Reason, error
 from intertie.identity.load import CREDENTIAL_VARIABLE
 from intertie.model.names import project_of
@@ -28,7 +29,7 @@ def select_context(name: str = "", config: Path | None = None) -> Context:
     if not is_chosen and (task := os.environ.get("INTERTIE_TASK")):
         if socket := os.environ.get(SOCKET_VARIABLE):
             return Context(name="run", endpoint=socket, identity="", project=project_of(task))
-        if not config_path().exists():
+        if not lookup.exists(config_path()):
             raise error(Reason.CONFIG_INVALID, NOT_ALLOWED, remedy=NOT_ALLOWED_REMEDY)
     contexts = load_contexts(config)
     if not name and os.environ.get(CREDENTIAL_VARIABLE):

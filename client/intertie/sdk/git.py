@@ -12,6 +12,7 @@ import re
 import subprocess
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.removal import temporary_directory
 from intertie.model.run_record import with_commit
 from intertie.model.spec import Kind, TaskSpec
@@ -43,7 +44,7 @@ def with_git_commit(spec: TaskSpec, base: Path) -> TaskSpec:
 
 def repository_of(directory: Path) -> Path | None:
     """Return the nearest directory with a `.git`, at or above an absolute path."""
-    return next((p for p in (directory, *directory.parents) if (p / ".git").exists()), None)
+    return next((p for p in (directory, *directory.parents) if lookup.exists(p / ".git")), None)
 
 
 def exclude_files(top: Path) -> tuple[Path, Path]:

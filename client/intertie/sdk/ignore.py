@@ -12,6 +12,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from intertie.base import lookup
 from intertie.base.text_input import check_size, decode_text, read_start
 from intertie.errors import invalid
 from intertie.model.secrets import CREDENTIAL_PATHS
@@ -107,12 +108,12 @@ def _last_match(rules: list[_Rule], path: str, is_directory: bool) -> _Rule | No
 
 def _rules_of(directory: Path) -> list[_Rule]:
     own = directory / IGNORE_FILE
-    return _read(own if own.is_file() else directory / ".gitignore", directory)
+    return _read(own if lookup.is_file(own) else directory / ".gitignore", directory)
 
 
 def _read(file: Path, base: Path) -> list[_Rule]:
     try:
-        data = read_start(file, MAX_IGNORE_BYTES) if file.is_file() else b""
+        data = read_start(file, MAX_IGNORE_BYTES) if lookup.is_file(file) else b""
     except OSError as exc:
         raise invalid("run.workdir", f"{file} cannot be read: {exc.strerror}") from None
     check_size(data, str(file), MAX_IGNORE_BYTES)

@@ -41,7 +41,8 @@ class LoopThread:
         assert isinstance(items, AsyncGenerator)
 
         async def next_item() -> T:
-            return await anext(items)
+            item: T = await anext(items)
+            return item
 
         async def close() -> None:
             await items.aclose()

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.manifest import MAX_FILES, tree_size
 from intertie.model.secrets import INPUT_CREDENTIAL_PATHS
@@ -45,7 +46,7 @@ def list_directory(
     Raises:
         CallerError: the directory or a file cannot be read, or there are too many files or bytes.
     """
-    if not directory.is_dir():
+    if not lookup.is_dir(directory):
         raise invalid(field, f"{directory} is not a directory")
     tree = TreeReader(directory.resolve())
     try:

@@ -4,8 +4,8 @@ Only unary calls are intercepted, because grpc.aio adds a queue to intercepted s
 backpressure. Streams pass `clock_metadata` explicitly. Retries are up to the caller.
 """
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 import grpc.aio
 
@@ -13,14 +13,6 @@ from intertie.base.interfaces import Clock
 from intertie.base.timeouts import scaled
 from intertie.transport.metadata import CLOCK_KEY
 from intertie.transport.versions import PROTOCOL_MAX, PROTOCOL_MIN
-
-if TYPE_CHECKING:  # only the type stubs make it generic, and they omit the base class
-
-    class _Interceptor(
-        grpc.aio.UnaryUnaryClientInterceptor[Any, Any], grpc.aio.ClientInterceptor
-    ): ...
-else:
-    _Interceptor = grpc.aio.UnaryUnaryClientInterceptor
 
 DEFAULT_DEADLINE_S = scaled(20.0)
 
@@ -34,7 +26,7 @@ def _clock_value(clock: Clock) -> str:
     return f"{clock.now().utc_ms};protocol={PROTOCOL_MIN}-{PROTOCOL_MAX}"
 
 
-class ClientDefaults(_Interceptor):
+class ClientDefaults(grpc.aio.UnaryUnaryClientInterceptor):
     """Adds a default deadline and the client's time and protocol to unary calls."""
 
     def __init__(self, clock: Clock, deadline_s: float = DEFAULT_DEADLINE_S) -> None:
@@ -44,7 +36,7 @@ class ClientDefaults(_Interceptor):
     async def intercept_unary_unary(
         self,
         continuation: Callable[
-            [grpc.aio.ClientCallDetails, Any], grpc.aio.UnaryUnaryCall[Any, Any]
+            [grpc.aio.ClientCallDetails, Any], Awaitable[grpc.aio.UnaryUnaryCall[Any, Any]]
         ],
         client_call_details: grpc.aio.ClientCallDetails,
         request: object,
@@ -60,7 +52,6 @@ class ClientDefaults(_Interceptor):
             details.credentials,
             details.wait_for_ready,
         )
-        # The type stubs declare a call object, but grpc.aio returns a coroutine.
         try:
             return await continuation(completed, request)
         except grpc.aio.UsageError as closed:

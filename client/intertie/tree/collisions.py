@@ -3,6 +3,7 @@
 import unicodedata
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.removal import temporary_directory
 
 _MAX_SPELLINGS = 4
@@ -31,4 +32,4 @@ class NameCollisions:
 def _are_one_file(root: Path, first: str, second: str) -> bool:
     with temporary_directory(root) as directory:
         Path(directory, first).mkdir(parents=True)
-        return Path(directory, second).exists()
+        return lookup.exists(Path(directory, second))

@@ -13,6 +13,7 @@ from functools import cache
 from pathlib import Path
 from typing import BinaryIO
 
+from intertie.base import lookup
 from intertie.base.values import changed
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.model.chunks import CHUNK_BYTES, ChunkedHash
@@ -216,7 +217,7 @@ def _plan(
 
 def is_in_use(path: Path) -> bool:
     """Return whether a path is a directory with files other than unfinished downloads."""
-    return path.is_dir() and not all(child.match(PARTIAL_FILES) for child in path.iterdir())
+    return lookup.is_dir(path) and not all(child.match(PARTIAL_FILES) for child in path.iterdir())
 
 
 def _names_hidden(pattern: str, path: str) -> bool:
@@ -231,16 +232,16 @@ def _check_types(paths: Sequence[Path], entry: FileRef) -> None:
             return
         needs_directory = entry.directory or path != paths[-1]
         if stat.S_ISDIR(path.lstat().st_mode) != needs_directory:
-            kind = "symbolic link" if path.is_symlink() else "file"
+            kind = "symbolic link" if lookup.is_symlink(path) else "file"
             raise _blocked(entry, f"{path} is a {kind if needs_directory else 'directory'}")
 
 
 def _is_identical(path: Path, entry: FileRef, chunked: Container[str]) -> bool:
-    if path.is_symlink():
+    if lookup.is_symlink(path):
         return os.readlink(path) == local_name(entry.symlink)  # noqa: PTH115 - Path normalizes it
     if entry.directory:
-        return path.is_dir()
-    if not path.is_file() or path.stat().st_size != entry.size:
+        return lookup.is_dir(path)
+    if not lookup.is_file(path) or path.stat().st_size != entry.size:
         return False
     digest = _new_hash(entry, chunked)
     with path.open("rb") as file:

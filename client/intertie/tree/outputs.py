@@ -73,8 +73,10 @@ async def list_tree(
             budget.spend_on(entry.path)
             if (entry.sha256, entry.size) not in extents:
                 extents[entry.sha256, entry.size] = contents.extents(entry)
+            fields = asdict(entry)
+            fields["sha256"] = manifest.checksums.get(entry.sha256, entry.sha256)
             yield TaskOutput(
-                **asdict(entry) | {"sha256": manifest.checksums.get(entry.sha256, entry.sha256)},
+                **fields,
                 run=run,
                 rank=tree.rank,
                 is_continued=is_continued and tree.is_saved,

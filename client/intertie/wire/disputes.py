@@ -11,7 +11,9 @@ _PREFIX = "DISPUTE_STATE_"
 
 def dispute_to_pb(dispute: Dispute) -> pb.Dispute:
     """Return the message of a dispute."""
-    return pb.Dispute(**asdict(dispute) | {"state": _PREFIX + dispute.state})
+    fields = asdict(dispute)
+    fields["state"] = _PREFIX + dispute.state
+    return pb.Dispute(**fields)
 
 
 def dispute_from_pb(message: pb.Dispute) -> Dispute:

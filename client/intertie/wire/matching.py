@@ -181,6 +181,7 @@ def _without_none(hint: object) -> tuple[object, bool]:
 def _field_kind(hint: object, descriptor: FieldDescriptor) -> tuple[FieldKind, type[Any] | None]:
     origin = get_origin(hint)
     if origin is Mapping:
+        assert descriptor.message_type is not None, descriptor.full_name
         entry = descriptor.message_type.fields_by_name
         key, value = get_args(hint)
         enum = key if issubclass(key, StrEnum) else None  # Protobuf has no enums as keys.
@@ -211,6 +212,7 @@ def _field_kind(hint: object, descriptor: FieldDescriptor) -> tuple[FieldKind, t
 
 def _message_kind(hint: object, descriptor: FieldDescriptor) -> tuple[FieldKind, type[Any] | None]:
     known = {_DURATION: FieldKind.DURATION, _TIMESTAMP: FieldKind.TIMESTAMP}
+    assert descriptor.message_type is not None, descriptor.full_name
     kind = known.get(descriptor.message_type.full_name)
     if kind is not None:
         assert hint is int, descriptor.full_name

@@ -2,7 +2,6 @@
 
 import random
 from collections.abc import Callable
-from typing import TypeVar
 
 import grpc.aio
 
@@ -23,8 +22,6 @@ from intertie.identity.spiffe import parse, region_trust_domain
 from intertie.model.site_network import SiteNetwork
 from intertie.transport.channels import Channels
 from intertie.wire.join import issued_from_pb
-
-Stub = TypeVar("Stub")
 
 
 class RegionConnection:
@@ -86,5 +83,5 @@ class RegionConnection:
         """Convert a failed call to an error."""
         return self._channels.convert_error(failure)
 
-    def _stub(self, make: Callable[..., Stub]) -> Stub:
+    def _stub[Stub](self, make: Callable[..., Stub]) -> Stub:
         return self._channels.stub(self._address, self._name, make)

@@ -93,7 +93,7 @@ class LinkListeners:
                 else:
                     links.add(listener)
 
-    def _track(self, name: str) -> "_RunLinks | None":
+    def _track(self, name: str) -> _RunLinks | None:
         _, command = self._find(name) or (None, None)
         if name not in self._runs and command is not None and command.links:
             self._runs[name] = _RunLinks(self._region, command)
@@ -115,7 +115,7 @@ class LinkListeners:
             del self._runs[name]
             await links.close()
 
-    async def _listen_again(self, key: RunKey, links: "_RunLinks", port: int) -> None:
+    async def _listen_again(self, key: RunKey, links: _RunLinks, port: int) -> None:
         try:
             with ExitStack() as stack:
                 created = await self._sandbox.open_sockets(self._directories.for_run(key).sandbox)

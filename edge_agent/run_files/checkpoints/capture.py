@@ -9,7 +9,6 @@ shared directories drains its writes before that, and stays frozen during rank 0
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
-from typing import ParamSpec, TypeVar
 
 from edge_agent.domain.events import RunKey
 from edge_agent.domain.snapshot import SnapshotStep, quoted
@@ -35,8 +34,6 @@ _GAP_POLL_S = 0.05
 _MIN_FREEZE_MS = 5_000
 _MIN_COPY_BYTES_PER_MS = 20_000
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Freeze = Callable[[RunKey, int], AbstractAsyncContextManager[Callable[[], bool]]]
 """See `TaskDriver.frozen`."""
 Meet = Callable[[SnapshotStep], Awaitable[bool]]
@@ -87,7 +84,7 @@ class DiskCapture:
         """
         try:
             scan = await self._capture(first, memo, pins)
-        except (RefusedError, OSError):
+        except RefusedError, OSError:
             await self._release_ranks()
             raise
         return scan if await self._release_ranks() else None
@@ -206,7 +203,7 @@ class DiskCapture:
         return second
 
 
-async def in_thread_to_end(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def in_thread_to_end[**P, T](work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Like `asyncio.to_thread`, but a cancelled caller waits, as it then closes the descriptors."""
     running = asyncio.ensure_future(asyncio.to_thread(work, *args, **kwargs))
     try:

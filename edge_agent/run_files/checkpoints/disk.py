@@ -256,7 +256,7 @@ def _skipping(walk: _Walk, path: str) -> Iterator[None]:
     """Other errors are the node's, and must not produce a snapshot without these files."""
     try:
         yield
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         pass  # The program has just removed it, so the next scan differs from this one.
     except PermissionError:
         _report(walk, f"{path!r} cannot be read")

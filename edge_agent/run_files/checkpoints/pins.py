@@ -115,7 +115,7 @@ class PinnedFiles(SnapshotReader):
         try:
             with self._open(parents, self.on_disk(entry)) as opened:
                 fd = os.dup(opened)
-        except (FileNotFoundError, NotADirectoryError, RefusedError):
+        except FileNotFoundError, NotADirectoryError, RefusedError:
             return
         try:
             pin = self._pin(fd, entry, file, writers) if _is_as_listed(fd, entry) else None

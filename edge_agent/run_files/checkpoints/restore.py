@@ -60,11 +60,11 @@ class Restored(Value, frozen=True, kw_only=True):
         store(directories.restored, self)
 
     @staticmethod
-    def read(directories: RunDirectories) -> "Restored":
+    def read(directories: RunDirectories) -> Restored:
         """Load it; empty if nothing was restored."""
         try:
             return msgspec.json.decode(Path(directories.restored).read_bytes(), type=Restored)
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return Restored()
 
 

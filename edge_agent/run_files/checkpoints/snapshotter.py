@@ -66,6 +66,7 @@ from edge_agent.run_files.transfer.blobs import RegionBlobs
 from edge_agent.run_files.transfer.transfers import Transfers
 from edge_agent.supervisor.machine.process import NOTICE_FILE
 from edge_agent.supervisor.machine.project_quota import ProjectQuota
+from intertie.base import lookup
 from intertie.base.interfaces import NS_PER_MS, Clock
 from intertie.base.logs import logger
 from intertie.base.values import changed
@@ -151,7 +152,7 @@ class CheckpointUploader:
         self._post = post
         self._runs: dict[RunKey, Snapshotter] = {}
 
-    def for_run(self, request: TakeSnapshot) -> "Snapshotter":
+    def for_run(self, request: TakeSnapshot) -> Snapshotter:
         """Return the snapshotter of a staged run. It is kept until `release`."""
         if request.key not in self._runs:
             directories = self._directories.for_run(request.key)
@@ -599,7 +600,7 @@ class Snapshotter:
                 break
             except _ERRORS as exc:
                 warnings = [f"the last changes were not saved: {self._with_remedy(exc)}"]
-                if not self._disk.reader.root.exists():
+                if not lookup.exists(self._disk.reader.root):
                     break
                 # A full region refuses a home only if its workspace is being deleted.
                 if isinstance(exc, IntertieError) and exc.reason is Reason.QUOTA_EXCEEDED:

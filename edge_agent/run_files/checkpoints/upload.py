@@ -163,7 +163,7 @@ class SnapshotUploader:
                 await upload_snapshot(self._transfers, self._command, tree)
             else:  # Blobs are read again only if the region has lost them.
                 await self._blobs.upload(await asyncio.to_thread(tree.sources))
-        except (RefusedError, IntertieError, OSError):
+        except RefusedError, IntertieError, OSError:
             self.memo = self._stored_memo = {}  # The next attempt must pin those files too.
             raise
         self._stored_memo = self.memo

@@ -17,6 +17,7 @@ from edge_agent.domain.snapshot_paths import prefix_of
 from edge_agent.node_disk.directories import RunDirectories, has_entries
 from edge_agent.supervisor.container.layers import Layers, status_of
 from edge_agent.supervisor.container.spec import WRITABLE_LAYER
+from intertie.base import lookup
 from intertie.model.manifest import UPLOAD_PREFIX, WORK_PREFIX
 from intertie.model.outputs import MAX_MATCH_STEPS, OutputPatterns
 from intertie.model.spec import FileRef
@@ -121,14 +122,16 @@ class WorkDirectory:
         root = self.tree.root
         if self.in_image is None:
             return has_entries(self.directories.work)
-        return root.is_dir() and root.resolve() == root  # The run may have replaced it with a link.
+        return (
+            lookup.is_dir(root) and root.resolve() == root
+        )  # The run may have replaced it with a link.
 
     def _replaces_output_directory(self) -> bool:
         """Whether the run left its output directory empty. The answer survives a crash."""
         marker = Path(self.directories.no_outputs)
         if not has_entries(self.directories.out):
             marker.touch()
-        return marker.exists()
+        return lookup.exists(marker)
 
     def _matching(self, patterns: Sequence[str]) -> list[FileRef]:
         """The work directory is also HOME, so a wildcard skips its hidden caches and keys."""
@@ -182,10 +185,14 @@ class WorkDirectory:
         path = "".join(self.place).removesuffix("/")
         try:
             parent, name = stack.enter_context(open_parent(Path(self.directories.root), path))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         root = Path(f"/proc/self/fd/{parent}", name)
-        return replace(self.tree, root=root) if root.is_dir() and not root.is_symlink() else None
+        return (
+            replace(self.tree, root=root)
+            if lookup.is_dir(root) and not lookup.is_symlink(root)
+            else None
+        )
 
     def _link(self, entries: Iterable[FileRef]) -> None:
         out, uid = Path(self.directories.out), self.tree.uid

@@ -34,6 +34,7 @@ from edge_agent.software.limits import build_size_limit, with_size_limit
 from edge_agent.software.python import LAYER_VENV, SETUP_SCRIPT, build_time_limit, with_pip
 from edge_agent.supervisor.container.launcher import ContainerCommand
 from edge_agent.supervisor.container.layers import status_of
+from intertie.base import lookup
 from intertie.base.programs import SYSTEM_PATH
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
@@ -131,7 +132,7 @@ class LayerStep:
         environment = tuple(each for each in prepared.mounts if each.target == builder.ROOT)
         venv = LAYER_VENV if environment else ""
         software = with_pip(changed(prepared, mounts=environment), self.settings, venv)
-        has_nvcc = resolve(image.rootfs, "/usr/local/cuda/bin/nvcc").is_file()
+        has_nvcc = lookup.is_file(resolve(image.rootfs, "/usr/local/cuda/bin/nvcc"))
         devices = layer_plan.device_variables(self.devices, has_nvcc=has_nvcc)
         base = {
             "HOME": "/root",

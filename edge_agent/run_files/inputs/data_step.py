@@ -24,6 +24,7 @@ from edge_agent.run_files.transfer.jobs import (
 from edge_agent.run_files.transfer.transfers import Transfers
 from edge_agent.sandbox.runtime import NO_NETWORK
 from edge_agent.supervisor.machine.walk import for_each
+from intertie.base import lookup
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error, invalid
 from intertie.model import inputs
@@ -197,7 +198,7 @@ class InputStep:
             files = FileStager(self._chunks, self._region, run, field)
             await asyncio.to_thread(files.add_located, entries, extents)
             await self._write(files, target, entries)
-            if (target / INPUT_ROOT).is_symlink():
+            if lookup.is_symlink(target / INPUT_ROOT):
                 raise error(Reason.INVALID_FIELD, f"{field}: the input is a symbolic link.")
 
         spec = DirectorySpec(field, [item.uri], owner=run.command.task)
@@ -251,7 +252,7 @@ class InputStep:
         if text_error(target):  # The configuration of a container can only hold UTF-8.
             target = f"{INSIDE.root}/inputs/{item.name}"
             _link(run, path, target)
-        elif item.uri.startswith(inputs.VOLUME) or source.is_dir():
+        elif item.uri.startswith(inputs.VOLUME) or lookup.is_dir(source):
             _create(run, FileRef(path=path, directory=True))
         else:
             _create(run, _empty_file(path))
@@ -324,7 +325,7 @@ def _set_writable(root: Path, *, is_writable: bool) -> None:
         chmod(entry.name, entry.stat(follow_symlinks=False).st_mode, parent)
 
     chmod(root, root.lstat().st_mode)
-    if root.is_dir():
+    if lookup.is_dir(root):
         for_each(str(root), visit)
 
 
@@ -354,7 +355,7 @@ def _copy(run: StagingContext, field: str, source: Path, path: str, copied_bytes
         The size of this copy plus `copied_bytes`, the size of the earlier ones.
     """
     try:
-        entries = TreeReader(source).scan().entries if source.is_dir() else ()
+        entries = TreeReader(source).scan().entries if lookup.is_dir(source) else ()
     except RefusedError as exc:
         raise error(Reason.TOO_LARGE, f"{field}.mode: cannot copy it: {exc}.") from None
     sources = {f"{path}/{entry.path}": source / local_name(entry.path) for entry in entries}
@@ -368,7 +369,7 @@ def _copy(run: StagingContext, field: str, source: Path, path: str, copied_bytes
         )
         for e in entries
     ] or [FileRef(path=path, directory=True)]
-    if not source.is_dir():
+    if not lookup.is_dir(source):
         sources, copies = {path: source}, [changed(_empty_file(path), size=source.stat().st_size)]
     writer = TreeWriter(Path(run.directories.work), copies, run.uid)
     size = copied_bytes + space_needed(field, writer)

@@ -20,6 +20,7 @@ from edge_agent.run_files.inputs.input_parts import InputPart
 from edge_agent.run_files.transfer.jobs import SINGLE_FILE, SourceVersion
 from edge_agent.run_files.transfer.listing import FILES, ListedFile, read_listing, write_listing
 from edge_agent.supervisor.machine.walk import for_each
+from intertie.base import lookup
 from intertie.base.values import Value, changed
 from intertie.errors import Reason, error, invalid
 from intertie.model.texts import relative_path_error
@@ -115,7 +116,7 @@ class InputTree:
             write_listing(self.root, files)
             version = changed(version, size=sum(file.size or 0 for file in files))
         (self.root / FILES).mkdir(exist_ok=True)  # A prefix may hold only directory markers.
-        if (self.root / FILES).is_symlink():
+        if lookup.is_symlink(self.root / FILES):
             raise invalid("uri", "the download has left a symbolic link")
         make_searchable(self.root)
         seal = InputSeal(version=version, source=source, entry=entry)
@@ -127,7 +128,7 @@ class InputTree:
         """Return the seal, or None if it is missing or damaged."""
         try:
             return msgspec.json.decode((self.root / _SEAL).read_bytes(), type=InputSeal)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def _parents(self) -> ParentCache:

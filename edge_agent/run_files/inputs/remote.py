@@ -65,7 +65,7 @@ class RemoteSource:
     has_credentials: bool = True
 
     @classmethod
-    def of(cls, uri: str, variables: Mapping[str, str]) -> "RemoteSource":
+    def of(cls, uri: str, variables: Mapping[str, str]) -> RemoteSource:
         """Return the cache keys of a URI for a run's `transfer_variables`. Raises ValueError."""
         if uri.startswith(inputs.S3):
             key = _digest(endpoint_of(variables) or region_of(variables), uri)

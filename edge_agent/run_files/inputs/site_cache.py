@@ -10,7 +10,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from functools import partial
 from itertools import islice
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import grpc.aio
 import msgspec
@@ -51,7 +51,6 @@ MAX_UPLOADS = 2
 """For the whole node. Fewer than a project's transfer slots, so checkpoints never wait."""
 _BATCH_PARTS = 64
 
-T = TypeVar("T")
 _Description = tuple[SourceVersion, list[ListedFile]]
 
 _log = logger(__name__)
@@ -187,7 +186,7 @@ class SiteInput:
                 return await asyncio.to_thread(decode_input_index, entry_id, blob)
         return InputIndex()
 
-    async def _read(self, sha256: str, read: Callable[[], Awaitable[T]]) -> T | None:
+    async def _read[T](self, sha256: str, read: Callable[[], Awaitable[T]]) -> T | None:
         """Read a blob. If it is missing or damaged, return None and have the entry replaced."""
         with suppress(CallerError):
             async with asyncio.timeout(PART_TIMEOUT_S):
@@ -252,9 +251,9 @@ class SiteInput:
             return b""
         return msgspec.msgpack.encode((version, list(read_listing(root))))
 
-    async def _each_part(
+    async def _each_part[T](
         self, work: Callable[[InputPart], Awaitable[T]], window: int
-    ) -> AsyncGenerator[T, None]:
+    ) -> AsyncGenerator[T]:
         parts = split_input(read_listing(self._tree.root))
         while batch := await asyncio.to_thread(lambda: list(islice(parts, _BATCH_PARTS))):
             async with aclosing(in_order(map(work, batch), window)) as results:

@@ -63,6 +63,7 @@ from edge_agent.run_files.transfer.transfers import Transfers
 from edge_agent.supervisor.machine.project_quota import ENTRY_BYTES
 from edge_agent.supervisor.machine.quota import scan
 from edge_agent.supervisor.masking import mask_text
+from intertie.base import lookup
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.errors import CallerError, IntertieError, Reason, error
@@ -281,7 +282,7 @@ class Stager:
     def _finish_restore(self, run: StagingContext, restored: Restored) -> None:
         """Put a downloaded snapshot in place, unless it must wait for the setup. Blocks."""
         restored.write(run.directories)
-        if not Path(run.directories.restore_plan).exists():  # A home is written in place.
+        if not lookup.exists(Path(run.directories.restore_plan)):  # A home is written in place.
             mark_time(run.directories.started)
         elif not restores_after_setup(run.command):
             work = self._find_work(run.command, run.directories, run.uid)
@@ -371,7 +372,7 @@ class Stager:
 
 def _undo_restore(directories: RunDirectories) -> None:
     """A restarted agent stages the run again, and needs a fresh disk for that. Blocks."""
-    if Path(directories.restore_plan).exists():
+    if lookup.exists(Path(directories.restore_plan)):
         disk = (directories.work, directories.out, directories.checkpoint)
         entries = [str(path) for directory in disk for path in Path(directory).iterdir()]
         for path in (directories.started, directories.sandbox, *entries):

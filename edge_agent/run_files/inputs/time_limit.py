@@ -2,18 +2,15 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from intertie.base.background import cancel_and_wait
 from intertie.errors import Reason, error
 from intertie.model.units import format_millis
 
-T = TypeVar("T")
-
 _MAX_STEP_MS = 10_000
 
 
-async def with_time_limit(
+async def with_time_limit[T](
     work: Awaitable[T],
     limit_ms: int,
     is_attached: Callable[[], bool],

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from edge_agent.domain.settings import Volume
 from edge_agent.sandbox.host import mount_of, read_text
+from intertie.base import lookup
 from intertie.base.background import cancel_and_wait
 from intertie.base.logs import logger
 from intertie.base.timeouts import scaled
@@ -168,7 +169,7 @@ class PathMonitor:
             return False
         # From the top, because a new link could lead to a file system that hangs.
         steps = [*reversed(Path(path).parents), Path(path)]
-        return all(os.path.lexists(step) and not step.is_symlink() for step in steps)
+        return all(os.path.lexists(step) and not lookup.is_symlink(step) for step in steps)
 
     def _is_volume(self, path: str) -> bool:
         return any(volume.path == path for volume in self.volumes.values())

@@ -24,6 +24,7 @@ from edge_agent.run_files.transfer.blobs import RegionBlobs, fail_if_full, repla
 from edge_agent.run_files.transfer.reservations import NeverFitsError
 from edge_agent.run_files.transfer.secrets import RunSecrets
 from edge_agent.run_files.transfer.transfers import Transfers
+from intertie.base import lookup
 from intertie.errors import IntertieError, Reason
 from intertie.model.secrets import secret_names
 from intertie.tree.packer import SMALL_BYTES, Listed, plan_tree
@@ -91,7 +92,7 @@ class ResultStore:
                     return await self._store_declared(request, work)
                 return await self._store_written(request, work, scope)
         except (*_ERRORS, NeverFitsError) as error:
-            if not start.outputs and not _output_directory(work).root.exists():
+            if not start.outputs and not lookup.exists(_output_directory(work).root):
                 return Outputs()
             # Also a warning, because the errors of a run that has failed anyway are not shown.
             message = f"the outputs cannot be kept: {error}"

@@ -7,17 +7,14 @@ needs, and the agent answers with the bytes. So a blob that the bucket already h
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from edge_agent.run_files.transfer.jobs import BLOB_INDEX_BYTES
 from intertie.base.background import cancel_and_wait
 from intertie.tree.reader import RefusedError
 from intertie.tree.sources import BlobContent
 
-T = TypeVar("T")
 
-
-async def run_with_blobs(
+async def run_with_blobs[T](
     run_helper: Callable[[socket.socket], Awaitable[T]],
     request: bytes,
     blobs: Sequence[BlobContent],

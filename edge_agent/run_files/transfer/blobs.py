@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, AsyncExitStack, aclosing, context
 from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import grpc.aio
 
@@ -42,7 +42,6 @@ MAX_STATS = 100
 IDLE_TIMEOUT_S = 30.0
 _TRANSIENT = frozenset({Reason.RATE_LIMITED, Reason.INTERNAL})
 
-T = TypeVar("T")
 
 Call = Any
 """A grpc.aio.StreamUnaryCall. Its type stubs lack `write`."""
@@ -270,7 +269,7 @@ class RegionBlobs:
         verify: bool = False,
         of_snapshot: bool = False,
         in_batch: bool = False,
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         """Stream a blob from the region, or from the URL that it answers with."""
         request = pb.ReadBlobRequest(
             sha256=sha256,
@@ -343,9 +342,7 @@ class RegionBlobs:
                     answers[blob.sha256] = answer
         return answers
 
-    async def _responses(
-        self, request: pb.ReadBlobRequest
-    ) -> AsyncGenerator[pb.ReadBlobResponse, None]:
+    async def _responses(self, request: pb.ReadBlobRequest) -> AsyncGenerator[pb.ReadBlobResponse]:
         call = self._stub().ReadBlob(request)
         responses = aiter(call)
         try:
@@ -554,7 +551,7 @@ class RegionBlobs:
         finally:
             call.cancel()
 
-    async def _retry(
+    async def _retry[T](
         self, attempt: Callable[[], Awaitable[T]], transient: frozenset[Reason] = _TRANSIENT
     ) -> T:
         """Retry with backoff while the region is unreachable or overloaded."""

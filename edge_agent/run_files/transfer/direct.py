@@ -44,7 +44,7 @@ class DirectStore:
         """Return where to report the result of a transfer."""
         return self._store if url.store_url else self._data_server
 
-    def get(self, url: BlobUrl, offset: int, size: int) -> AsyncGenerator[bytes, None]:
+    def get(self, url: BlobUrl, offset: int, size: int) -> AsyncGenerator[bytes]:
         """Stream a blob of `size` bytes from an offset."""
         return self._client.get(*self._locate(url), offset, size)
 

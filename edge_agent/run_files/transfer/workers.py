@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextvars import ContextVar
-from typing import ParamSpec, TypeVar
 
 from serverlib.blobs.window import TransferWindow
 from serverlib.telemetry.cpu import ChargingExecutor
@@ -12,9 +11,6 @@ from serverlib.telemetry.cpu import ChargingExecutor
 MAX_THREADS = 32
 MAX_TRANSFERS = 12
 """The blobs that are being signed, sent or committed at once, in each direction."""
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class TransferLimits:
@@ -41,7 +37,7 @@ current_workers: ContextVar[ProjectWorkers | None] = ContextVar("intertie_worker
 class ProjectExecutor(ChargingExecutor):
     """The default executor of the agent. Only work for no project runs in its own threads."""
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Schedule a job."""
         if (workers := current_workers.get()) is not None:
             return workers.threads.submit(fn, *args, **kwargs)

@@ -180,7 +180,7 @@ def launch_rank(
     def attach(init: int) -> None:
         try:
             sharing.attach(spec, shared, init, helper.channel)
-        except (ChildProcessError, ConnectionError):
+        except ChildProcessError, ConnectionError:
             raise StageError("exec", errno.EIO, _SHARING_ENDED) from None
 
     started = launch(spec, command, uid=uid, lifeline=lifeline, join=join, before_command=attach)
@@ -230,7 +230,7 @@ def _attach_servers(spec: ContainerSpec, servers: Sequence[_StartedServer]) -> l
         try:
             with channel:
                 fuse.attach(source, started.pid, channel)
-        except (ChildProcessError, ConnectionError):
+        except ChildProcessError, ConnectionError:
             raise StageError("exec", errno.EIO, _SERVER_ENDED) from None
         pids += [started.pid, *started.helpers]
     return pids
@@ -426,7 +426,7 @@ def _program_problem(command: ContainerCommand, where: str) -> tuple[int | None,
         os.chdir(command.cwd)
     except PermissionError:
         return errno.EACCES, f"run.cwd: the task's user may not enter {command.cwd!r}"
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return errno.ENOENT, f"run.cwd: {command.cwd!r} is not a directory {where}"
     try:
         programs.check(command.argv[0], command.env, where)

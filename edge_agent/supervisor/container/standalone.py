@@ -122,7 +122,7 @@ def _enter(state_dir: str, runtime: str, argv: list[str], *, tty: bool) -> NoRet
         init = sockets.init_pid(state_dir)
         saved = os.open(f"/proc/{init}/fd/1", os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
         env, cwd = json.loads(os.read(saved, 4 << 20))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise OSError(errno.ESRCH, "the run's sandbox is not running") from None
     mountinfo = procfs.read("/proc/self/mountinfo").decode(errors="replace")
     own = read_mounts(mountinfo, procfs.cgroups_of(os.getpid()))

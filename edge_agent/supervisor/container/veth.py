@@ -78,7 +78,7 @@ class VethSpec(NamedTuple):
     """The addresses of the other hosts of its gang."""
 
     @classmethod
-    def parse(cls, text: str) -> "VethSpec":
+    def parse(cls, text: str) -> VethSpec:
         """Read a spec that was written as JSON."""
         spec = cls(*json.loads(text))
         return spec._replace(overlay=OverlaySpec(*spec.overlay)) if spec.overlay else spec

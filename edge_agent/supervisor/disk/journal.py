@@ -90,7 +90,7 @@ class Journal:
             for number, line in enumerate(file, start=1):
                 try:
                     _apply(_record(line), runs, fences)
-                except (ValueError, KeyError, TypeError):
+                except ValueError, KeyError, TypeError:
                     if line.endswith(b"\n") and line != b"\n":
                         self.damaged.append(f"line {number}")
         if self.damaged:

@@ -30,7 +30,7 @@ class AdmittedSpec(NamedTuple):
     save_ms: int = 0
 
     @classmethod
-    def of(cls, spec: StartSpec, mark: str) -> "AdmittedSpec":
+    def of(cls, spec: StartSpec, mark: str) -> AdmittedSpec:
         """Extract the admission from a spec."""
         return cls(
             PlacementKey(spec.run, spec.token),

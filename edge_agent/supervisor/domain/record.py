@@ -101,7 +101,7 @@ class SupervisedRun(NamedTuple):
         """Whether the run may have processes now."""
         return self.live and not self.waiting
 
-    def transition(self, state: str, **changes: Any) -> "SupervisedRun":  # noqa: ANN401 - fields of this class
+    def transition(self, state: str, **changes: Any) -> SupervisedRun:  # noqa: ANN401 - fields of this class
         """Return the run in a new state. The transition must be in `NEXT`."""
         assert state in NEXT[self.state], f"{self.key}: {self.state} -> {state}"
         return self._replace(state=state, **changes)
@@ -148,7 +148,7 @@ class SupervisedRun(NamedTuple):
             instants.append(self.timeout_at)
         return min((instant for instant in instants if instant is not None), default=None)
 
-    def with_start(self, started_at: int) -> "SupervisedRun":
+    def with_start(self, started_at: int) -> SupervisedRun:
         """Count the run time and the timeout from an instant on the boot clock."""
         timeout_ms = self.admission.timeout_ms
         timeout_at = None if timeout_ms is None else started_at + timeout_ms * MS
@@ -191,7 +191,7 @@ class SupervisedRun(NamedTuple):
         }
 
     @classmethod
-    def from_body(cls, body: dict[str, Any]) -> "SupervisedRun":
+    def from_body(cls, body: dict[str, Any]) -> SupervisedRun:
         """Parse a journal record. Raises KeyError, TypeError or ValueError if it is invalid."""
         admission = AdmittedSpec(
             key=PlacementKey(str(body["run"]), FencingToken(*body["token"])),

@@ -151,9 +151,7 @@ class BackendV1:
         self.name = f"cgroup1:{','.join(sorted(bases))}"
 
     @classmethod
-    def probe(
-        cls, fs: CgroupFs, mounts: list[CgroupMount], supervisor_id: str
-    ) -> "BackendV1 | None":
+    def probe(cls, fs: CgroupFs, mounts: list[CgroupMount], supervisor_id: str) -> BackendV1 | None:
         """Create the supervisor's directory below its own cgroup in each writable hierarchy."""
         bases = {}
         for controller in (*CONTROLLERS, *_weighted(mounts)):
@@ -169,7 +167,7 @@ class BackendV1:
         return None
 
     @classmethod
-    def beside(cls, fs: CgroupFs, mounts: list[CgroupMount]) -> "BackendV1 | None":
+    def beside(cls, fs: CgroupFs, mounts: list[CgroupMount]) -> BackendV1 | None:
         """Return a backend for cgroups directly below this process's own. Use only its `create`."""
         bases = {
             controller: mount.own_directory

@@ -131,7 +131,7 @@ class BackendV2:
         self.controllers: frozenset[str] = frozenset()
 
     @classmethod
-    def probe(cls, fs: CgroupFs, parent: str, supervisor_id: str) -> "BackendV2 | None":
+    def probe(cls, fs: CgroupFs, parent: str, supervisor_id: str) -> BackendV2 | None:
         """Create the supervisor's directory below `parent`, with all available controllers."""
         backend = cls(fs, parent, supervisor_id)
         backend.resume()
@@ -141,7 +141,7 @@ class BackendV2:
         return None
 
     @classmethod
-    def beside(cls, fs: CgroupFs, parent: str) -> "BackendV2":
+    def beside(cls, fs: CgroupFs, parent: str) -> BackendV2:
         """Return a backend for cgroups directly below `parent`. Use only its `create`.
 
         It enables no controllers, because that would keep the supervisor from suspending them.

@@ -231,7 +231,7 @@ def send_group(leader: int, number: int) -> None:
     """Signal a process group, if it still exists."""
     try:
         os.killpg(leader, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return
 
 

@@ -84,7 +84,7 @@ class ProjectQuota:
         self._project = project
 
     @classmethod
-    def of(cls, directory: str) -> "ProjectQuota | None":
+    def of(cls, directory: str) -> ProjectQuota | None:
         """Return the quota of a directory, or None if `assign` has not given it one."""
         with contextlib.suppress(OSError):
             if (project := _project(directory)) in PROJECTS:

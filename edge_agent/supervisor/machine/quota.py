@@ -34,7 +34,7 @@ _LARGE_BLOCKS: Final = 2048
 
 _IN_MEMORY: Final = ("/memfd:", "/dev/", "/SYSV", "/secretmem")
 
-Totals = Generator[int, None, None]
+Totals = Generator[int]
 
 
 class DiskMeasurement(NamedTuple):

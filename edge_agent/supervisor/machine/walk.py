@@ -26,7 +26,7 @@ _DIRECTORY: Final = os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _ACCESS: Final = stat.S_IRUSR | stat.S_IXUSR
 _GONE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ESTALE)
 
-Steps = Generator[os.stat_result | None, None, None]
+Steps = Generator[os.stat_result | None]
 Visit = Callable[[int, os.DirEntry[str]], None]
 """Receives the descriptor of a directory, and one of its entries."""
 

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from federation.adapters.mirror.rows import ENTRY, HEAD, TILE, LogHead, sort_key, tile_key
 from intertie.base.codec import decoder
@@ -20,8 +19,6 @@ from serverlib.metering.tiles import (
     with_tiles,
 )
 from serverlib.model.store import Store
-
-T = TypeVar("T")
 
 _decode_head = decoder(LogHead)
 
@@ -96,7 +93,7 @@ class MirrorReader:
             origin, lambda tiles: consistency_proof(stored_nodes(tiles, size), old, size)
         )
 
-    async def _with_tiles(self, origin: str, compute: Callable[[TileReader], T]) -> T:
+    async def _with_tiles[T](self, origin: str, compute: Callable[[TileReader], T]) -> T:
         return await with_tiles(compute, lambda tile: self._tile(origin, tile))
 
     async def _tile(self, origin: str, tile: Tile) -> bytes | None:

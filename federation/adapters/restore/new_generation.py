@@ -20,6 +20,7 @@ from federation.domain.restore.generation import (
     next_generation,
 )
 from federation.domain.rows import REGION
+from intertie.base import lookup
 from intertie.base.clock import SystemClock
 from intertie.base.codec import decoder, encode
 from intertie.base.interfaces import Clock
@@ -136,7 +137,7 @@ async def restore(config: Config, reason: str) -> Generation:
             raise
         subject = f"generations/{generation.number}"
         await log.append(changed(outcome, at_ms=clock.now().utc_ms, outcome="OK", subject=subject))
-        if marker.exists():
+        if lookup.exists(marker):
             marker.unlink()
             sync_directory(config.state_dir)
         return generation
@@ -147,7 +148,7 @@ async def restore(config: Config, reason: str) -> Generation:
 def _user_name() -> str:
     try:
         return getpass.getuser()
-    except (KeyError, OSError):  # A container's user may have no name.
+    except KeyError, OSError:  # A container's user may have no name.
         return f"uid {os.getuid()}"
 
 

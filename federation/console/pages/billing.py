@@ -131,7 +131,7 @@ async def stream_report(visit: Visit, kind: ReportKind, *, month: str, **query: 
     texts = to_csv(pages)
     first = await anext(texts)  # A refusal must come before the headers are sent.
 
-    async def body() -> AsyncGenerator[str, None]:
+    async def body() -> AsyncGenerator[str]:
         async with aclosing(pages):
             yield BYTE_ORDER_MARK + first
             async for text in texts:

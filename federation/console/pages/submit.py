@@ -14,7 +14,6 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
-from typing import ParamSpec, TypeVar
 from weakref import WeakValueDictionary
 
 from starlette.datastructures import UploadFile
@@ -61,8 +60,6 @@ resources:
 estimate:
   duration: 1m
 """
-P = ParamSpec("P")
-T = TypeVar("T")
 _NO_DIRECTORY = Path("/dev/null")
 """The base of relative paths. Nothing can be read below it."""
 _PARSED_AT_ONCE = 16 << 10
@@ -139,7 +136,7 @@ def _turn(project: str) -> asyncio.Lock:
     return _turns.setdefault(project, asyncio.Lock())
 
 
-async def _compute(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def _compute[**P, T](function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a function in a thread, then rest. A busy thread holds the GIL and slows the loop."""
     cpu_s = 0.0
 
@@ -205,7 +202,7 @@ async def _create(client: Client, specs: Sequence[TaskSpec], form: _Form) -> str
 async def _read_form(request: Request) -> _Form:
     limit = MAX_UPLOAD_BYTES + 2 * MAX_TEXT_BYTES
 
-    async def body() -> AsyncGenerator[bytes, None]:
+    async def body() -> AsyncGenerator[bytes]:
         slices, size = Slices(), 0
         async for chunk in request.stream():
             if (size := size + len(chunk)) > limit:

@@ -107,7 +107,7 @@ async def download_output(visit: Visit) -> Response:
     content = read_output(visit.connection, task, output)
     first = await anext(content)  # A refusal must come before the headers are sent.
 
-    async def body() -> AsyncGenerator[bytes, None]:
+    async def body() -> AsyncGenerator[bytes]:
         async with aclosing(content):
             yield first
             async for chunk in content:

@@ -38,14 +38,14 @@ class Matrix:
         """Return the measurement from `origin` to `region`, or None."""
         return self.rows.get(origin, {}).get(region)
 
-    def with_row(self, origin: str, stats: Mapping[str, Stats], now_ns: int) -> "Matrix":
+    def with_row(self, origin: str, stats: Mapping[str, Stats], now_ns: int) -> Matrix:
         """Return the matrix with the row of `origin` replaced."""
         row = {
             region: RttMeasurement(s, now_ns - s.age_ms * NS_PER_MS) for region, s in stats.items()
         }
         return _replace_row(self, origin, row)
 
-    def without_stale(self, now_ns: int, keep_ms: int) -> "Matrix":
+    def without_stale(self, now_ns: int, keep_ms: int) -> Matrix:
         """Return the matrix without measurements older than `keep_ms`."""
         matrix = self
         for origin, row in self.rows.items():

@@ -104,9 +104,11 @@ def slow_device_advice(
         return []
     models = sorted({node.model for node in members[fast.region].classes if node.model})
     return [
-        f"it starts now in {chosen.region}, where it runs {slowdown:.2g} times as long as on the "
-        f"{' or '.join(models)} of {fast.region}. To wait for a fast device, set "
-        "`resources.accelerators.model`, or state a long `estimate.duration`."
+        (
+            f"it starts now in {chosen.region}, where it runs {slowdown:.2g} times as long as on "
+            f"the {' or '.join(models)} of {fast.region}. To wait for a fast device, set "
+            "`resources.accelerators.model`, or state a long `estimate.duration`."
+        )
     ]
 
 

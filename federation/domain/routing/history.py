@@ -72,7 +72,7 @@ class HistoryRecord(Value, frozen=True, kw_only=True):
         """Return the factor by which the values have decayed."""
         return float(2.0 ** (-max(0, now_ms - self.at_ms) / HALF_LIFE_MS))
 
-    def decayed(self, now_ms: int) -> "HistoryRecord":
+    def decayed(self, now_ms: int) -> HistoryRecord:
         """Return the record with its decay applied up to `now_ms`."""
         share = self.remaining_share(now_ms)
         return changed(

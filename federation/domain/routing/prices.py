@@ -60,7 +60,7 @@ class Prices:
             return self.held.get(region, ())
         return self.held.get("", ())
 
-    def with_tariff(self, region: str, tariff: PriceList) -> "Prices":
+    def with_tariff(self, region: str, tariff: PriceList) -> Prices:
         """Return the prices with a new tariff for a region, or a new default if it is empty."""
         if region:
             return replace(self, by_region={**self.by_region, region: tariff})

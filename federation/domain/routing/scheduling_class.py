@@ -243,14 +243,14 @@ class SchedulingClass:
             not self.placement.only or region in self.placement.only
         ) and region not in self.barred
 
-    def with_features(self, more: Sequence[str]) -> "SchedulingClass":
+    def with_features(self, more: Sequence[str]) -> SchedulingClass:
         """Return the class of a task that uses more features. The result is not interned."""
         if not more:
             return self
         features = tuple(sorted({*self.requests[0].features, *more}))
         return replace(self, requests=tuple(changed(r, features=features) for r in self.requests))
 
-    def of_variant(self, index: int) -> "SchedulingClass":
+    def of_variant(self, index: int) -> SchedulingClass:
         """Return the class with only one of its variants. The result is not interned."""
         if len(self.requests) == 1:
             return self

@@ -48,7 +48,7 @@ class OfferRound:
     """The variants that each region was asked for, best first."""
     revisions: dict[str, int] = field(default_factory=dict)
     """`Wakeups.revision_of` each region at the request, or -1 if its answer is misleading."""
-    followers: list[tuple[str, "ClassQueue", "OfferRound"]] = field(default_factory=list)
+    followers: list[tuple[str, ClassQueue, OfferRound]] = field(default_factory=list)
     """The rounds that have asked one of its regions since, and so may have seen its hold."""
     found: dict[str, None] | None = None
     """If set, the round starts no task, and only collects the regions that would start one."""

@@ -270,9 +270,11 @@ def _reclaim_warnings(scheduling_class: SchedulingClass, member: FleetMember) ->
     if terms is None or not terms.reclaims_for_home or scheduling_class.checkpoint.interval:
         return ()
     return (
-        f"{member.hello.region} stops guests when its own people need the machine, with a notice "
-        f"of {format_millis(terms.notice_ms)}. The task would then start again. Add a `checkpoint` "
-        "section, or set `tolerance.reclaimable: false` to wait for a safe place.",
+        (
+            f"{member.hello.region} stops guests when its own people need the machine, with a "
+            f"notice of {format_millis(terms.notice_ms)}. The task would then start again. Add a "
+            "`checkpoint` section, or set `tolerance.reclaimable: false` to wait for a safe place."
+        ),
     )
 
 

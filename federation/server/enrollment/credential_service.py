@@ -224,12 +224,12 @@ class CredentialServicer(pb_grpc.CredentialServiceServicer):
         return self._oidc
 
     @cached_property
-    def _verifier(self) -> "IdTokenVerifier":
+    def _verifier(self) -> IdTokenVerifier:
         from federation.server.enrollment.oidc import IdTokenVerifier  # slow to import
 
         return IdTokenVerifier(self._oidc)
 
-    def _subject_of(self, user: "OidcUser", role: str) -> str:
+    def _subject_of(self, user: OidcUser, role: str) -> str:
         if not user.roles or (role and role not in user.roles):
             raise error(
                 Reason.PERMISSION_DENIED,

@@ -73,7 +73,7 @@ class StoredCredential:
         """Whether it stands for a join token that nobody has used."""
         return self.kind is CredentialKind.TOKEN and not self.newest.serial
 
-    def is_child_of(self, other: "StoredCredential") -> bool:
+    def is_child_of(self, other: StoredCredential) -> bool:
         """Return whether it was created with `other`, or, without a record, may have been."""
         if self.parent is not None:
             return self.parent == other.id

@@ -103,14 +103,13 @@ class IdTokenVerifier:
             try:
                 return jwt.decode(
                     token,
-                    key.key,
-                    algorithms=_ALGORITHMS,
+                    jwt.Key.load(key.key, header["alg"]),
                     audience=self._settings.client_id,
                     issuer=self._settings.issuer,
                     leeway=LEEWAY_S,
                     options={"require": ["sub", "exp", "iat"]},
                 )
-            except (jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError):
+            except jwt.InvalidSignatureError, jwt.InvalidKeyError, TypeError:
                 continue  # another key, or another type of key
         raise _refused(f"it is not signed by a key of {self._settings.issuer}")
 

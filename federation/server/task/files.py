@@ -54,14 +54,14 @@ class RegionReader(Protocol):
         """Return the region's response. Raises its error, or REGION_UNREACHABLE."""
         ...
 
-    def stream(self, region: str, request: ReadBytes) -> AsyncGenerator[ByteChunk, None]:
+    def stream(self, region: str, request: ReadBytes) -> AsyncGenerator[ByteChunk]:
         """Yield that response, and any following chunks that the region has now."""
         ...
 
 
 async def read_to_end(
     relay: RegionReader, region: str, request: ReadBytes
-) -> AsyncGenerator[ByteChunk, None]:
+) -> AsyncGenerator[ByteChunk]:
     """Yield the chunks of a stored file, from the offset of `request` to its end."""
     while True:
         async with aclosing(relay.stream(region, request)) as chunks:
@@ -184,7 +184,7 @@ class FileReader:
             raise not_found(task.name)
         return pb.ListRunLocationsResponse(runs=runs, is_waiting=_is_waiting(task))
 
-    async def _source(self, name: TaskName, consumer: str = "") -> "_RelayedOutputs":
+    async def _source(self, name: TaskName, consumer: str = "") -> _RelayedOutputs:
         task = await self._tasks.get_for(name, caller(), consumer)
         await self._ownership.check(AccessKind.READ, task)
         return _RelayedOutputs(task, self._tasks, self._relay, self._egress)
@@ -230,7 +230,7 @@ class _RelayedOutputs:
 
     async def read_blob(
         self, run: int, sha256: str, offset: int, size: int = 0
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         found = self.tasks.readable(self.task, run_of(self.task, run))
         request = changed(
             self._request(found), result_blob=sha256, offset=offset, verify=self.verify

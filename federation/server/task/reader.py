@@ -277,7 +277,7 @@ class TaskReader:
             best = {o: row if o in page or o < oldest else None for o, row in best.items()}
         return best
 
-    async def specs(self, project: str) -> AsyncGenerator[tuple[Task, TaskSpec], None]:
+    async def specs(self, project: str) -> AsyncGenerator[tuple[Task, TaskSpec]]:
         """Yield all live and finished tasks and arrays of a project, each with its spec."""
         before = ""
         while page := await self.page(project, before, 500):

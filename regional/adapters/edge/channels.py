@@ -135,7 +135,7 @@ class _TranslatedCall:
 
     async def read(self) -> object:
         response = await self._call.read()
-        if response is grpc.aio.EOF:  # type: ignore[attr-defined] # The type stubs lack it.
+        if response is grpc.aio.EOF:
             return response
         return _checked(self._translator.incoming, response)
 

@@ -184,10 +184,20 @@ def _quoted_task(task: str, partner: str) -> str:
     return unqualified_task(task) if federation_of(project_of(task)) == partner else WITHHELD_TASK
 
 
+def field_name(field: FieldDescriptor) -> str:
+    """Return the name of a field in the table."""
+    return f"{_owner(field)}.{field.name}"
+
+
+def _owner(field: FieldDescriptor) -> str:
+    assert field.containing_type is not None, field.full_name
+    return field.containing_type.name
+
+
 def needs_class(field: FieldDescriptor) -> bool:
     """Return whether a field must declare its class."""
     is_text = field.type in (FieldDescriptor.TYPE_STRING, FieldDescriptor.TYPE_BYTES)
-    return is_text or is_map(field) or field.containing_type.name in ENVELOPES
+    return is_text or is_map(field) or _owner(field) in ENVELOPES
 
 
 def inner_type(field: FieldDescriptor) -> Descriptor | None:

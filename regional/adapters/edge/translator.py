@@ -6,7 +6,7 @@ not depend on the other fields, and a chunk of a blob costs one lookup.
 
 from collections.abc import Callable, Mapping
 from functools import cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
@@ -28,6 +28,7 @@ from regional.adapters.edge.rules import (
     NAME_RULES,
     NodeNames,
     Rule,
+    field_name,
     inner_type,
     is_map,
     needs_class,
@@ -48,7 +49,6 @@ RULES: Mapping[str, Rule] = {
 }
 """The rule of each `Message.field`. A partner's message with any other text is refused."""
 
-M = TypeVar("M", bound=Message)
 Convert = Callable[[Rule, str, str], str | None]
 """Given a class, the field's name and a text, returns the new text, or None to leave it out."""
 _Step = tuple[FieldDescriptor, str, Rule]
@@ -74,12 +74,12 @@ class Translator:
             self._incoming = partial(rules.from_partner, federation, nodes)
             self._outgoing = partial(rules.to_partner, federation, nodes)
 
-    def incoming(self, message: M) -> M:
+    def incoming[M: Message](self, message: M) -> M:
         """Give a received message the region's names, in place, and return it."""
         self._apply(message, self._incoming)
         return message
 
-    def outgoing(self, message: M) -> M:
+    def outgoing[M: Message](self, message: M) -> M:
         """Return a message with the federation's names. The caller may use its own again."""
         if not _plan(message.DESCRIPTOR, self._is_partner):
             return message
@@ -128,7 +128,7 @@ class Translator:
                 self._apply(value, convert)
             elif rule is Rule.REQUIRED:
                 raise refusal(name, "is missing")
-        elif field.message_type.name in ENVELOPES:
+        elif field.message_type is not None and field.message_type.name in ENVELOPES:
             left_out = [i for i, each in enumerate(value) if not self._passes(each, convert)]
             for index in reversed(left_out):
                 del value[index]
@@ -144,11 +144,6 @@ class Translator:
             _log.error("refused a message", partner=self.federation, kind=member, error=exc.message)
             return False
         return bool(envelope.WhichOneof("message") == member)
-
-
-def field_name(field: FieldDescriptor) -> str:
-    """Return the name of a field in the table."""
-    return f"{field.containing_type.name}.{field.name}"
 
 
 @cache

@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 from pydantic import ValidationError
 
+from intertie.base import lookup
 from intertie.base.removal import delete_tree
 from intertie.base.values import Value
 from intertie.errors import Reason, error
@@ -65,12 +66,12 @@ class PartnerDirectory:
     @property
     def has_record(self) -> bool:
         """Whether the region has finished joining."""
-        return (self.path / _RECORD).exists()
+        return lookup.exists(self.path / _RECORD)
 
     @property
     def is_discarded(self) -> bool:
         """Whether the region no longer waits for the partner, and deletes its data."""
-        return (self.path / _DISCARDED).exists()
+        return lookup.exists(self.path / _DISCARDED)
 
     def read_record(self) -> PartnerRecord:
         """Return the record. Raises CONFIG_INVALID naming the file."""
@@ -120,12 +121,12 @@ class PartnerDirectory:
 
     def delete(self) -> None:
         """Delete the directory. The mark goes last, so a crash revives nothing. Idempotent."""
-        if not self.path.exists():
+        if not lookup.exists(self.path):
             return
         (self.path / _RECORD).unlink(missing_ok=True)
         sync_directory(self.path)
         for each in self.path.iterdir():
-            if each.is_dir():
+            if lookup.is_dir(each):
                 delete_tree(each)
         delete_tree(self.path)
         sync_directory(self.path.parent)

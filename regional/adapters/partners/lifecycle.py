@@ -18,6 +18,7 @@ from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
 
+from intertie.base import lookup
 from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import NS_PER_MS, FencedError, StoreUnavailableError
 from intertie.base.logs import logger
@@ -269,7 +270,7 @@ class PartnerLifecycle:
         if cause := self._open_errors.get(name):
             remedy = f"Restore its directory and restart the region, or run: {discard}"
             return PartnerState.BROKEN, f"{cause} {remedy}"
-        if self._directory(name).path.exists():
+        if lookup.exists(self._directory(name).path):
             return (
                 PartnerState.JOINING,
                 f"To continue, repeat: intertie pool partner add {name} ...",

@@ -6,7 +6,6 @@ import sys
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from intertie.base.background import cancel_and_wait
 from intertie.base.interfaces import IdSource
@@ -25,7 +24,6 @@ CALL_TIMEOUT_S = 60
 _IDLE_POLL_FACTOR = 6
 """A healthy provider without pilots is queried this much less often."""
 
-T = TypeVar("T")
 _log = logger(__name__)
 
 
@@ -144,7 +142,7 @@ class ProviderRunner:
         return pilot_request(self._section, name, self._endpoint, token)
 
 
-async def _call(operation: Awaitable[T]) -> T:
+async def _call[T](operation: Awaitable[T]) -> T:
     """Await a provider's method, and turn every failure into a `ProviderError`."""
     try:
         async with asyncio.timeout(CALL_TIMEOUT_S):

@@ -7,6 +7,7 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from intertie.base import lookup
 from intertie.base.interfaces import Clock
 from intertie.base.logs import logger
 from intertie.errors import Reason, error
@@ -66,7 +67,7 @@ class PublicCertificate:
         self._host = host.lower()
         self._saved = state_dir / "public-certificate.pem"
         self._clock = clock
-        self._pem = self._saved.read_text("utf-8") if self._saved.exists() else ""
+        self._pem = self._saved.read_text("utf-8") if lookup.exists(self._saved) else ""
         self._accepted = ""
         """What this process has checked. The saved certificate may be for an earlier host."""
         self._problem = ""

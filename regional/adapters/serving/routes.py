@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from intertie.base import lookup
 from intertie.base.logs import logger
 from intertie.base.values import changed
 from intertie.identity.files import write_private
@@ -36,7 +37,7 @@ class StoredRoutes:
 
     def load(self) -> None:
         """Read what an earlier process saved."""
-        if self._path.exists():
+        if lookup.exists(self._path):
             saved: _Saved = msgspec.json.decode(self._path.read_bytes(), type=_Saved)
             self.current, self.regions_trust_pem = saved
 
@@ -72,7 +73,7 @@ def _valid_peer(peer: ServicePeer) -> ServicePeer | None:
     try:
         context.load_verify_locations(cadata=peer.gateway.trust_pem)
         pem = "".join(map(ssl.DER_cert_to_PEM_cert, context.get_ca_certs(binary_form=True)))
-    except (ssl.SSLError, ValueError, TypeError):
+    except ssl.SSLError, ValueError, TypeError:
         pem = ""
     if pem and address and 0 < int(address[2]) < 1 << 16 and REGION.fullmatch(peer.region):
         return changed(peer, gateway=changed(peer.gateway, trust_pem=pem))

@@ -6,7 +6,6 @@ node gains weight by reporting often. Samples are not stored.
 
 from collections import defaultdict
 from statistics import median_high
-from typing import TypeVar
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.model.checkpoint_rates import MAX_RATE_SOURCES, CheckpointRates, bounded_rate
@@ -24,10 +23,8 @@ _LINK_SAMPLES = 3
 """How many transfers of one project count for a link."""
 _MAX_REPORTERS = 15
 
-T = TypeVar("T")
 
-
-def _put_newest(entries: dict[str, T], key: str, value: T, limit: int = _MAX_REPORTERS) -> None:
+def _put_newest[T](entries: dict[str, T], key: str, value: T, limit: int = _MAX_REPORTERS) -> None:
     entries.pop(key, None)
     entries[key] = value
     if len(entries) > limit:

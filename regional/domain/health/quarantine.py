@@ -9,7 +9,6 @@ everywhere is more likely a broken detector. Further ones are held until the bre
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 from intertie.base.values import changed
 from intertie.errors import Reason, error
@@ -22,8 +21,6 @@ from regional.domain.pool.nodes import NodePool, node_not_found_error
 from regional.domain.rows import SHARD
 from regional.domain.settings import Site
 from serverlib.runtime.effects import Record
-
-V = TypeVar("V")
 
 MIN_NODES, MIN_DEVICES = 1, 2
 """The circuit breaker always allows this many automatic quarantines, however small the pool."""
@@ -180,6 +177,6 @@ class Quarantines:
         )
 
 
-def without(by_device: Mapping[str, V], device: str) -> dict[str, V]:
+def without[V](by_device: Mapping[str, V], device: str) -> dict[str, V]:
     """Return a copy of a mapping without one device."""
     return {key: value for key, value in by_device.items() if key != device}

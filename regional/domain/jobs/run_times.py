@@ -28,7 +28,7 @@ class JobKind(NamedTuple):
     name_hash: int
 
     @classmethod
-    def of(cls, job: Job) -> "JobKind":
+    def of(cls, job: Job) -> JobKind:
         """Return the kind of a job."""
         return cls(job.project, round(WHOLE * service_rate(job.resources)), job.info.name_hash)
 

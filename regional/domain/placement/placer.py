@@ -112,7 +112,7 @@ class Placer:
         self,
         policy: PlacementPolicy | None = None,
         mix: TaskMix | None = None,
-        capacity: "Placer | None" = None,
+        capacity: Placer | None = None,
     ) -> None:
         self._capacity = capacity
         self._is_promised = False

@@ -75,7 +75,7 @@ class Claim(Value, frozen=True):
     share: int = WHOLE
 
     @classmethod
-    def of(cls, run: RegionRank) -> "Claim":
+    def of(cls, run: RegionRank) -> Claim:
         """Return the claim of a placed rank."""
         return cls(run.held_resources, run.project, run.held_devices, run.placement.share)
 
@@ -145,7 +145,7 @@ class Hardware:
         address: str = "",
         location: Location | None = None,
         reliability: NodeReliability = RELIABLE,
-    ) -> "Hardware":
+    ) -> Hardware:
         """Describe a node. `location` overrides the one that the node declares."""
         software, tag_items = sorted(capability.software.items()), sorted(tags.items())
         host = (capability.architecture, tuple(software), tuple(tag_items))
@@ -300,11 +300,11 @@ class NodeResources:
         owner = sum(claim.request.memory for claim in self.claims if not claim.project)
         return max(request.memory, min(held, self.hardware.capability.memory - owner))
 
-    def plus(self, *claims: Claim) -> "NodeResources":
+    def plus(self, *claims: Claim) -> NodeResources:
         """Return the node after more ranks were placed on it."""
         return NodeResources(self.hardware, (*self.claims, *claims))
 
-    def minus(self, *leaving: Claim) -> "NodeResources":
+    def minus(self, *leaving: Claim) -> NodeResources:
         """Return the node after some ranks have left it."""
         claims = list(self.claims)
         for claim in leaving:

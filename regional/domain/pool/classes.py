@@ -4,7 +4,6 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from math import prod
-from typing import TypeVar
 
 from msgspec import msgpack
 
@@ -13,8 +12,6 @@ from intertie.model.pool import WHOLE, Location, NodeClass, NodesAt, ResourceReq
 from regional.domain.placement.device_topology import reach_of
 from regional.domain.placement.node_index import SHARE_STEP
 from regional.domain.placement.resources import NodeResources, NodeType, per_device
-
-K = TypeVar("K")
 
 _MAX_FREE_DISK = 1 << 62
 # These leave space for the rest of a summary within the limits of the federation's session.
@@ -123,7 +120,7 @@ def _per_device(
     return *per_device(capability, cpu, memory), disk * WHOLE // millis
 
 
-def _add(counter: Counter[K], key: K, sign: int) -> None:
+def _add[K](counter: Counter[K], key: K, sign: int) -> None:
     counter[key] += sign
     if not counter[key]:
         del counter[key]

@@ -38,7 +38,7 @@ class ProviderRecord(Value, frozen=True, kw_only=True):
     found_ms: int = 0
     exclusions: Mapping[str, HostExclusion] = field(default_factory=dict)
 
-    def with_failure(self, host: str, reason: str, now_ms: int) -> "ProviderRecord":
+    def with_failure(self, host: str, reason: str, now_ms: int) -> ProviderRecord:
         """Exclude a host for twice as long as before. Failures during an exclusion count as one."""
         recent = {h: each for h, each in self.exclusions.items() if now_ms < each.until_ms + DAY_MS}
         last = recent.pop(host, None)

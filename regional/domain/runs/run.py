@@ -263,7 +263,7 @@ class RunPlacement(Value, frozen=True, kw_only=True):
         """Return the time of its process that remains if the last `lost_ms` are lost."""
         return max(0, self.run_ms - self.overhead_ms - lost_ms)
 
-    def with_overhead(self, ms: int) -> "RunPlacement":
+    def with_overhead(self, ms: int) -> RunPlacement:
         """Return a copy with more billed overhead."""
         return changed(self, run_ms=self.run_ms + ms, overhead_ms=self.overhead_ms + ms)
 
@@ -334,7 +334,7 @@ class RunBilling(Value, frozen=True, kw_only=True):
     usage_lost: bool = False
     """Whether some usage was never reported."""
 
-    def with_earlier(self, placement: RunPlacement) -> "RunBilling":
+    def with_earlier(self, placement: RunPlacement) -> RunBilling:
         """Add the times of a placement that is replaced. Its unsaved work is lost."""
         return changed(
             self,
@@ -623,44 +623,44 @@ class RegionRank(Value, frozen=True, kw_only=True):
             staging_ms=billing.earlier_overhead_ms + self.placement.overhead_ms,
         )
 
-    def revised(self, **changes: object) -> "RegionRank":
+    def revised(self, **changes: object) -> RegionRank:
         """Return the next revision, with the given fields changed."""
         return changed(self, revision=self.revision + 1, **changes)
 
     def with_condition(
         self, kind: ConditionKind, is_true: bool, now_ms: int, detail: str = "", port: int = 0
-    ) -> "RegionRank":
+    ) -> RegionRank:
         """Return a copy at the same revision, with one condition set or cleared."""
         new = bounded_conditions([RunCondition(kind=kind, detail=detail)]) if is_true else ()
         conditions = with_conditions(self.conditions, {kind}, new, now_ms, port=port)
         return changed(self, conditions=conditions)
 
-    def with_node_conditions(self, reported: Sequence[RunCondition], now_ms: int) -> "RegionRank":
+    def with_node_conditions(self, reported: Sequence[RunCondition], now_ms: int) -> RegionRank:
         """Return a copy at the same revision, with the kinds that its node owns replaced."""
         new = bounded_conditions(reported)
         return changed(self, conditions=with_conditions(self.conditions, NODE_KINDS, new, now_ms))
 
-    def with_placement(self, **changes: object) -> "RegionRank":
+    def with_placement(self, **changes: object) -> RegionRank:
         """Return a copy at the same revision, with fields of `placement` changed."""
         return changed(self, placement=changed(self.placement, **changes))
 
-    def with_attempts(self, **changes: object) -> "RegionRank":
+    def with_attempts(self, **changes: object) -> RegionRank:
         """Return a copy at the same revision, with fields of `attempts` changed."""
         return changed(self, attempts=changed(self.attempts, **changes))
 
-    def with_usage_closed(self) -> "RegionRank":
+    def with_usage_closed(self) -> RegionRank:
         """Return a copy without an open interval. `RunStore.save` then writes its records."""
         return self.with_placement(usage=changed(self.placement.usage, is_open=False))
 
-    def with_billing(self, **changes: object) -> "RegionRank":
+    def with_billing(self, **changes: object) -> RegionRank:
         """Return a copy at the same revision, with fields of `billing` changed."""
         return changed(self, billing=changed(self.billing, **changes))
 
-    def with_result(self, **changes: object) -> "RegionRank":
+    def with_result(self, **changes: object) -> RegionRank:
         """Return a copy at the same revision, with fields of `result` changed."""
         return changed(self, result=changed(self.result, **changes))
 
-    def with_restore(self, **changes: object) -> "RegionRank":
+    def with_restore(self, **changes: object) -> RegionRank:
         """Return a copy at the same revision, with fields of `restore` changed."""
         return changed(self, restore=changed(self.restore, **changes))
 

@@ -43,7 +43,7 @@ class Preemption:
     protects_guests: bool
 
     @classmethod
-    def of(cls, policy: QueuePolicy, state: ClusterState) -> "Preemption":
+    def of(cls, policy: QueuePolicy, state: ClusterState) -> Preemption:
         """Return the rules for a cluster state. A lender's waiver also covers running guests."""
         protects_guests = state.quota is not None and state.quota.policy.protect_guests
         return cls(policy, state.running, state.now_ms, protects_guests)

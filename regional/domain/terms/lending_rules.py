@@ -286,7 +286,7 @@ class Quota(Value, frozen=True):
         """Return whether a run would fit if no guest were running."""
         return Quota(self.policy, self.limit, Quantity(), {}).units(project, request, 1) == 1
 
-    def charge(self, project: str, request: ResourceRequest, sign: int = 1) -> "Quota":
+    def charge(self, project: str, request: ResourceRequest, sign: int = 1) -> Quota:
         """Return the quota after a run of a project has started, or has ended if `sign` is -1."""
         quantity, apply = total_quantity(request), Quantity.plus if sign > 0 else Quantity.minus
         by_project = dict(self.by_project)

@@ -34,7 +34,7 @@ class Payloads(Protocol):
         """Return the bytes of a payload."""
         ...
 
-    async def get(self, project: str, sha256: str) -> "tuple[TaskSpec, Container[str]] | None":
+    async def get(self, project: str, sha256: str) -> tuple[TaskSpec, Container[str]] | None:
         """Return a payload and the digests of its files."""
         ...
 

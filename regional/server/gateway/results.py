@@ -32,7 +32,7 @@ CHUNK = 256 << 10
 FOLLOW_WAIT_MS = 2_000
 POLL_S = 1.0
 
-Stream = Callable[[ReadBytes], AsyncGenerator[ByteChunk, None]]
+Stream = Callable[[ReadBytes], AsyncGenerator[ByteChunk]]
 """Checks residency, and yields the chunks that have data."""
 SignUrls = Callable[[ReadBytes, Sequence[str]], Awaitable[dict[str, BatchedBlob]]]
 """Checks residency, and returns the data server's URLs of a blob and its batch, by digest."""
@@ -168,7 +168,7 @@ class _LocalOutputs:
 
     async def read_blob(
         self, run: int, sha256: str, offset: int, size: int = 0
-    ) -> AsyncGenerator[bytes, None]:
+    ) -> AsyncGenerator[bytes]:
         async with aclosing(
             self._stream(changed(_read(run, 0, offset), result_blob=sha256, verify=self._verify))
         ) as chunks:

@@ -38,7 +38,7 @@ class FailureMethods:
     async def _change_quarantine(
         self,
         request: pb.QuarantineNodeRequest | pb.ReleaseNodeRequest,
-        event_type: type[events.QuarantineNode] | type[events.ReleaseNode],
+        event_type: type[events.QuarantineNode | events.ReleaseNode],
     ) -> pb.Node:
         check_request_id(request.request_id)
         check_reason(request.reason)

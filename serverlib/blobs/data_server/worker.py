@@ -137,9 +137,9 @@ class _Worker(BoundedHttpServer):
                 with closing(file), suppress(OSError):  # The reader sees that data is missing.
                     await _download(file, ticket.size, request)(scope, receive, send)
                 return
-        except (_WrongContentError, ClientDisconnect):
+        except _WrongContentError, ClientDisconnect:
             status = HTTPStatus.BAD_REQUEST
-        except (IntertieError, FileNotFoundError, BlockingIOError):
+        except IntertieError, FileNotFoundError, BlockingIOError:
             status = HTTPStatus.NOT_FOUND
         except OSError:
             status = HTTPStatus.SERVICE_UNAVAILABLE

@@ -119,5 +119,5 @@ def _verify(envelope: bytes, keys: tuple[StatementKey, ...]) -> Capability:
         return msgspec.json.decode(open_envelope(envelope, PAYLOAD_TYPE, keys), type=Capability)
     except msgspec.ValidationError as exc:  # A newer federation may have restricted it.
         raise unknown_error("capability", str(exc)) from None
-    except (IntertieError, msgspec.DecodeError):
+    except IntertieError, msgspec.DecodeError:
         raise denied("The capability was not signed by this region's federation.") from None

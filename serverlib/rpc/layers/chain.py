@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import grpc
 import grpc.aio
@@ -35,7 +35,7 @@ from serverlib.rpc.local import LocalContext
 from serverlib.rpc.methods import AUDIT_RULES
 from serverlib.rpc.shares import Shares, charge_bytes, wait_for_credit
 
-Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"
+type Handler = "grpc.RpcMethodHandler[Any, Any]"
 Behaviour = Callable[[object, Context], Any]
 Parse = Callable[[bytes], Awaitable[object]]
 Body = Callable[[Call, Behaviour, Any], Awaitable[object]]
@@ -241,7 +241,7 @@ class _CheckedRequests:
         self._call = call
         self._layers = layers
 
-    def __aiter__(self) -> "_CheckedRequests":
+    def __aiter__(self) -> _CheckedRequests:
         return self
 
     async def __anext__(self) -> object:

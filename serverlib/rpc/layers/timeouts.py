@@ -7,19 +7,16 @@ Peers send a message at every heartbeat, so an idle stream means that the peer h
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TypeVar
 
 from intertie.errors import Reason, error
 
 MAX_LAG_S = 0.5
 """A timer that fires later than this shows that messages may be waiting to be read."""
 
-M = TypeVar("M")
 
-
-async def with_idle_timeout(
+async def with_idle_timeout[M](
     messages: AsyncIterator[M], timeout_s: float, peer: str
-) -> AsyncGenerator[M, None]:
+) -> AsyncGenerator[M]:
     """Yield the messages, waiting at most `timeout_s` seconds for each.
 
     Time that the consumer spends between messages does not count.

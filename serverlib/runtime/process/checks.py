@@ -7,6 +7,7 @@ from pathlib import Path
 
 from pydantic import BaseModel
 
+from intertie.base import lookup
 from intertie.errors import Reason, error
 from intertie.identity.load import load
 from serverlib.config import ConsoleSection, Settings
@@ -49,7 +50,7 @@ def _listeners(section: BaseModel, prefix: str) -> Iterator[tuple[str, str, int]
 
 def check_identity(directory: Path, trust_domain: str) -> None:
     """Raise if the identity cannot be loaded. One that does not exist yet is not checked."""
-    if directory.exists():
+    if lookup.exists(directory):
         load(directory, trust_domain)
 
 

@@ -4,7 +4,6 @@ import argparse
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from intertie.errors import IntertieError
 from intertie.identity.sudo import working_as_server
@@ -12,11 +11,9 @@ from serverlib.config import NetworkSection, Settings, explain_removal, load
 from serverlib.runtime.process.checks import check_listeners
 from serverlib.runtime.process.site_network import use_site_network
 
-C = TypeVar("C", bound=Settings)
-
 
 @working_as_server()
-def main(
+def main[C: Settings](
     name: str,
     config: type[C],
     serve: Callable[[C], int],

@@ -105,7 +105,7 @@ class BackupManifest:
         return json.dumps({"format": FORMAT, **asdict(self)}, indent=1).encode() + b"\n"
 
     @classmethod
-    def decode(cls, data: bytes) -> "BackupManifest":
+    def decode(cls, data: bytes) -> BackupManifest:
         """Parse a manifest. Raises KeyError, TypeError or ValueError if it is invalid.
 
         A version that this program cannot open raises STATE_DIR_OLDER or STATE_DIR_NEWER.

@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.errors import Reason, error, invalid
 from intertie.identity.files import PRIVATE, make_private_directory
 from intertie.tree.s3 import open_bucket
@@ -28,7 +29,7 @@ def backup_name(owner: BackupOwner, created_ms: int, *, is_encrypted: bool) -> s
     return f"{owner.series}-{time:%Y%m%dT%H%M%S}.{created_ms % 1000:03}Z{suffix}"
 
 
-def split_location(location: str) -> tuple["BackupDirectory", str]:
+def split_location(location: str) -> tuple[BackupDirectory, str]:
     """Return the directory and the file name. The name is empty if `location` is a directory."""
     if "://" in location and not location.startswith(S3):
         # As a relative path, it would leave the backup on this host.
@@ -36,7 +37,7 @@ def split_location(location: str) -> tuple["BackupDirectory", str]:
     if location.startswith(S3):
         is_directory = not location.endswith((".tar", ".age")) or location.count("/") < 3
     else:
-        is_directory = location.endswith("/") or Path(location).is_dir()
+        is_directory = location.endswith("/") or lookup.is_dir(Path(location))
     if is_directory:
         return BackupDirectory(location), ""
     parent, name = os.path.split(location)

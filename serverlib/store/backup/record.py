@@ -4,6 +4,7 @@ import json
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.errors import IntertieError
 from intertie.identity.files import read_public, write_private
 from intertie.identity.sudo import call_as_owner
@@ -30,7 +31,7 @@ def read_record(state: Path) -> BackupRecord:
     """Return the record in the state directory of this server."""
     try:
         return BackupRecord(**json.loads(read_public(state / LAST_BACKUP)))
-    except (IntertieError, ValueError, TypeError):
+    except IntertieError, ValueError, TypeError:
         return BackupRecord()
 
 
@@ -49,5 +50,5 @@ def _add_failure(state: Path, failure: str) -> None:
 
 
 def _write(state: Path, record: BackupRecord) -> None:
-    if state.exists():  # Otherwise the server keeps nothing on this host.
+    if lookup.exists(state):  # Otherwise the server keeps nothing on this host.
         write_private(state / LAST_BACKUP, json.dumps(asdict(record)).encode())

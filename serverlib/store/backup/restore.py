@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from io import BufferedReader
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.sqlite_errors import translate_errors
 from intertie.base.text_input import read_text
 from intertie.errors import Reason, error, invalid
@@ -89,8 +90,8 @@ def _check_name(name: str, manifest: BackupManifest) -> None:
 
 def is_empty(directory: Path) -> bool:
     """Return whether a backup can be restored into `directory`. It may be a mount point."""
-    if not directory.is_dir():
-        return not directory.exists()
+    if not lookup.is_dir(directory):
+        return not lookup.exists(directory)
     return all(path.name.startswith((PREFIX, "lost+found")) for path in directory.iterdir())
 
 
@@ -127,7 +128,7 @@ def restore(
             remedy="Choose a new directory, or stop the server and move the existing one away.",
         )
     directory = directory.absolute()
-    existed = directory.exists()
+    existed = lookup.exists(directory)
     with ServerUser(directory, idle_limit_s=DATABASE_IDLE_LIMIT_S) as user:
         user.call(_prepare, directory)
         # Only root may be able to read the backup and its key, so it opens them on its own side.
@@ -216,7 +217,7 @@ def _install(
 
 def migrate_store(state: Path) -> None:
     """Bring the store in an extracted state directory, if any, to the newest version."""
-    if (state / STORE).exists():
+    if lookup.exists(state / STORE):
         with translate_errors(str(state / STORE)):
             SqliteDatabase(state / STORE).migrate()
 

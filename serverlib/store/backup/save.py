@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.removal import delete_tree
 from intertie.errors import Reason, error, invalid
 from intertie.identity.files import PRIVATE, file_error, make_private_directory
@@ -175,7 +176,7 @@ def collect(source: BackupSource, root: Path, now_ms: int) -> BackupManifest:
         with source.user_of(*filter(path.is_relative_to, own), path) as user:
             if name == STATE:
                 _copy_tree(user, path, root / name, user.iterate(_state_files, source))
-            elif path.is_dir():
+            elif lookup.is_dir(path):
                 copy_keys(user, path, root / name)
             else:
                 _copy_file(user, path, root / name)
@@ -196,7 +197,7 @@ def collect(source: BackupSource, root: Path, now_ms: int) -> BackupManifest:
 def describe_files(root: Path) -> tuple[File, ...]:
     """Return the manifest's entry for each file below `root`."""
     files = []
-    for path in sorted(each for each in root.rglob("*") if each.is_file()):
+    for path in sorted(each for each in root.rglob("*") if lookup.is_file(each)):
         with path.open("rb") as file:
             files.append(File(path.relative_to(root).as_posix(), PRIVATE, *digest(file)))
     return tuple(files)
@@ -224,7 +225,7 @@ def _read_snapshot(
     make_private_directory(source.paths[STATE])
     with workspace(source.paths[STATE]) as work:
         yield snapshot_store(source, work / STORE)
-        if (work / STORE).exists():
+        if lookup.exists(work / STORE):
             yield from read_chunks(work / STORE, max_bytes)
 
 
@@ -242,12 +243,12 @@ def _state_files(source: BackupSource) -> Iterator[RelativeName]:
 
 def _files_below(directory: Path, skipped: Collection[Path] = ()) -> Iterator[Path]:
     """Yield the regular files, following links. Names with a leading dot are temporary files."""
-    for path in sorted(directory.iterdir()) if directory.exists() else ():
+    for path in sorted(directory.iterdir()) if lookup.exists(directory) else ():
         if path.name.startswith(".") or path.name == "lost+found" or path.resolve() in skipped:
             continue
-        if path.is_dir():
+        if lookup.is_dir(path):
             yield from _files_below(path, skipped)
-        elif path.is_file():
+        elif lookup.is_file(path):
             yield path
 
 

@@ -6,6 +6,7 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.sqlite_errors import translate_errors
 from intertie.errors import Reason, error
 from intertie.formats.text import format_size
@@ -34,7 +35,7 @@ def snapshot_store(source: BackupSource, target: Path) -> tuple[int, tuple[Shard
             transfer = import_postgres("transfer")
             _check_space(target.parent, asyncio.run(transfer.size_bytes(source.store_url)))
             asyncio.run(transfer.dump(source.store_url, target))
-        elif database.exists():
+        elif lookup.exists(database):
             SqliteDatabase(database).check_version()
             _check_space(target.parent, database.stat().st_size)
             uri = f"{database.absolute().as_uri()}?mode=ro"
@@ -44,7 +45,7 @@ def snapshot_store(source: BackupSource, target: Path) -> tuple[int, tuple[Shard
             ):
                 copy.execute("PRAGMA synchronous=OFF")  # Only the finished backup must be durable.
                 live.backup(copy)  # one step reads one snapshot and does not block the writer
-        if not target.exists():
+        if not lookup.exists(target):
             if not any(source.paths[STATE].glob("[!.]*")):
                 return 0, ()
             problem = f"{database} does not exist" if database else "is an empty database"

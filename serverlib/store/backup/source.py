@@ -7,6 +7,7 @@ from typing import Any
 
 from pydantic import BaseModel
 
+from intertie.base import lookup
 from intertie.billing.metering.dsse import StatementSigner
 from intertie.formats.toml_edit import edit_toml
 from intertie.identity.files import file_error, read_private
@@ -65,10 +66,10 @@ def find_source(config: ServiceSettings) -> BackupSource:
     for setting, given in named.items():
         path = given.absolute()
         if setting in _DIRECTORIES:
-            if setting != "state_dir" and not path.is_dir():
+            if setting != "state_dir" and not lookup.is_dir(path):
                 raise file_error(path, "is not a directory", f"Check the setting {setting}.")
             name = _DIRECTORIES[setting]
-        elif path.is_file():
+        elif lookup.is_file(path):
             is_at_home = path.parent == home and path.suffix and path.name != CONFIG
             name = path.name if is_at_home else f"files/{setting}/{path.name}"
         else:
@@ -77,7 +78,7 @@ def find_source(config: ServiceSettings) -> BackupSource:
         paths[name] = path
         settings[setting] = name
     user = USER_IDENTITIES[owner.service]
-    if home and (home / user / "key.pem").is_file():
+    if home and lookup.is_file(home / user / "key.pem"):
         paths[user] = home / user
     if archive := getattr(config, "archive", None) and vars(config)["archive"].url:
         left_out.append(f"the archive of closed billing periods in {archive}")

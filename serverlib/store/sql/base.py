@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from intertie.base.interfaces import StoredEvent
 from serverlib.model.store import Row
@@ -10,10 +10,8 @@ from serverlib.store.sql.statements import Statements
 
 SCAN_PAGE_ROWS = 1000
 
-S = TypeVar("S", bound=Statements)
 
-
-class SqlStore(ABC, Generic[S]):
+class SqlStore[S: Statements](ABC):
     """Implements the reads and purges of a `Store`. Subclasses run the SQL."""
 
     _statements: S

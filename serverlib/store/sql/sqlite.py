@@ -11,6 +11,7 @@ from sqlalchemy.dialects.sqlite import dialect as sqlite_dialect
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.pool import NullPool
 
+from intertie.base import lookup
 from serverlib.migrations import Migrations
 from serverlib.store.sql import bulk
 from serverlib.store.sql.migrations import MIGRATIONS, SqlStep, migrate
@@ -45,7 +46,7 @@ class SqliteDatabase:
         with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as connection:
             meta = dict(connection.execute("SELECT name, value FROM meta"))
             found = int(meta.get("schema_version", MIGRATIONS.oldest))
-            if found == MIGRATIONS.oldest - 1 and Path(f"{self.path}-wal").exists():
+            if found == MIGRATIONS.oldest - 1 and lookup.exists(Path(f"{self.path}-wal")):
                 return  # After a crash, the step to the oldest version can be only in the WAL.
             MIGRATIONS.check(found, str(self.path))
 

@@ -63,8 +63,8 @@ class SqliteStore(SqlStore[Statements]):
         check_claims(claims, _by_name(connection.execute(bulk.READ_CLAIMS, (names,))))
 
     def _head(self, connection: sqlite3.Connection, shard: int) -> tuple[int, int] | None:
-        found: tuple[int, int] | None
-        found = connection.execute(self._statements.read_head, (shard,)).fetchone()
+        cursor = connection.execute(self._statements.read_head, (shard,))
+        found: tuple[int, int] | None = cursor.fetchone()
         return found
 
     async def _fetch(self, sql: str, *arguments: int | str) -> list[Any]:

@@ -5,7 +5,7 @@ import sqlite3
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from intertie.base.interfaces import StoreUnavailableError
 from intertie.base.sqlite_errors import translate_errors
@@ -13,8 +13,6 @@ from serverlib.store.sql.sqlite import SqliteDatabase
 from serverlib.telemetry.cpu import ChargingExecutor
 
 READER_THREADS = 2
-
-T = TypeVar("T")
 
 
 @contextmanager
@@ -41,7 +39,7 @@ class _Threads:
         self._database = database
         self._executor = ChargingExecutor(count, thread_name_prefix=name)
 
-    async def _submit(self, job: Callable[[], T]) -> T:
+    async def _submit[T](self, job: Callable[[], T]) -> T:
         try:
             future = self._executor.submit(job)
         except RuntimeError:
@@ -59,7 +57,7 @@ class Writer(_Threads):
         super().__init__(database, 1, "store-writer")
         self._connection: sqlite3.Connection | None = None
 
-    async def run(self, job: Callable[[sqlite3.Connection], T]) -> T:
+    async def run[T](self, job: Callable[[sqlite3.Connection], T]) -> T:
         """Run `job` in the writer's thread."""
         return await self._submit(lambda: self._run(job))
 
@@ -68,7 +66,7 @@ class Writer(_Threads):
         self._executor.shutdown(wait=True)
         self._drop_connection()
 
-    def _run(self, job: Callable[[sqlite3.Connection], T]) -> T:
+    def _run[T](self, job: Callable[[sqlite3.Connection], T]) -> T:
         with translate_errors(str(self._database.path)):
             try:
                 if self._connection is None:

@@ -22,8 +22,10 @@ def test_unreachable_federation_is_reported_within_seconds(harness: CliHarness) 
     assert result.stderr.splitlines() == [
         "notice: Cannot reach 127.0.0.1:1: connection refused; retrying.",
         "error: Cannot reach 127.0.0.1:1: connection refused.",
-        "remedy: Check the address and that the server is running. "
-        "Behind NAT, its port must be forwarded.",
+        (
+            "remedy: Check the address and that the server is running. "
+            "Behind NAT, its port must be forwarded."
+        ),
     ]
     started = seconds()
     harness.cli("--retry-timeout", "0s", "task", "list", config=config)

@@ -41,7 +41,8 @@ def plan(harness: CliHarness, *options: str) -> dict[str, Any]:
 
 
 def residency(verdict: dict[str, Any]) -> dict[str, Any]:
-    return next(check for check in verdict["checks"] if check["name"] == "residency")
+    checks: list[dict[str, Any]] = verdict["checks"]
+    return next(check for check in checks if check["name"] == "residency")
 
 
 def test_policy_is_set_read_back_and_listed(harness: CliHarness, files: dict[str, str]) -> None:

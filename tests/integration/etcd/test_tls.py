@@ -1,6 +1,6 @@
 """etcd over mutual TLS: authentication and certificate rotation."""
 
-import datetime
+import datetime as dt
 import ipaddress
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -45,15 +45,15 @@ class Authority:
     def _certificate(
         self, subject: x509.Name, public_key: ec.EllipticCurvePublicKey, *, is_ca: bool
     ) -> x509.Certificate:
-        now = datetime.datetime.fromtimestamp(SystemClock().now().utc_ms / 1000, datetime.UTC)
+        now = dt.datetime.fromtimestamp(SystemClock().now().utc_ms / 1000, dt.UTC)
         builder = (
             x509.CertificateBuilder()
             .subject_name(subject)
             .issuer_name(self._name)
             .public_key(public_key)
             .serial_number(x509.random_serial_number())
-            .not_valid_before(now - datetime.timedelta(minutes=15))
-            .not_valid_after(now + datetime.timedelta(hours=1))
+            .not_valid_before(now - dt.timedelta(minutes=15))
+            .not_valid_after(now + dt.timedelta(hours=1))
             .add_extension(x509.BasicConstraints(ca=is_ca, path_length=None), critical=True)
         )
         if not is_ca:

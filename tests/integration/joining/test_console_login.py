@@ -6,13 +6,12 @@ from collections.abc import Iterator
 from urllib.parse import parse_qsl, urlsplit
 
 import httpx
-import jwt
 import pytest
 
 from intertie.identity.authority import new_key
 from serverlib.console.application import local_path
 from tests.support.joining_harness import JoinHarness
-from tests.support.oidc import Provider, running_provider
+from tests.support.oidc import Provider, running_provider, signed
 
 pytestmark = pytest.mark.filterwarnings("ignore::authlib.deprecate.AuthlibDeprecationWarning")
 
@@ -108,7 +107,7 @@ def test_a_forged_or_failed_login_starts_no_session(
     assert "grant no role" in refusal(log_in(web, provider, groups=[], email="<b>"))
     provider.id_token = provider.token(groups=["ml"])
     assert "has no nonce" in refusal(web.get(provider.authorize(start(web))))
-    provider.id_token = jwt.encode(provider.claims(groups=["ml"], nonce=""), new_key(), "ES256")
+    provider.id_token = signed(provider.claims(groups=["ml"], nonce=""), new_key())
     assert "not signed by a key" in refusal(web.get(provider.authorize(start(web))))
     assert harness.json("auth", "credential", "list")["credentials"] == []
 

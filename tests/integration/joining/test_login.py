@@ -15,7 +15,7 @@ from intertie.cli.joining import oidc
 from intertie.identity.authority import new_key, root_pin
 from intertie.sdk.contexts import load_contexts
 from tests.support.joining_harness import JoinHarness, expire
-from tests.support.oidc import Provider, running_provider
+from tests.support.oidc import Provider, running_provider, signed
 from tests.support.waiting import WAIT_TIMEOUT_S
 
 pytestmark = pytest.mark.filterwarnings("ignore::authlib.deprecate.AuthlibDeprecationWarning")
@@ -118,8 +118,8 @@ def test_invalid_id_tokens_are_refused(harness: JoinHarness, provider: Provider)
         "over 10 minutes ago": provider.token(age_s=900),
         "nonce belongs to another login": provider.token(nonce="other"),
         "not signed with a public-key": jwt.encode(claims, "", "none"),
-        "with a public-key algorithm": jwt.encode(claims, "s" * 32, "HS256"),
-        "not signed by a key of": jwt.encode(claims, new_key(), "ES256"),
+        "with a public-key algorithm": jwt.encode(claims, jwt.Key.load("s" * 32, "HS256")),
+        "not signed by a key of": signed(claims, new_key()),
         "is not valid": "garbage",
         "grant no role": provider.token(groups=["unmapped"]),
         "over 200 groups": provider.token(groups=None, _claim_names={"groups": "src1"}),
@@ -150,7 +150,7 @@ def test_invalid_tokens_neither_flood_the_provider_nor_lock_out_their_address(
 ) -> None:
     monkeypatch.setattr("federation.server.enrollment.oidc.MIN_KEYS_TTL_S", 300)
     monkeypatch.setattr("serverlib.enrollment.throttle.MAX_FAILURES", 2)
-    forged = jwt.encode(provider.claims(), new_key(), "ES256", {"kid": "unknown"})
+    forged = signed(provider.claims(), new_key(), kid="unknown")
     for _ in range(2):
         present(harness, forged)
     assert provider.key_fetches == 1

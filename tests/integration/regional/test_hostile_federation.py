@@ -33,8 +33,8 @@ from intertie.model.token import Epoch
 from intertie.rules.residency import Policy
 from intertie.rules.residency.cache_keys import cache_keys
 from regional.adapters import federation_client
-from regional.adapters.edge.rules import NAME_RULES, Rule
-from regional.adapters.edge.translator import RULES, field_name
+from regional.adapters.edge.rules import NAME_RULES, Rule, field_name
+from regional.adapters.edge.translator import RULES
 from regional.adapters.partners.directory import PartnerDirectory, PartnerRecord
 from regional.adapters.run_reader import RunReader
 from regional.app import Application

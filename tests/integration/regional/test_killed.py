@@ -49,8 +49,10 @@ async def test_running_task_is_adopted_and_ends_once(
     await harness.wait_connected()
     task = harness.federation.assign("eu", spec).task
     await eventually(
-        lambda: task in harness.federation.updates
-        and harness.federation.updates[task].state is RunState.RUNNING,
+        lambda: (
+            task in harness.federation.updates
+            and harness.federation.updates[task].state is RunState.RUNNING
+        ),
         what="RUNNING",
     )
     agent.sample(task)

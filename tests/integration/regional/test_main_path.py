@@ -25,8 +25,10 @@ async def test_assignment_ends_with_complete_cosigned_usage(
     task = harness.federation.assign("eu", spec).task
     assert (await harness.ack(task)).accepted
     await eventually(
-        lambda: task in harness.federation.updates
-        and harness.federation.updates[task].state is RunState.RUNNING,
+        lambda: (
+            task in harness.federation.updates
+            and harness.federation.updates[task].state is RunState.RUNNING
+        ),
         what="RUNNING",
     )
     agent.end(task, exit_code=0)

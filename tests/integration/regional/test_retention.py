@@ -60,9 +60,9 @@ class Job:
         self.agent.checkpoint(self.task, step, manifest)
         updates = self.harness.federation.updates
         await eventually(
-            lambda: self.task in updates
-            and (ref := updates[self.task].checkpoint)
-            and ref.step == step
+            lambda: (
+                self.task in updates and (ref := updates[self.task].checkpoint) and ref.step == step
+            )
         )
 
     async def read(self, sha256: str, limit: int = 1_000, region: str = "") -> str:

@@ -147,8 +147,8 @@ async def test_channels_are_rebuilt_after_rotation_and_old_calls_finish(
         assert harness.metrics.registry.get_sample_value(CERTIFICATE_EXPIRY.name)
         first: Any = channels.get(target, SERVER_NAME)
         assert channels.get(target, SERVER_NAME) is first
-        slow = first.unary_unary("/test.Echo/Say")(b"slow")
-        old_pem = await first.unary_unary("/test.Echo/Say")(b"")
+        call: Any = first.unary_unary("/test.Echo/Say")
+        slow, old_pem = call(b"slow"), await call(b"")
         harness.pki.directory("eu:node/n1", path=path)
         await eventually(lambda: channels.get(target, SERVER_NAME) is not first)
         second: Any = channels.get(target, SERVER_NAME)

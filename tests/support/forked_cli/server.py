@@ -19,7 +19,7 @@ import intertie.sdk
 def accept_in_child(listener: socket.socket) -> socket.socket:
     """Serve requests. Returns only in the child process of each connection."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    while 0 not in select.select([0, listener], [], [])[0]:
+    while 0 not in select.select([0, listener.fileno()], [], [])[0]:
         connection, _ = listener.accept()
         if os.fork() == 0:
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)

@@ -13,15 +13,19 @@ _PACKAGES = {
     # The unit mounts the socket of the system's log, which the hosts do not have.
     "haproxy": (
         ("haproxy",),
-        "sed -i /^BindReadOnlyPaths=/d /etc/systemd/system/haproxy.service\n"
-        "mkdir /run/haproxy /var/lib/haproxy",
+        (
+            "sed -i /^BindReadOnlyPaths=/d /etc/systemd/system/haproxy.service\n"
+            "mkdir /run/haproxy /var/lib/haproxy"
+        ),
     ),
     "postgresql": (
         ("postgresql@", "postgresql"),
-        "mount -t tmpfs none /var/log; rm -rf /etc/postgresql/*\n"
-        "install -d -o postgres /var/lib/postgresql /run/postgresql\n"
-        "pg_createcluster 15 main -- --no-sync\n"
-        "systemctl add-wants postgresql.service postgresql@15-main.service",
+        (
+            "mount -t tmpfs none /var/log; rm -rf /etc/postgresql/*\n"
+            "install -d -o postgres /var/lib/postgresql /run/postgresql\n"
+            "pg_createcluster 15 main -- --no-sync\n"
+            "systemctl add-wants postgresql.service postgresql@15-main.service"
+        ),
     ),
 }
 """The units of each package, of which the last is started, and the script that prepares them."""

@@ -44,9 +44,11 @@ SAMPLES = {
         "job_type,num_gpus,k80_steps_per_s,p100_steps_per_s,v100_steps_per_s\nA3C,1,3.4,5.7,7.2\n",
     ),
     "philly.csv": (
-        "timestamp,duration,num_gpus,gpu_time,cluster\n"
-        "2017-10-02 00:00:30,60.0,2,120.0,aaaaaa\n"
-        "2017-10-01 23:59:00,5.0,1,5.0,bbbbbb\n",
+        (
+            "timestamp,duration,num_gpus,gpu_time,cluster\n"
+            "2017-10-02 00:00:30,60.0,2,120.0,aaaaaa\n"
+            "2017-10-01 23:59:00,5.0,1,5.0,bbbbbb\n"
+        ),
         "submit_s,duration_s,num_gpus,vc\n0,5,1,bbbbbb\n90,60,2,aaaaaa\n",
     ),
     "openb_node_list_all_node.csv": (NODES, NODES),
@@ -55,9 +57,11 @@ SAMPLES = {
         f"pod,{POD_HEADER}0007,1000,512,1,250,,BE,Pending,10,20,\n",
     ),
     "AzureLLMInferenceTrace_conv.csv": (
-        "TIMESTAMP,ContextTokens,GeneratedTokens\n"
-        "2023-11-16 18:00:59.5000000,10,1\n"
-        "2023-11-16 18:01:01.7346000,20,2\n",
+        (
+            "TIMESTAMP,ContextTokens,GeneratedTokens\n"
+            "2023-11-16 18:00:59.5000000,10,1\n"
+            "2023-11-16 18:01:01.7346000,20,2\n"
+        ),
         "t_s,context_tokens,generated_tokens\n0.0,10,1\n2.235,20,2\n",
     ),
     "latency.csv": (
@@ -66,13 +70,17 @@ SAMPLES = {
     ),
     "azure_regions.json": (
         '{"uksouth": {"country": "United Kingdom", "flag": "🇬🇧"}}',
-        "cloud,region,country_iso2\n"
-        "azure,newzealandnorth,NZ\nazure,uksouth,GB\nazure,westcentralus,US\n",
+        (
+            "cloud,region,country_iso2\n"
+            "azure,newzealandnorth,NZ\nazure,uksouth,GB\nazure,westcentralus,US\n"
+        ),
     ),
     "zz_generated.pricing.go": (
         PRICES,
-        "cloud,region,accelerator,on_demand_per_accelerator_h\n"
-        "azure,east,V100-16,2.5\nazure,west2,T4,0.5\n",
+        (
+            "cloud,region,accelerator,on_demand_per_accelerator_h\n"
+            "azure,east,V100-16,2.5\nazure,west2,T4,0.5\n"
+        ),
     ),
 }
 

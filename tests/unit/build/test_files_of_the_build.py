@@ -2,12 +2,10 @@
 
 import re
 import shutil
-from importlib import metadata
 from pathlib import Path
 
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
-from packaging.specifiers import SpecifierSet
 
 from tests.support.sources import product_modules
 from tools.coverage_floor import read_floors, tally
@@ -59,18 +57,6 @@ def test_every_package_has_a_minimum_coverage_that_counts_its_files() -> None:
 def test_nothing_is_installed_where_every_program_is_present() -> None:
     assert missing_packages("test") == []
     assert missing_packages("demo") == []
-
-
-def test_pinned_packages_accept_the_python_of_debian_12() -> None:
-    """`make pins` chooses versions for the developer's Python, which is usually newer."""
-    pins = (ROOT / "tools" / "constraints.txt").read_text(encoding="utf-8").splitlines()
-    refusing = [
-        package.name
-        for package in metadata.distributions()
-        if f"{package.name}=={package.version}" in pins
-        and "3.11.2" not in SpecifierSet(",".join(package.metadata.get_all("Requires-Python", [])))
-    ]
-    assert not refusing
 
 
 @pytest.mark.parametrize("name", STAMPED_FILES)

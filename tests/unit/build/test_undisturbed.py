@@ -10,7 +10,7 @@ REFERENCE = {"rows.txt": ["a", "b"], "model.npy": ["digest"]}
 def test_any_difference_from_the_undisturbed_result_is_named() -> None:
     workload = Workload("job", "rows.txt")
     assert not result_error(workload, REFERENCE, REFERENCE)
-    cases = {
+    cases: dict[str, dict[str, list[str]]] = {
         "rows.txt has 3 rows of 2": REFERENCE | {"rows.txt": ["a", "a", "b"]},
         "model.npy has 'other' for 'digest'": REFERENCE | {"model.npy": ["other"]},
         "model.npy is missing": {"rows.txt": ["a", "b"]},

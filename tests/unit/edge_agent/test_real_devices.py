@@ -162,8 +162,10 @@ def test_amd_readings(machine: ReplayedMachine) -> None:
         ("<fabric><state>Completed</state><status>Timeout</status></fabric>", "fabricmanager"),
         (MIG_MODE, "nvidia-smi -mig 0"),
         (
-            "<ecc_errors><volatile><dram_uncorrectable>1</dram_uncorrectable></volatile>"
-            "</ecc_errors>",
+            (
+                "<ecc_errors><volatile><dram_uncorrectable>1</dram_uncorrectable></volatile>"
+                "</ecc_errors>"
+            ),
             "memory errors: 1; reset",
         ),
     ],

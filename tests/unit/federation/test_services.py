@@ -78,7 +78,7 @@ EDGE_AND_CORE = (RegionReplicas(name="edge", min=1, max=1), RegionReplicas(name=
 
 
 def service_spec(within: str = "", budget: Budget | None = None, **settings: Any) -> TaskSpec:
-    section = ServiceSpec(**{"concurrency": 2, "scale_down_after": 30_000} | settings)
+    section = ServiceSpec(**{"concurrency": 2, "scale_down_after": 30_000, **settings})
     residency = Residency(within=(within,) if within else ())
     return make_spec(
         name="web", kind=Kind.SERVICE, service=section, residency=residency, budget=budget

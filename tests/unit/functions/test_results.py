@@ -274,7 +274,8 @@ def test_errors_of_commands_and_json_keep_their_type() -> None:
 
 
 def test_a_defaultdict_keeps_only_a_built_in_factory() -> None:
-    for sent, received in [(list, list), (lambda: [1], None)]:
+    factories: list[tuple[Any, Any]] = [(list, list), (lambda: [1], None)]
+    for sent, received in factories:
         result = receive(Frame.VALUE, codec.encode(defaultdict(sent, a=[2])))
         assert (result, result.default_factory) == ({"a": [2]}, received)
 

@@ -45,8 +45,10 @@ READERS = {
         lambda path: parse_tariff(path.read_bytes(), "tariff.yaml").to_fields(),
     ),
     "plan.toml": (
-        'federation = "west"\n[[region]]\nid = "west"\njurisdiction = "DE"\nplace = "Köln"\n'
-        "coordinates = [50.0, 8.0]\nagents = 1\n",
+        (
+            'federation = "west"\n[[region]]\nid = "west"\njurisdiction = "DE"\nplace = "Köln"\n'
+            "coordinates = [50.0, 8.0]\nagents = 1\n"
+        ),
         read_plan,
     ),
     "config.toml": (AGENT, lambda path: load(AgentConfig, file=path, environment={}).model_dump()),

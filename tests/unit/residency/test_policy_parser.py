@@ -32,8 +32,10 @@ EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
         ("zonse: {}", "unknown field; the nearest is zones"),
         (
             "data_classes: {personal: x}\ntransfers:\n- {name: a, data: personel, from: DE, to: D}",
-            "policy.yaml:3: transfers[0].data[0]: unknown data class 'personel'; the nearest is"
-            " personal",
+            (
+                "policy.yaml:3: transfers[0].data[0]: unknown data class 'personel'; the nearest is"
+                " personal"
+            ),
         ),
         ("transfers: [{name: a}]", "transfers[0].from: is required"),
         ("transfers: {}", "must be a list"),
@@ -43,8 +45,10 @@ EXAMPLES = Path(__file__).resolve().parents[3] / "examples"
             "policy.yaml:3: transfers[0].expires: 'no' is not a date",
         ),
         (
-            "data_classes: {p: x}\ntransfers:\n- {name: a, data: p, from: DE, to: DE}\n"
-            "- {name: a, data: p, from: DE, to: DE}",
+            (
+                "data_classes: {p: x}\ntransfers:\n- {name: a, data: p, from: DE, to: DE}\n"
+                "- {name: a, data: p, from: DE, to: DE}"
+            ),
             "policy.yaml:4: transfers[1].name: the rule name 'a' is already used",
         ),
         ("zones: {A: [DE], A: [FR]}", "policy.yaml:1"),

@@ -31,7 +31,7 @@ def test_a_missing_or_unknown_argument_is_refused() -> None:
         with pytest.raises(TypeError):
             Point(**wrong)  # type: ignore[arg-type] # the point of the test
     with pytest.raises(TypeError):
-        Task("bench", "id", None)  # type: ignore[misc] # all are named
+        Task("bench", "id", None)  # type: ignore[call-arg] # all are named
 
 
 def test_a_value_stays_frozen() -> None:

@@ -226,7 +226,7 @@ def test_only_an_optional_part_can_be_skipped_for_its_description() -> None:
         model
         for model, fields in matches.items()
         for field in fields
-        if field.kind is FieldKind.ENUM and not field.optional
+        if field.kind is FieldKind.ENUM and not field.optional and field.descriptor.enum_type
         if strictness.DESCRIPTIVE_ENUMS.get(field.descriptor.enum_type.name, "kept") is None
     }
     assert RunCondition in skippable

@@ -21,18 +21,26 @@ _OBJECTS = (
     ),
     "TABLE IF NOT EXISTS charge_version (id BIGINT PRIMARY KEY, version BIGINT NOT NULL)",
     "TABLE IF NOT EXISTS charge_logs (region TEXT PRIMARY KEY, tree TEXT)",
-    "TABLE IF NOT EXISTS charge_grants (sha256 TEXT PRIMARY KEY, is_open BIGINT,"
-    " exceeded_ms BIGINT, state TEXT)",
+    (
+        "TABLE IF NOT EXISTS charge_grants (sha256 TEXT PRIMARY KEY, is_open BIGINT,"
+        " exceeded_ms BIGINT, state TEXT)"
+    ),
     "INDEX IF NOT EXISTS open_grants ON charge_grants (sha256) WHERE is_open = 1",
     "INDEX IF NOT EXISTS exceeded_grants ON charge_grants (exceeded_ms) WHERE exceeded_ms > 0",
     "TABLE IF NOT EXISTS closes (period TEXT, part BIGINT, body TEXT, PRIMARY KEY (period, part))",
-    "TABLE IF NOT EXISTS invoices (serial BIGINT PRIMARY KEY, payer TEXT, period TEXT,"
-    " envelope TEXT)",
+    (
+        "TABLE IF NOT EXISTS invoices (serial BIGINT PRIMARY KEY, payer TEXT, period TEXT,"
+        " envelope TEXT)"
+    ),
     "TABLE IF NOT EXISTS settlement_terms (after_serial BIGINT PRIMARY KEY, body TEXT)",
-    "TABLE IF NOT EXISTS disputes (task TEXT, n BIGINT, body TEXT, open_in TEXT,"
-    " PRIMARY KEY (task, n))",
-    "TABLE IF NOT EXISTS feed_entries (n BIGINT PRIMARY KEY, payer TEXT, payer_n BIGINT,"
-    " region TEXT, region_n BIGINT, series BIGINT, created_ms BIGINT, body TEXT)",
+    (
+        "TABLE IF NOT EXISTS disputes (task TEXT, n BIGINT, body TEXT, open_in TEXT,"
+        " PRIMARY KEY (task, n))"
+    ),
+    (
+        "TABLE IF NOT EXISTS feed_entries (n BIGINT PRIMARY KEY, payer TEXT, payer_n BIGINT,"
+        " region TEXT, region_n BIGINT, series BIGINT, created_ms BIGINT, body TEXT)"
+    ),
     "INDEX IF NOT EXISTS feed_of_payer ON feed_entries (payer, payer_n)",
     "INDEX IF NOT EXISTS feed_of_region ON feed_entries (region, region_n)",
     "TABLE IF NOT EXISTS feeds (name TEXT PRIMARY KEY, size BIGINT, expired TEXT) WITHOUT ROWID",

@@ -28,9 +28,13 @@ STATEMENTS = (
             f"ALTER TABLE {table}_2 RENAME TO {table}",
         )
     ),
-    "CREATE TABLE unattributed_tasks (task TEXT, payer TEXT, period TEXT,"
-    " PRIMARY KEY (task, payer, period)) WITHOUT ROWID",
-    "INSERT INTO unattributed_tasks SELECT DISTINCT task, payer, period FROM charges"
-    " WHERE task <> '' AND (kind = 'credit' OR (kind IN ('usage', 'correction')"
-    " AND meter IN ('accelerator.held_device_ms', 'cu.held_ms')))",
+    (
+        "CREATE TABLE unattributed_tasks (task TEXT, payer TEXT, period TEXT,"
+        " PRIMARY KEY (task, payer, period)) WITHOUT ROWID"
+    ),
+    (
+        "INSERT INTO unattributed_tasks SELECT DISTINCT task, payer, period FROM charges"
+        " WHERE task <> '' AND (kind = 'credit' OR (kind IN ('usage', 'correction')"
+        " AND meter IN ('accelerator.held_device_ms', 'cu.held_ms')))"
+    ),
 )

@@ -11,6 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
+from intertie.base import lookup
 from intertie.base.clock import SystemClock
 from intertie.base.interfaces import StoredEvent
 from intertie.base.text_input import read_lines
@@ -138,7 +139,7 @@ def export(
 
     Example: intertie admin audit export audit.jsonl
     """
-    if file.exists():
+    if lookup.exists(file):
         raise invalid(
             "FILE", f"{file} already exists", remedy="Choose another path, or move the file."
         )

@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from intertie.base import lookup
 from intertie.cli.clients import call_api, open_client
 from intertie.cli.printing import print_notice, print_status, should_show_progress, write_log
 from intertie.errors import IntertieError
@@ -92,7 +93,7 @@ class _Reader:
             await asyncio.sleep(_RETRY_PAUSE_S)
 
     async def _read(self, client: MeteringClient, copy: FeedCopy) -> None:
-        if self.may_pin and not self.keys_file.exists():
+        if self.may_pin and not lookup.exists(self.keys_file):
             write_private(self.keys_file, await client.grant_keys())
             print_notice(
                 f"notice: {self.keys_file} came from the federation; verify its fingerprints "

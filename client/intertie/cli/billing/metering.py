@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from intertie.base import lookup
 from intertie.billing.metering.log.checkpoint import LogCheckpoint
 from intertie.billing.metering.log.note import Note, NoteKey
 from intertie.billing.metering.log.trust import Trust, parse_trust
@@ -82,7 +83,7 @@ async def _trust(client: Client, directory: Path, policy: Path | None) -> Trust:
     path = directory / TRUST
     if policy is not None:
         data = read_saved(policy)
-    elif path.exists():
+    elif lookup.exists(path):
         data = read_saved(path)
     else:
         data = await client.metering.trust_file()
@@ -98,7 +99,7 @@ async def _trust(client: Client, directory: Path, policy: Path | None) -> Trust:
 async def _fetch(client: Client, directory: Path, origins: Sequence[str]) -> int:
     """Fetch the missing grants, and the keys that sign them if the directory is new."""
     path = directory / KEYS
-    if not path.exists():
+    if not lookup.exists(path):
         write_private(path, await client.metering.grant_keys())
         print_notice(
             f"notice: {path} came from the federation; verify its fingerprints independently."

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from intertie.base import lookup
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.log.trust import Trust, parse_trust
 from intertie.billing.metering.succession import Successions
@@ -63,7 +64,7 @@ class PinnedKeys:
     def _known(self, pinned: Path) -> Successions:
         texts = read_statements(self.successions) if self.successions else []
         for directory in dict.fromkeys((pinned.parent, self.logs or pinned.parent)):
-            if (directory / SUCCESSIONS).exists():
+            if lookup.exists(directory / SUCCESSIONS):
                 texts += read_statements(directory / SUCCESSIONS)
         known = Successions().extended(texts, b"")
         return Successions().extended(texts, self._roots_pem()) if known.unverified else known

@@ -8,6 +8,7 @@ from typing import Annotated, BinaryIO
 
 import typer
 
+from intertie.base import lookup
 from intertie.base.clock import SystemClock
 from intertie.billing.reports.table import Page, Row
 from intertie.cli.clients import call_api, open_reports
@@ -135,7 +136,7 @@ def _export(ctx: typer.Context, kind: ReportKind, out: Path, **query: str | Sequ
             async for text in for_spreadsheet(to_csv(pages)):
                 file.write(text.encode())
 
-    if out.exists() and not out.is_file():
+    if lookup.exists(out) and not lookup.is_file(out):
         raise invalid("--out", f"{out} is not a regular file", remedy="Omit --out to use stdout.")
     partial = out.with_name(f".{out.name}.partial")  # A failed export must not look complete.
     try:

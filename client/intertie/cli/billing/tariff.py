@@ -8,6 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
+from intertie.base import lookup
 from intertie.base.text_input import read_bytes
 from intertie.billing.metering.grant import RateTerms, resources_of
 from intertie.billing.pricing.prices import PriceList
@@ -176,7 +177,7 @@ def compare(
 
 def _is_file(name: str) -> bool:
     """Return whether an argument names a file, and not the version of a published tariff."""
-    if Path(name).exists() and not Path(name).is_dir():
+    if lookup.exists(Path(name)) and not lookup.is_dir(Path(name)):
         return True
     if "/" in name or name.endswith((".yaml", ".yml", ".json")):
         raise invalid("TARIFF", f"there is no file {name}")

@@ -11,6 +11,7 @@ from typing import Annotated, Any, NoReturn
 import typer
 from msgspec import to_builtins
 
+from intertie.base import lookup
 from intertie.base.clock import SystemClock
 from intertie.billing.charges.usage import Record
 from intertie.billing.metering.audit.findings import MeteringFinding
@@ -116,14 +117,14 @@ def verify(
 
     Example: intertie bill verify ./logs --trust ./logs/trust.policy
     """
-    pinned = PinnedKeys(ctx, path if path.is_dir() else logs, successions, root)
+    pinned = PinnedKeys(ctx, path if lookup.is_dir(path) else logs, successions, root)
     if is_saved_feed(path):
         _refuse_options("a feed", max_age=max_age, line=line)
         keys = pinned.grant_keys(grant_keys or (logs or path.parent) / KEYS)
         verifier = FeedVerifier(path, keys, skip_expired=skip_expired)
         _verify_feed(verifier, invoices or [], pinned, policy, output)
     _refuse_options(f"{path}, which is not a feed", invoice=invoices, skip_expired=skip_expired)
-    if path.is_dir():
+    if lookup.is_dir(path):
         _refuse_options("logs", logs=logs, line=line)
         trust = _trust(pinned, policy)
         _verify_logs(path, trust, _grants(pinned, path, grant_keys), max_age, output)
@@ -276,7 +277,7 @@ def _trust(pinned: PinnedKeys, policy: Path | None) -> Trust:
 def _grants(pinned: PinnedKeys, directory: Path, keys: Path | None) -> dict[str, RunObservation]:
     """Load the grants. Without keys there are none, so every billable record is a finding."""
     path = keys or directory / KEYS
-    return load_grants(directory, pinned.grant_keys(path)) if keys or path.exists() else {}
+    return load_grants(directory, pinned.grant_keys(path)) if keys or lookup.exists(path) else {}
 
 
 def _verify(

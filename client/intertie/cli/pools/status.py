@@ -158,8 +158,10 @@ def _show_health(result: ServiceStatus, output: Format, *, only_failing: bool) -
         summary += f", with {len(warnings)} warning{'' if len(warnings) == 1 else 's'}"
     print_lines(
         [
-            f"{result.service} {result.id}: {summary} "
-            f"({result.software}, up {format_age(result.started_ms)})",
+            (
+                f"{result.service} {result.id}: {summary} "
+                f"({result.software}, up {format_age(result.started_ms)})"
+            ),
         ]
     )
     problems = [*failing, *warnings]

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
+from intertie.base import lookup
 from intertie.base.values import changed
 from intertie.errors import invalid
 from intertie.model.arrays import with_size
@@ -105,7 +106,7 @@ def _pack_files(spec: TaskSpec, base: Path, blobs: dict[FileRef, Source]) -> tup
             blobs[ref] = file
     if not run.workdir:
         for path, field in build_files(run).items():
-            if (base / path).is_dir():
+            if lookup.is_dir(base / path):
                 remedy = "Set run.workdir, or list the files in it."
                 raise invalid(field, f"{path} is a directory", remedy=remedy)
             files[path] = _read(field, path, base)
@@ -193,11 +194,13 @@ def _pack_item(field: str, item: DataItem, base: Path, blobs: dict[FileRef, Sour
     if problem := relative_path_error(path):
         raise invalid(field, problem)
     source = base / path
-    if not (source.is_dir() or (source.is_file() and source.stat().st_size > CHUNK_BYTES)):
+    if not (
+        lookup.is_dir(source) or (lookup.is_file(source) and source.stat().st_size > CHUNK_BYTES)
+    ):
         ref = _read(field, path, base)
         blobs[ref] = source
         return changed(item, uri=BLOB + ref.sha256, size=ref.size)
-    name = "" if source.is_dir() else TREE_FILE
+    name = "" if lookup.is_dir(source) else TREE_FILE
     with DigestCache(source, "data") as cache:
         if name:
             tree, entries = _list_file(source, cache)
@@ -232,7 +235,7 @@ def _read(field: str, path: str, base: Path) -> FileRef:
     if problem_text := relative_path_error(path):
         raise invalid(field, problem_text)
     file = base / path
-    if not file.is_file():
+    if not lookup.is_file(file):
         raise invalid(field, f"{file} is not a file", remedy="Correct the path, or add the file.")
     try:
         return file_ref(path, file)

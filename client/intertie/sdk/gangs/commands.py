@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from itertools import takewhile
 from pathlib import Path
 
+from intertie.base import lookup
+
 ReadFile = Callable[[str], bytes | None]
 """Returns the start of a file in the task's work directory, or None if there is no such file."""
 
@@ -129,7 +131,7 @@ def read_below(directory: Path, name: str) -> bytes | None:
     """Read a local file as a `ReadFile` does. Files outside of `directory` do not count."""
     with suppress(OSError, ValueError, RuntimeError):
         path = (directory / name).resolve()
-        if path.is_relative_to(directory.resolve()) and path.is_file():
+        if path.is_relative_to(directory.resolve()) and lookup.is_file(path):
             with path.open("rb") as file:
                 return file.read(MAX_FILE_BYTES)
     return None

@@ -9,6 +9,7 @@ from typing import Any
 import tomlkit
 from tomlkit.exceptions import TOMLKitError
 
+from intertie.base import lookup
 from intertie.formats.toml_edit import edit_toml, nest_settings
 from intertie.formats.toml_file import parse_toml
 from intertie.identity.files import file_error, read_public, write_private
@@ -19,7 +20,7 @@ CONFIG_FILE = "config.toml"
 
 def write_config(path: Path, settings: Mapping[str, object]) -> None:
     """Create the file with mode 0600. Keep an existing file, because it may have been edited."""
-    if path.exists():
+    if lookup.exists(path):
         return
     header = "# Created by the `intertie` command. You can edit it; commands keep your changes.\n"
     write_private(path, (header + tomlkit.dumps(settings)).encode())

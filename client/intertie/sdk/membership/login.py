@@ -10,6 +10,7 @@ from typing import Any
 
 from intertie.api.federation.v1 import credential_service_pb2 as pb
 from intertie.api.federation.v1.credential_service_pb2_grpc import CredentialServiceStub
+from intertie.base import lookup
 from intertie.base.clock import SystemClock
 from intertie.base.removal import delete_tree
 from intertie.base.values import Value
@@ -117,7 +118,7 @@ def service_account_context() -> Context:
     digest = hashlib.sha256(printed.encode()).hexdigest()
     cache = config_path().absolute().parent / "identities" / f"service-{digest[:32]}"
     try:
-        if not cache.exists():
+        if not lookup.exists(cache):
             client = LoginClient(endpoints.split(","), parsed.pin)
             _write_cache(cache, client, client.exchange_secret(printed))
     except OSError as exc:

@@ -18,6 +18,7 @@ A federation's archive can be read too. Its entries are in `<dir>/<origin>/tile/
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.base.text_input import read_text
 from intertie.billing.metering.cursor import Cursor
 from intertie.billing.metering.errors import MeteringError
@@ -77,13 +78,13 @@ class LogDirectory:
         """Reject an origin whose path would touch unrelated files. The server chooses origins."""
         path = self.path
         for name in reversed(self.origin.split("/")):
-            if name.startswith(".") or path.is_symlink() or path.is_file():
+            if name.startswith(".") or lookup.is_symlink(path) or lookup.is_file(path):
                 raise self._conflict_error(f"{path} is hidden, a symbolic link or a file")
             path = path.parent
-        if (self.path / "tile").exists():
+        if lookup.exists(self.path / "tile"):
             raise self._conflict_error(f"{self.path} is an archive")
         checkpoint = self.path / CHECKPOINT
-        if checkpoint.exists():
+        if lookup.exists(checkpoint):
             if not read_file(checkpoint).startswith(f"{self.origin}\n".encode()):
                 raise self._conflict_error(f"{checkpoint} belongs to something else")
         elif {child.name for child in self.path.glob("[!.]*")} - {
@@ -170,15 +171,15 @@ class LogDirectory:
 
     def _read(self, index: int) -> list[Leaf]:
         entries = self._file("entries", index)
-        if not entries.exists() and (self.path / "tile").is_dir():
+        if not lookup.exists(entries) and lookup.is_dir(self.path / "tile"):
             size = LogCheckpoint.parse(Note.parse(self.checkpoint()).text).size
             if (width := min(WIDTH, size - index * WIDTH)) > 0:
                 entries = self.path / Tile(-1, index, width).path()
-        if not entries.exists():
+        if not lookup.exists(entries):
             return []
         leaves: list[Leaf] = list(parse_bundle(entries.read_bytes()))
         hidden = self._file("hidden", index)
-        data = hidden.read_bytes() if hidden.exists() else b""
+        data = hidden.read_bytes() if lookup.exists(hidden) else b""
         for start in range(0, len(data) - _HIDDEN_BYTES + 1, _HIDDEN_BYTES):
             at, digest = data[start], data[start + 1 : start + _HIDDEN_BYTES]
             if at < len(leaves) and not leaves[at]:
@@ -202,7 +203,7 @@ def list_logs(directory: Path) -> list[LogDirectory]:
     Raises:
         IntertieError: NOT_FOUND if there is none.
     """
-    checkpoints = sorted(directory.rglob(CHECKPOINT)) if directory.is_dir() else []
+    checkpoints = sorted(directory.rglob(CHECKPOINT)) if lookup.is_dir(directory) else []
     if not checkpoints:
         raise error(
             Reason.NOT_FOUND,

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 
+from intertie.base import lookup
 from intertie.base.codec import encode
 from intertie.base.values import Value, changed
 from intertie.billing.metering.dsse import StatementKey, open_envelope
@@ -140,7 +141,7 @@ class FeedCopy:
 
     def _booked_entries(self, first: int) -> dict[int, FeedEvent]:
         """Return the output file's entries from the number `first` on, except reversed ones."""
-        if not isinstance(self._out, Path) or not self._out.exists():
+        if not isinstance(self._out, Path) or not lookup.exists(self._out):
             return {}
         entries: dict[str, FeedEvent] = {}
         with self._out.open("rb") as file:
@@ -174,7 +175,11 @@ class FeedCopy:
         self._save(changed(self.progress, pending="", offset=0))
 
     def _size(self) -> int:
-        return self._out.stat().st_size if isinstance(self._out, Path) and self._out.exists() else 0
+        return (
+            self._out.stat().st_size
+            if isinstance(self._out, Path) and lookup.exists(self._out)
+            else 0
+        )
 
     def _save(self, progress: FeedProgress) -> None:
         write_private(self._cursor_file, encode(progress) + b"\n")
@@ -200,9 +205,9 @@ def open_feed_copy(cursor_file: Path, out: Path | Callable[[bytes], None]) -> It
         IntertieError: WRONG_STATE if another process uses the cursor file. INVALID_FIELD if it is
             damaged, or is new although `out` has entries.
     """
-    if not cursor_file.parent.is_dir():
+    if not lookup.is_dir(cursor_file.parent):
         raise invalid("--cursor", f"{cursor_file.parent} is not a directory", remedy="Create it.")
-    if isinstance(out, Path) and not out.parent.is_dir():
+    if isinstance(out, Path) and not lookup.is_dir(out.parent):
         raise invalid("--out", f"{out.parent} is not a directory", remedy="Create it.")
     lock = open_lock_file(cursor_file.with_name(f".{cursor_file.name}.lock"))
     try:

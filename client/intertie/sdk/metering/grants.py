@@ -14,6 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 from urllib.parse import quote
 
+from intertie.base import lookup
 from intertie.billing.metering.dsse import StatementKey
 from intertie.billing.metering.grant import SignedGrant, grant_sha256, verify_grant
 from intertie.billing.metering.grant_file import encode_grant_file
@@ -50,7 +51,7 @@ async def fetch_grants(
     files = GrantFiles(directory)
     revoked = "".join(sorted(f"{key.vkey}\n" for key in successions.revoked)).encode()
     renewed = directory / GRANTS / _RENEWED
-    has_revocation = revoked != (read_file(renewed) if renewed.exists() else b"")
+    has_revocation = revoked != (read_file(renewed) if lookup.exists(renewed) else b"")
     if has_revocation:  # What a revoked key has signed no longer verifies.
         for path in (directory / "prices").glob("*.json"):
             path.unlink()
@@ -107,7 +108,7 @@ class _GrantFetcher:
     async def _store(self, verified: Mapping[str, tuple[RunObservation, bytes]]) -> None:
         # Tariffs come first, because no later pull looks at a stored grant again.
         for version in {observed.grant.price_version for observed, _ in verified.values()}:
-            if not (path := prices_file(self.directory, version)).exists():
+            if not lookup.exists(path := prices_file(self.directory, version)):
                 make_private_directory(path.parent)
                 write_private(path, (await self.client.price_lists(version))[0].envelope)
         # The next pull replaces all unfinished runs, and can then delete their batch.

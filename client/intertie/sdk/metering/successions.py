@@ -6,6 +6,7 @@ offline, and shows a second successor of a key even if the first one is later wi
 
 from pathlib import Path
 
+from intertie.base import lookup
 from intertie.billing.metering.succession import (
     Successions,
     decode_statements,
@@ -26,7 +27,7 @@ def read_statements(path: Path) -> list[str]:
 def saved_successions(directory: Path) -> Successions:
     """Return the saved key successions. They were verified when `update_successions` saved them."""
     path = directory / SUCCESSIONS
-    return Successions.restore(read_statements(path) if path.exists() else ())
+    return Successions.restore(read_statements(path) if lookup.exists(path) else ())
 
 
 async def update_successions(client: MeteringClient, directory: Path) -> Successions:

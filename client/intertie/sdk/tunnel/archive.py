@@ -15,6 +15,7 @@ from functools import cache
 from pathlib import Path, PurePosixPath
 from typing import IO, cast
 
+from intertie.base import lookup
 from intertie.base.clock import SystemIds
 from intertie.model.debug import TUNNEL_CHUNK_BYTES
 from intertie.tree.collisions import NameCollisions
@@ -211,7 +212,7 @@ def _extract(
 ) -> None:
     path = _local_path(member.name, root, target)
     if member.isdir():
-        if path.is_symlink():
+        if lookup.is_symlink(path):
             raise OSError(errno.ELOOP, "A local link is in the way of a directory", str(path))
         path.mkdir(member.mode & 0o777 | stat.S_IRWXU, exist_ok=True)
     elif member.type == tarfile.REGTYPE:

@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from intertie.api.federation.v1.debug_service_pb2 import DebugStart, UploadStart
+from intertie.base import lookup
 from intertie.base.background import wait_all
 from intertie.errors import Reason, error, invalid
 from intertie.model.debug import TUNNEL_CHUNK_BYTES
@@ -79,15 +80,15 @@ def _measure(source: str) -> tuple[Path, int]:
 
 
 def _local_target(target: str, name: str) -> Path:
-    is_directory = target.endswith("/") or Path(target).is_dir()
+    is_directory = target.endswith("/") or lookup.is_dir(Path(target))
     path = _resolved(Path(target, name) if is_directory else Path(target))
-    if not path.parent.is_dir():
+    if not lookup.is_dir(path.parent):
         raise OSError(errno.ENOENT, "No such directory", str(path.parent))
     return path
 
 
 def _resolved(path: Path) -> Path:
-    if path.exists() and not (path.is_file() or path.is_dir()):
+    if lookup.exists(path) and not (lookup.is_file(path) or lookup.is_dir(path)):
         raise OSError(errno.EINVAL, "Not a file or directory", str(path))
     return Path(os.path.realpath(path))
 

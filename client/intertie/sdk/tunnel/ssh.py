@@ -15,6 +15,7 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from intertie.api.federation.v1.debug_service_pb2 import DebugStart
+from intertie.base import lookup
 from intertie.base.clock import SystemIds
 from intertie.errors import IntertieError, invalid
 from intertie.identity.files import make_private_directory, write_private
@@ -49,7 +50,7 @@ class SshFiles:
     def host_key(self, task: str) -> Ed25519PrivateKey:
         """Return the key for a task. A node that learns it cannot pose as another task."""
         path = self._directory / "secret"
-        if not path.exists():
+        if not lookup.exists(path):
             make_private_directory(self._directory)
             with suppress(IntertieError):  # Another process was faster.
                 write_private(path, SystemIds().token_hex(32).encode(), replace=False)
@@ -90,13 +91,13 @@ class SshFiles:
         """Return whether the host has an entry that pins the key of another task than `options`."""
         path = self._directory / f"{alias}.conf"
         (pin,) = (line for line in options if line.startswith("UserKnownHostsFile"))
-        return path.exists() and pin not in path.read_text(encoding="utf-8")
+        return lookup.exists(path) and pin not in path.read_text(encoding="utf-8")
 
     def include_in(self, config: Path) -> None:
         """Make an ssh_config file include all entries. They go first, where they always apply."""
         config = config.resolve()  # It may be a link into a repository of dotfiles.
         line = f'Include "{self._directory}/*.conf"'.encode()
-        content = config.read_bytes() if config.exists() else b""
+        content = config.read_bytes() if lookup.exists(config) else b""
         if line not in content.splitlines():
             make_private_directory(config.parent)
             write_private(config, line + b"\n" + content)

@@ -36,7 +36,7 @@ def name_error(problem: str) -> IntertieError:
     return error(Reason.INVALID_FIELD, message, remedy="Rename it, or choose a narrower prefix.")
 
 
-def response_error(response: "httpx.Response", code: str = "") -> IntertieError:
+def response_error(response: httpx.Response, code: str = "") -> IntertieError:
     """Return the error for a response. `code` is a client library's name for it."""
     headers = response.headers
     code = code or headers.get("x-error-code", "")

@@ -76,12 +76,12 @@ def _is_peer(other: str, writer: ExportWriter) -> bool:
 
 
 def _put_if(
-    store: S3Store, key: str, data: bytes, attributes: dict[str, str], mode: "PutMode"
+    store: S3Store, key: str, data: bytes, attributes: dict[str, str], mode: PutMode
 ) -> bool:
     """Return False if the condition does not hold. A server without conditions always writes."""
     try:
         store.put(key, data, attributes=attributes, mode=mode, use_multipart=False)
-    except (exceptions.AlreadyExistsError, exceptions.PreconditionError):
+    except exceptions.AlreadyExistsError, exceptions.PreconditionError:
         return False
     except exceptions.GenericError as exc:
         if not any(map(str(exc).__contains__, _UNSUPPORTED)):

@@ -40,7 +40,7 @@ class HubListing(NamedTuple):
 class HubRepository:
     """A repository, at the endpoint and with the token that the environment gives."""
 
-    def __init__(self, client: "httpx.Client", uri: HubUri) -> None:
+    def __init__(self, client: httpx.Client, uri: HubUri) -> None:
         kind = MIRROR_KINDS[HUBS[uri.scheme]]
         self.endpoint = (os.environ.get(kind.variables[0]) or kind.origin).rstrip("/")
         self._client = client
@@ -122,7 +122,7 @@ class HuggingFaceRepository(HubRepository):
 class ModelScopeRepository(HubRepository):
     """A listing names no commit, so its version is a digest of its files' digests."""
 
-    def __init__(self, client: "httpx.Client", uri: HubUri) -> None:
+    def __init__(self, client: httpx.Client, uri: HubUri) -> None:
         super().__init__(client, uri)
         self._url = f"{self.endpoint}/api/v1/{uri.kind}s/{uri.repository}/repo"
         if self._token:

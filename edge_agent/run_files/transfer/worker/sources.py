@@ -204,7 +204,7 @@ class Sources:
         return SourceListing([file], version, True)
 
     @cached_property
-    def _http(self) -> "httpx.Client":
+    def _http(self) -> httpx.Client:
         import httpx  # S3 jobs do not need it
 
         def check_request(request: httpx.Request) -> None:
@@ -245,7 +245,7 @@ class Sources:
             )
 
 
-def _open_url(client: "httpx.Client", uri: str, file: ListedFile) -> RemoteFile:
+def _open_url(client: httpx.Client, uri: str, file: ListedFile) -> RemoteFile:
     url, sha256 = parse_https(uri)
     web = WebFile(client, url)
     web.version = file.validator or None
@@ -257,7 +257,7 @@ def _open_in_hub(repository: _Repository, version: str, file: ListedFile) -> Rem
     return RemoteFile(file.path, file.size, web.read, file.sha256, web.has_ranges)
 
 
-def _listed_object(meta: "ObjectMeta", key: str) -> ListedFile:
+def _listed_object(meta: ObjectMeta, key: str) -> ListedFile:
     """Describe the object `key`, or one below it. Some servers give all objects the same ETag."""
     name = meta["path"]
     modified_s = meta["last_modified"].timestamp()

@@ -13,7 +13,7 @@ from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from threading import Lock, Semaphore, get_ident
-from typing import TypeVar, assert_never
+from typing import assert_never
 
 from obstore import exceptions
 from obstore.store import S3Store
@@ -42,6 +42,7 @@ from edge_agent.run_files.transfer.worker.errors import (
 from edge_agent.run_files.transfer.worker.mounts import check_mount
 from edge_agent.run_files.transfer.worker.prune import superseded_keys
 from edge_agent.run_files.transfer.worker.sources import CHUNK_BYTES, RemoteFile, Sources
+from intertie.base import lookup
 from intertie.base.backoff import Backoff
 from intertie.base.interfaces import Clock
 from intertie.errors import IntertieError, Reason, error
@@ -63,8 +64,6 @@ _MAX_PARTS = 9_000
 """S3 allows 10,000 parts in one upload."""
 _S3_STATUS = re.compile(r"status code: (\d{3})")
 _S3_CODE = re.compile(r"<Code>(\w{1,60})</Code>")
-
-T = TypeVar("T")
 
 
 class Transfer:
@@ -173,7 +172,7 @@ class Transfer:
 
     def _download(self, target: Path, file: RemoteFile) -> None:
         path = target / file.path
-        if not path.parent.is_dir():  # mkdir would lock the directory above for all threads.
+        if not lookup.is_dir(path.parent):  # mkdir would lock the directory above for all threads.
             path.parent.mkdir(parents=True, exist_ok=True)
         digest = hashlib.sha256()
         with path.open("a+b", buffering=0) as local:
@@ -333,7 +332,7 @@ class Transfer:
             raise error(Reason.INTERNAL, "the agent has stopped sending.")
         return data
 
-    def _retry(self, attempt: Callable[[], T], position: Callable[[], int] = lambda: 0) -> T:
+    def _retry[T](self, attempt: Callable[[], T], position: Callable[[], int] = lambda: 0) -> T:
         """Repeat a call while its server is unreachable, until `position` has stalled too long."""
         backoff = Backoff()
         rate_limit = Backoff(max_s=60)
@@ -362,7 +361,7 @@ class Transfer:
         self.rate_limited.remove(get_ident())
 
 
-def _each(work: Callable[[T], None], items: Iterable[T], threads: int = THREADS) -> None:
+def _each[T](work: Callable[[T], None], items: Iterable[T], threads: int = THREADS) -> None:
     """Work in threads and raise the first error. The process then exits, which ends the threads."""
     pending = iter(items)
     lock = Lock()

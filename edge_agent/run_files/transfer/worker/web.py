@@ -24,7 +24,7 @@ class WebFile:
 
     def __init__(
         self,
-        client: "httpx.Client",
+        client: httpx.Client,
         url: str,
         headers: Mapping[str, str] | None = None,
         *,
@@ -37,7 +37,7 @@ class WebFile:
         self._decodes = decodes
         self._mirror = ""
 
-    def probe(self) -> "httpx.Response":
+    def probe(self) -> httpx.Response:
         """Return a response without its body. Not HEAD: a presigned URL allows only one method."""
         with closing(self._open(self._url, 0, None)) as response:
             return response
@@ -67,7 +67,7 @@ class WebFile:
             return self._body(self._open(self._mirror, offset, end), offset, end)
         return self.read(offset, end)
 
-    def _open(self, url: str, offset: int, end: int | None) -> "httpx.Response":
+    def _open(self, url: str, offset: int, end: int | None) -> httpx.Response:
         request = self._client.build_request("GET", url, headers=self._headers)
         if offset or end is not None:
             request.headers["Range"] = f"bytes={offset}-{'' if end is None else end - 1}"
@@ -77,7 +77,7 @@ class WebFile:
             raise response_error(response)
         return response
 
-    def _body(self, response: "httpx.Response", offset: int, end: int | None) -> Iterator[bytes]:
+    def _body(self, response: httpx.Response, offset: int, end: int | None) -> Iterator[bytes]:
         with closing(response):
             first, total = _range_of(response, offset)
             if response.status_code == 416:
@@ -103,7 +103,7 @@ class HubFile:
     Only a file that the hub redirects is therefore read in ranges, from the target of the redirect.
     """
 
-    def __init__(self, client: "httpx.Client", url: str, headers: Mapping[str, str]) -> None:
+    def __init__(self, client: httpx.Client, url: str, headers: Mapping[str, str]) -> None:
         self._client = client
         self._url = url
         self._headers = headers
@@ -136,7 +136,7 @@ class HubFile:
         return (self._target or self._origin).read(offset, end)
 
 
-def _range_of(response: "httpx.Response", offset: int) -> tuple[int, int | None]:
+def _range_of(response: httpx.Response, offset: int) -> tuple[int, int | None]:
     """Return where the body starts in the file, and the file's size if `Content-Range` has it."""
     if response.status_code not in (206, 416):
         return 0, None
@@ -146,7 +146,7 @@ def _range_of(response: "httpx.Response", offset: int) -> tuple[int, int | None]
     return int(found[1] or offset), int(found[2]) if found[2] else None
 
 
-def version_of(response: "httpx.Response") -> str:
+def version_of(response: httpx.Response) -> str:
     """Return a text that changes with the bytes of the file, or "" if the server gives none."""
     headers = response.headers
     etag = headers.get("etag", "")

@@ -272,9 +272,9 @@ class _RegionView:
             if refusal.level >= level or refused.kind != demand.kind or refused_key > key:
                 continue
             if level is OfferLevel.START_NOW:
-                needs_no_more = all(map(operator.le, refused.size, demand.size))
+                needs_no_more = all(map(operator.le, refused.size, demand.size, strict=True))
             else:
-                needs_no_more = all(map(operator.le, refused.scale, demand.scale))
+                needs_no_more = all(map(operator.le, refused.scale, demand.scale, strict=True))
             if needs_no_more and self._applies(refusal, own):
                 return True
         return False

@@ -267,7 +267,7 @@ class Candidates:
         if single.deadline_ms and single.work.source == "estimate":
             filters["deadline"] = lambda row, slot: self._in_time(single, row, slot)
         for name, passes in filters.items():
-            passed = list(map(passes, part.rows.tolist(), fit.slot.tolist()))
+            passed = list(map(passes, part.rows.tolist(), fit.slot.tolist(), strict=True))
             fit = changed(fit, fails=fit.fails | np.where(passed, PASSED, BIT[name]))
         return fit
 

@@ -6,7 +6,7 @@ A connection is closed after any unexpected error, so that no half-finished tran
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import asyncpg
 from asyncpg.exceptions import InterfaceError
@@ -26,8 +26,7 @@ MAX_CONNECTIONS = 8
 """
 IDLE_S = 300.0
 
-T = TypeVar("T")
-Job = Callable[[asyncpg.Connection], Awaitable[T]]
+type Job[T] = Callable[[asyncpg.Connection], Awaitable[T]]
 
 
 class Connections:
@@ -45,7 +44,7 @@ class Connections:
         """Whether `close` was called."""
         return self._closed
 
-    async def run(self, job: Job[T]) -> T:
+    async def run[T](self, job: Job[T]) -> T:
         """Run `job`. Retry once if the connection was lost before the job could take effect.
 
         Raises:
@@ -76,13 +75,13 @@ class Connections:
                     await pool.close()
             pool.terminate()
 
-    async def _run(self, job: Job[T]) -> T:
+    async def _run[T](self, job: Job[T]) -> T:
         with translate_errors(self._server.location):
             pool = await self._get_pool()
             connection = await pool.acquire(timeout=COMMAND_S)
             try:
                 return await job(connection)
-            except (FencedError, ConflictError, ClaimTakenError):
+            except FencedError, ConflictError, ClaimTakenError:
                 raise
             except BaseException:
                 # `terminate` fails if the server already closed the connection. Keep the job's
@@ -119,7 +118,7 @@ async def transaction(connection: asyncpg.Connection, location: str) -> AsyncIte
     await connection.execute("BEGIN")
     try:
         yield
-    except (FencedError, ConflictError, ClaimTakenError):
+    except FencedError, ConflictError, ClaimTakenError:
         await connection.execute("ROLLBACK")
         raise
     try:

@@ -77,7 +77,7 @@ def test_pull_continues_partial_bundle(metered: CliHarness, tmp_path: Path) -> N
 @pytest.mark.parametrize("at", [0, 1, 40, -1], ids=["length-1", "length-2", "record", "last"])
 def test_verify_reports_flipped_bit(metered: CliHarness, tmp_path: Path, at: int) -> None:
     pull(metered, tmp_path)
-    victim = sorted((tmp_path / metered.log.origin / "entries").iterdir())[0]
+    victim = min((tmp_path / metered.log.origin / "entries").iterdir())
     broken = bytearray(victim.read_bytes())
     broken[at] ^= 1
     victim.write_bytes(bytes(broken))

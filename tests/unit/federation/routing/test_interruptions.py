@@ -33,7 +33,7 @@ def verdict(harness: CoreHarness, spec: TaskSpec) -> Verdict:
 
 
 def lent(**terms: Any) -> LendingTerms:
-    amount = {"left_cpu": 8_000, "left_memory": 32 << 30, "notice_ms": 60_000}
+    amount: dict[str, Any] = {"left_cpu": 8_000, "left_memory": 32 << 30, "notice_ms": 60_000}
     return LendingTerms(**(amount | terms))
 
 

@@ -39,15 +39,19 @@ DOWN = WhatIf(regions_down=frozenset({"eu"}))
         (
             {"resources": Resources(accelerators=Accelerators(count=2))},
             WhatIf(),
-            "Closest match: eu. No node there has accelerators: remove `accelerators`, or wait for"
-            " such a node.",
+            (
+                "Closest match: eu. No node there has accelerators: remove `accelerators`, or wait "
+                "for such a node."
+            ),
         ),
         ({}, DOWN, "Closest match: eu. No other region can run the task while eu is down."),
         (
             {"latency": Latency(origin="48.1,11.6", max_rtt=9, allow_estimated=True)},
             WhatIf(),
-            "Closest match: eu. eu has not declared its position: name a nearby region as"
-            " `latency.origin`.",
+            (
+                "Closest match: eu. eu has not declared its position: name a nearby region as"
+                " `latency.origin`."
+            ),
         ),
         (
             {"latency": Latency(origin="eu", max_rtt=9)},

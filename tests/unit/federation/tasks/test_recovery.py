@@ -238,12 +238,16 @@ def test_retries_of_the_region_are_explained_once_and_counted(harness: CoreHarne
         for state in (RunState.QUEUED, RunState.RUNNING):
             harness.update(task, state, failures=failures)
     assert [e.message for e in harness.events(task) if e.reason == "RECOVERY"] == [
-        "HARDWARE on eu/n1: it broke. The evidence is from the device. Intertie retries without "
-        "the faulty hardware. A hardware fault costs no attempt. "
-        "The task gets the files of snapshot 3.",
-        "COMMUNICATION on eu/n2: it broke. The evidence is from the task's log only. Intertie "
-        "retries on other nodes, if any are free. This used attempt 1 of 3. The task has no "
-        "checkpoint and starts again.",
+        (
+            "HARDWARE on eu/n1: it broke. The evidence is from the device. Intertie retries "
+            "without the faulty hardware. A hardware fault costs no attempt. "
+            "The task gets the files of snapshot 3."
+        ),
+        (
+            "COMMUNICATION on eu/n2: it broke. The evidence is from the task's log only. Intertie "
+            "retries on other nodes, if any are free. This used attempt 1 of 3. The task has no "
+            "checkpoint and starts again."
+        ),
     ]
     harness.end(task, failures=(xid, timeout), placements=3)
     assert (harness.task(task).attempts, harness.task(task).free_attempts) == (2, 1)

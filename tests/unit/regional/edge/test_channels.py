@@ -13,8 +13,8 @@ from google.protobuf.message_factory import GetMessageClass
 from intertie.api.federation.v1.debug_service_pb2 import GetLinkRouteRequest
 from intertie.api.federation.v1.debug_service_pb2_grpc import DebugServiceStub
 from regional.adapters.edge.channels import translated_channel
-from regional.adapters.edge.rules import NAME_RULES
-from regional.adapters.edge.translator import RULES, Translator, field_name
+from regional.adapters.edge.rules import NAME_RULES, field_name
+from regional.adapters.edge.translator import RULES, Translator
 from tests.support.edge import fill, partner_methods
 
 ID = "0a-01890000-0000-7000-8000-000000000001"
@@ -69,7 +69,8 @@ class HostileServer(grpc.GenericRpcHandler):
         try:
             if method.client_streaming:
                 await call.write(request)
-            (response,) = [each async for each in call]
+            responses: list[Message] = [each async for each in call]
+            (response,) = responses
             return response
         finally:
             call.cancel()

@@ -1,7 +1,7 @@
 """Every text that can pass between a region and a federation is classified."""
 
-from regional.adapters.edge.rules import needs_class
-from regional.adapters.edge.translator import RULES, field_name
+from regional.adapters.edge.rules import field_name, needs_class
+from regional.adapters.edge.translator import RULES
 from tests.support.edge import reachable_fields
 
 
@@ -12,5 +12,5 @@ def test_every_text_field_is_classified() -> None:
 
 
 def test_the_short_names_in_the_table_are_unique() -> None:
-    messages = {field.containing_type for field in reachable_fields()}
+    messages = {field.containing_type for field in reachable_fields() if field.containing_type}
     assert len({message.name for message in messages}) == len(messages)

@@ -125,6 +125,7 @@ VALID: dict[str, session.FromFederation] = {
 
 def variations(root: Message, message: Message, path: str) -> Iterator[tuple[str, bytes]]:
     """Yield the serialized `root` with one field of `message` or below set to an extreme."""
+    field: Any
     for field in message.DESCRIPTOR.fields:
         name = f"{path}.{field.name}"
         value = getattr(message, field.name)
@@ -152,6 +153,7 @@ def variations(root: Message, message: Message, path: str) -> Iterator[tuple[str
 def map_variations(
     root: Message, message: Message, field: FieldDescriptor, name: str
 ) -> Iterator[tuple[str, bytes]]:
+    assert field.message_type is not None
     keys, values = (EXTREMES[each.type] for each in field.message_type.fields)
     entries = getattr(message, field.name)
     for key, value in product(keys, values):

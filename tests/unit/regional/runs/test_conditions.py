@@ -86,7 +86,7 @@ def test_a_failing_checkpoint_stays_until_its_own_rank_saves() -> None:
     assert run.report(0)[-1].conditions == ()
 
 
-@pytest.mark.parametrize("ports", permutations((80, 81)))
+@pytest.mark.parametrize("ports", list(permutations((80, 81))))
 def test_writers_do_not_hide_each_other(ports: tuple[int, int]) -> None:
     run = PlacedRun(1)
     run.report(0, conditions=(FAILING,), diagnosis=FROZEN)

@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.agent.v1 import input_service_pb2 as intertie_dot_api_dot_agent_dot_v1_dot_input__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class InputServiceStub(object):
+class InputServiceStub:
     """Resolves `task:` inputs. Callers: nodes of the region.
     """
 
@@ -42,7 +42,7 @@ class InputServiceStub(object):
                 _registered_method=True)
 
 
-class InputServiceServicer(object):
+class InputServiceServicer:
     """Resolves `task:` inputs. Callers: nodes of the region.
     """
 
@@ -69,7 +69,7 @@ def add_InputServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class InputService(object):
+class InputService:
     """Resolves `task:` inputs. Callers: nodes of the region.
     """
 

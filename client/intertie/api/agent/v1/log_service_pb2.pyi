@@ -35,7 +35,7 @@ class AppendLogRequest(_message.Message):
     index: bytes
     now_ms: int
     is_last: bool
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[str] = ..., rank: _Optional[int] = ..., received: _Optional[_Union[LogOffsets, _Mapping]] = ..., start: _Optional[_Union[LogOffsets, _Mapping]] = ..., stdout: _Optional[bytes] = ..., stderr: _Optional[bytes] = ..., index: _Optional[bytes] = ..., now_ms: _Optional[int] = ..., is_last: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[str] = ..., rank: _Optional[int] = ..., received: _Optional[_Union[LogOffsets, _Mapping]] = ..., start: _Optional[_Union[LogOffsets, _Mapping]] = ..., stdout: _Optional[bytes] = ..., stderr: _Optional[bytes] = ..., index: _Optional[bytes] = ..., now_ms: _Optional[int] = ..., is_last: _Optional[bool] = ...) -> None: ...
 
 class AppendLogResponse(_message.Message):
     __slots__ = ("received", "is_complete")
@@ -43,4 +43,4 @@ class AppendLogResponse(_message.Message):
     IS_COMPLETE_FIELD_NUMBER: _ClassVar[int]
     received: LogOffsets
     is_complete: bool
-    def __init__(self, received: _Optional[_Union[LogOffsets, _Mapping]] = ..., is_complete: bool = ...) -> None: ...
+    def __init__(self, received: _Optional[_Union[LogOffsets, _Mapping]] = ..., is_complete: _Optional[bool] = ...) -> None: ...

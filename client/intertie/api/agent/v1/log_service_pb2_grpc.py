@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.agent.v1 import log_service_pb2 as intertie_dot_api_dot_agent_dot_v1_dot_log__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class LogServiceStub(object):
+class LogServiceStub:
     """Receives the logs of runs. Callers: nodes of the region.
     """
 
@@ -42,7 +42,7 @@ class LogServiceStub(object):
                 _registered_method=True)
 
 
-class LogServiceServicer(object):
+class LogServiceServicer:
     """Receives the logs of runs. Callers: nodes of the region.
     """
 
@@ -69,7 +69,7 @@ def add_LogServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class LogService(object):
+class LogService:
     """Receives the logs of runs. Callers: nodes of the region.
     """
 

@@ -95,7 +95,7 @@ class AgentRun(_message.Message):
     token: _token_pb2.Token
     state: _states_pb2.RunState
     needs_start_command: bool
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., needs_start_command: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., needs_start_command: _Optional[bool] = ...) -> None: ...
 
 class AgentHello(_message.Message):
     __slots__ = ("node", "incarnation", "boot_id", "site", "software", "protocol_min", "protocol_max", "capability", "runs", "supervisor_incarnation", "address", "machine", "service_port", "telemetry", "pilot", "has_home_lease", "changes_time_limits")
@@ -133,7 +133,7 @@ class AgentHello(_message.Message):
     pilot: PilotStatus
     has_home_lease: bool
     changes_time_limits: bool
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ..., service_port: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., pilot: _Optional[_Union[PilotStatus, _Mapping]] = ..., has_home_lease: bool = ..., changes_time_limits: bool = ...) -> None: ...
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., boot_id: _Optional[str] = ..., site: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., runs: _Optional[_Iterable[_Union[AgentRun, _Mapping]]] = ..., supervisor_incarnation: _Optional[str] = ..., address: _Optional[str] = ..., machine: _Optional[str] = ..., service_port: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., pilot: _Optional[_Union[PilotStatus, _Mapping]] = ..., has_home_lease: _Optional[bool] = ..., changes_time_limits: _Optional[bool] = ...) -> None: ...
 
 class PilotStatus(_message.Message):
     __slots__ = ("remaining_ms", "leaving", "notice_ms", "is_planned")
@@ -145,7 +145,7 @@ class PilotStatus(_message.Message):
     leaving: str
     notice_ms: int
     is_planned: bool
-    def __init__(self, remaining_ms: _Optional[int] = ..., leaving: _Optional[str] = ..., notice_ms: _Optional[int] = ..., is_planned: bool = ...) -> None: ...
+    def __init__(self, remaining_ms: _Optional[int] = ..., leaving: _Optional[str] = ..., notice_ms: _Optional[int] = ..., is_planned: _Optional[bool] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
     __slots__ = ("seq", "telemetry", "cached", "has_cached")
@@ -164,7 +164,7 @@ class Heartbeat(_message.Message):
     telemetry: _telemetry_pb2.NodeTelemetry
     cached: _containers.ScalarMap[str, int]
     has_cached: bool
-    def __init__(self, seq: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., cached: _Optional[_Mapping[str, int]] = ..., has_cached: bool = ...) -> None: ...
+    def __init__(self, seq: _Optional[int] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., cached: _Optional[_Mapping[str, int]] = ..., has_cached: _Optional[bool] = ...) -> None: ...
 
 class AgentRunUpdate(_message.Message):
     __slots__ = ("task", "token", "state", "pid", "started_ms", "ended_ms", "boot_ms", "exit_code", "signal", "outcome", "failure_class", "evidence", "message", "resumed_step", "outputs", "logs", "image_digest", "pins", "diagnosis", "unmatched_outputs", "conditions", "progress", "restore_bytes_per_s", "fetch_rates", "software", "all_conditions")
@@ -275,7 +275,7 @@ class UsageSample(_message.Message):
     memory_bytes: int
     device_utilization: float
     device_memory_bytes: int
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., interval: _Optional[int] = ..., start_ms: _Optional[int] = ..., end_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., cpu_used_ms: _Optional[int] = ..., memory_peak_bytes: _Optional[int] = ..., final: bool = ..., disk_bytes: _Optional[int] = ..., egress_total_bytes: _Optional[int] = ..., energy_mj: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., device_utilization: _Optional[float] = ..., device_memory_bytes: _Optional[int] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., interval: _Optional[int] = ..., start_ms: _Optional[int] = ..., end_ms: _Optional[int] = ..., boot_ms: _Optional[int] = ..., cpu_used_ms: _Optional[int] = ..., memory_peak_bytes: _Optional[int] = ..., final: _Optional[bool] = ..., disk_bytes: _Optional[int] = ..., egress_total_bytes: _Optional[int] = ..., energy_mj: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., device_utilization: _Optional[float] = ..., device_memory_bytes: _Optional[int] = ...) -> None: ...
 
 class CheckpointOffer(_message.Message):
     __slots__ = ("task", "token", "step", "manifest", "size_bytes", "written_boot_ms", "final", "logs_only", "instant_ms", "is_torn", "has_cut_save", "is_on_trial", "going_back_ms", "has_failed_early", "is_partial", "starts_clean", "write_ms", "upload_ms", "upload_bytes_per_s", "own_saves_checksum", "has_shared_save", "is_announcement", "is_pinned", "old_saves_bytes", "final_save_ms")
@@ -329,7 +329,7 @@ class CheckpointOffer(_message.Message):
     is_pinned: bool
     old_saves_bytes: int
     final_save_ms: int
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: bool = ..., logs_only: bool = ..., instant_ms: _Optional[int] = ..., is_torn: bool = ..., has_cut_save: bool = ..., is_on_trial: bool = ..., going_back_ms: _Optional[int] = ..., has_failed_early: bool = ..., is_partial: bool = ..., starts_clean: bool = ..., write_ms: _Optional[int] = ..., upload_ms: _Optional[int] = ..., upload_bytes_per_s: _Optional[int] = ..., own_saves_checksum: _Optional[int] = ..., has_shared_save: bool = ..., is_announcement: bool = ..., is_pinned: bool = ..., old_saves_bytes: _Optional[int] = ..., final_save_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., written_boot_ms: _Optional[int] = ..., final: _Optional[bool] = ..., logs_only: _Optional[bool] = ..., instant_ms: _Optional[int] = ..., is_torn: _Optional[bool] = ..., has_cut_save: _Optional[bool] = ..., is_on_trial: _Optional[bool] = ..., going_back_ms: _Optional[int] = ..., has_failed_early: _Optional[bool] = ..., is_partial: _Optional[bool] = ..., starts_clean: _Optional[bool] = ..., write_ms: _Optional[int] = ..., upload_ms: _Optional[int] = ..., upload_bytes_per_s: _Optional[int] = ..., own_saves_checksum: _Optional[int] = ..., has_shared_save: _Optional[bool] = ..., is_announcement: _Optional[bool] = ..., is_pinned: _Optional[bool] = ..., old_saves_bytes: _Optional[int] = ..., final_save_ms: _Optional[int] = ...) -> None: ...
 
 class DeviceError(_message.Message):
     __slots__ = ("id", "device", "code", "message", "fatal")
@@ -343,7 +343,7 @@ class DeviceError(_message.Message):
     code: str
     message: str
     fatal: bool
-    def __init__(self, id: _Optional[str] = ..., device: _Optional[str] = ..., code: _Optional[str] = ..., message: _Optional[str] = ..., fatal: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., device: _Optional[str] = ..., code: _Optional[str] = ..., message: _Optional[str] = ..., fatal: _Optional[bool] = ...) -> None: ...
 
 class DeviceReport(_message.Message):
     __slots__ = ("errors", "passed")
@@ -377,7 +377,7 @@ class AgentByteChunk(_message.Message):
     error: str
     error_message: str
     end_offset: int
-    def __init__(self, id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., final: bool = ..., error: _Optional[str] = ..., error_message: _Optional[str] = ..., end_offset: _Optional[int] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., final: _Optional[bool] = ..., error: _Optional[str] = ..., error_message: _Optional[str] = ..., end_offset: _Optional[int] = ...) -> None: ...
 
 class AgentWelcome(_message.Message):
     __slots__ = ("region", "incarnation", "software", "protocol", "heartbeat_ms", "jurisdiction", "kill_ms", "delta_ms", "network", "volumes")
@@ -413,7 +413,7 @@ class RegionVolume(_message.Message):
     path: str
     projects: _containers.RepeatedScalarFieldContainer[str]
     writable: bool
-    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., projects: _Optional[_Iterable[str]] = ..., writable: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., projects: _Optional[_Iterable[str]] = ..., writable: _Optional[bool] = ...) -> None: ...
 
 class SiteNetwork(_message.Message):
     __slots__ = ("proxy", "no_proxy", "trust_proxy_dns", "ca_pem", "mirrors", "project_egress")
@@ -436,7 +436,7 @@ class SiteNetwork(_message.Message):
     ca_pem: str
     mirrors: _containers.ScalarMap[str, str]
     project_egress: _containers.RepeatedCompositeFieldContainer[ProjectEgress]
-    def __init__(self, proxy: _Optional[str] = ..., no_proxy: _Optional[_Iterable[str]] = ..., trust_proxy_dns: bool = ..., ca_pem: _Optional[str] = ..., mirrors: _Optional[_Mapping[str, str]] = ..., project_egress: _Optional[_Iterable[_Union[ProjectEgress, _Mapping]]] = ...) -> None: ...
+    def __init__(self, proxy: _Optional[str] = ..., no_proxy: _Optional[_Iterable[str]] = ..., trust_proxy_dns: _Optional[bool] = ..., ca_pem: _Optional[str] = ..., mirrors: _Optional[_Mapping[str, str]] = ..., project_egress: _Optional[_Iterable[_Union[ProjectEgress, _Mapping]]] = ...) -> None: ...
 
 class ProjectEgress(_message.Message):
     __slots__ = ("project", "allow")
@@ -464,7 +464,7 @@ class AgentLease(_message.Message):
     long_home_lease_ms: int
     ends_extension: bool
     partners: _containers.RepeatedCompositeFieldContainer[PartnerLease]
-    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., pilot_lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., home_lease_ms: _Optional[int] = ..., long_home_lease_ms: _Optional[int] = ..., ends_extension: bool = ..., partners: _Optional[_Iterable[_Union[PartnerLease, _Mapping]]] = ...) -> None: ...
+    def __init__(self, seq: _Optional[int] = ..., lease_ms: _Optional[int] = ..., pilot_lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., home_lease_ms: _Optional[int] = ..., long_home_lease_ms: _Optional[int] = ..., ends_extension: _Optional[bool] = ..., partners: _Optional[_Iterable[_Union[PartnerLease, _Mapping]]] = ...) -> None: ...
 
 class PartnerLease(_message.Message):
     __slots__ = ("partner", "lease_ms", "long_lease_ms")
@@ -486,7 +486,7 @@ class HomeLeaseStatus(_message.Message):
     __slots__ = ("is_extended",)
     IS_EXTENDED_FIELD_NUMBER: _ClassVar[int]
     is_extended: bool
-    def __init__(self, is_extended: bool = ...) -> None: ...
+    def __init__(self, is_extended: _Optional[bool] = ...) -> None: ...
 
 class StartRun(_message.Message):
     __slots__ = ("task", "run", "token", "index", "rank", "nodes", "is_preparation", "execution", "outputs", "cpu_millis", "memory_bytes", "disk_bytes", "shm_bytes", "devices", "device_share", "is_move", "lease_ms", "long_lease_ms", "has_home_lease", "save_ms", "checkpoint_interval_ms", "checkpoint", "within", "not_within", "master", "endpoints", "addresses", "gang_key", "awaits_launch", "started_ms", "hang_timeout_ms", "may_idle", "needs_rdma", "skips_driver_check", "restores_own", "checkpoint_shards", "checkpoint_ignore", "has_checkpoint_section", "always_restore", "links", "has_other_copy", "checkpoint_settle_ms", "data", "model_weights", "exports", "checkpoint_uri", "cache_keys", "service", "workspace", "allow_submit", "principal", "is_guest", "reclaim_notice_ms", "sharing", "announces_snapshot", "pinned_token", "account", "pins", "at_home", "asks_for_nvlink")
@@ -624,7 +624,7 @@ class StartRun(_message.Message):
     pins: _containers.ScalarMap[str, str]
     at_home: bool
     asks_for_nvlink: bool
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., is_preparation: bool = ..., execution: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., shm_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., device_share: _Optional[int] = ..., is_move: bool = ..., lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., has_home_lease: bool = ..., save_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., addresses: _Optional[_Iterable[str]] = ..., gang_key: _Optional[str] = ..., awaits_launch: bool = ..., started_ms: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., may_idle: bool = ..., needs_rdma: bool = ..., skips_driver_check: bool = ..., restores_own: bool = ..., checkpoint_shards: _Optional[_Iterable[str]] = ..., checkpoint_ignore: _Optional[_Iterable[str]] = ..., has_checkpoint_section: bool = ..., always_restore: bool = ..., links: _Optional[_Iterable[_Union[_task_spec_pb2.Link, _Mapping]]] = ..., has_other_copy: bool = ..., checkpoint_settle_ms: _Optional[int] = ..., data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., exports: _Optional[_Iterable[_Union[_task_spec_pb2.OutputSpec, _Mapping]]] = ..., checkpoint_uri: _Optional[str] = ..., cache_keys: _Optional[_Mapping[str, str]] = ..., service: _Optional[_Union[_task_spec_pb2.ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: bool = ..., principal: _Optional[str] = ..., is_guest: bool = ..., reclaim_notice_ms: _Optional[int] = ..., sharing: _Optional[_Union[GangSharing, _Mapping]] = ..., announces_snapshot: bool = ..., pinned_token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., account: _Optional[str] = ..., pins: _Optional[_Mapping[str, str]] = ..., at_home: bool = ..., asks_for_nvlink: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., index: _Optional[int] = ..., rank: _Optional[int] = ..., nodes: _Optional[int] = ..., is_preparation: _Optional[bool] = ..., execution: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[str]] = ..., cpu_millis: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., shm_bytes: _Optional[int] = ..., devices: _Optional[_Iterable[int]] = ..., device_share: _Optional[int] = ..., is_move: _Optional[bool] = ..., lease_ms: _Optional[int] = ..., long_lease_ms: _Optional[int] = ..., has_home_lease: _Optional[bool] = ..., save_ms: _Optional[int] = ..., checkpoint_interval_ms: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., master: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., addresses: _Optional[_Iterable[str]] = ..., gang_key: _Optional[str] = ..., awaits_launch: _Optional[bool] = ..., started_ms: _Optional[int] = ..., hang_timeout_ms: _Optional[int] = ..., may_idle: _Optional[bool] = ..., needs_rdma: _Optional[bool] = ..., skips_driver_check: _Optional[bool] = ..., restores_own: _Optional[bool] = ..., checkpoint_shards: _Optional[_Iterable[str]] = ..., checkpoint_ignore: _Optional[_Iterable[str]] = ..., has_checkpoint_section: _Optional[bool] = ..., always_restore: _Optional[bool] = ..., links: _Optional[_Iterable[_Union[_task_spec_pb2.Link, _Mapping]]] = ..., has_other_copy: _Optional[bool] = ..., checkpoint_settle_ms: _Optional[int] = ..., data: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[_task_spec_pb2.DataItem, _Mapping]]] = ..., exports: _Optional[_Iterable[_Union[_task_spec_pb2.OutputSpec, _Mapping]]] = ..., checkpoint_uri: _Optional[str] = ..., cache_keys: _Optional[_Mapping[str, str]] = ..., service: _Optional[_Union[_task_spec_pb2.ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[_task_spec_pb2.WorkspaceSpec, _Mapping]] = ..., allow_submit: _Optional[bool] = ..., principal: _Optional[str] = ..., is_guest: _Optional[bool] = ..., reclaim_notice_ms: _Optional[int] = ..., sharing: _Optional[_Union[GangSharing, _Mapping]] = ..., announces_snapshot: _Optional[bool] = ..., pinned_token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., account: _Optional[str] = ..., pins: _Optional[_Mapping[str, str]] = ..., at_home: _Optional[bool] = ..., asks_for_nvlink: _Optional[bool] = ...) -> None: ...
 
 class GangSharing(_message.Message):
     __slots__ = ("directories", "is_explicit", "ends_with_rank0")
@@ -634,7 +634,7 @@ class GangSharing(_message.Message):
     directories: _containers.RepeatedScalarFieldContainer[str]
     is_explicit: bool
     ends_with_rank0: bool
-    def __init__(self, directories: _Optional[_Iterable[str]] = ..., is_explicit: bool = ..., ends_with_rank0: bool = ...) -> None: ...
+    def __init__(self, directories: _Optional[_Iterable[str]] = ..., is_explicit: _Optional[bool] = ..., ends_with_rank0: _Optional[bool] = ...) -> None: ...
 
 class StopRun(_message.Message):
     __slots__ = ("task", "token", "outcome", "reason", "notice_ms")
@@ -688,7 +688,7 @@ class CheckpointVerdict(_message.Message):
     step: int
     committed: bool
     reason: str
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., committed: bool = ..., reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., step: _Optional[int] = ..., committed: _Optional[bool] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class AgentRead(_message.Message):
     __slots__ = ("id", "task", "run", "stream", "offset", "limit", "wait_ms")
@@ -722,7 +722,7 @@ class PrepareRun(_message.Message):
     command: StartRun
     limit_ms: int
     awaits_checkpoint: bool
-    def __init__(self, command: _Optional[_Union[StartRun, _Mapping]] = ..., limit_ms: _Optional[int] = ..., awaits_checkpoint: bool = ...) -> None: ...
+    def __init__(self, command: _Optional[_Union[StartRun, _Mapping]] = ..., limit_ms: _Optional[int] = ..., awaits_checkpoint: _Optional[bool] = ...) -> None: ...
 
 class PreparationUpdate(_message.Message):
     __slots__ = ("task", "token", "build_cpu_ms", "is_done", "has_failed")
@@ -736,7 +736,7 @@ class PreparationUpdate(_message.Message):
     build_cpu_ms: int
     is_done: bool
     has_failed: bool
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., build_cpu_ms: _Optional[int] = ..., is_done: bool = ..., has_failed: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., build_cpu_ms: _Optional[int] = ..., is_done: _Optional[bool] = ..., has_failed: _Optional[bool] = ...) -> None: ...
 
 class CancelPreparation(_message.Message):
     __slots__ = ("task", "token")
@@ -758,7 +758,7 @@ class ScheduleStop(_message.Message):
     delay_ms: int
     notice_ms: int
     is_withdrawn: bool
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., delay_ms: _Optional[int] = ..., notice_ms: _Optional[int] = ..., is_withdrawn: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., delay_ms: _Optional[int] = ..., notice_ms: _Optional[int] = ..., is_withdrawn: _Optional[bool] = ...) -> None: ...
 
 class SetTimeLimit(_message.Message):
     __slots__ = ("task", "token", "number", "limit_ms")

@@ -33,7 +33,7 @@ class AwaitRanksRequest(_message.Message):
     run: int
     step: SnapshotStep
     is_wanted: bool
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., step: _Optional[_Union[SnapshotStep, str]] = ..., is_wanted: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., step: _Optional[_Union[SnapshotStep, str]] = ..., is_wanted: _Optional[bool] = ...) -> None: ...
 
 class AwaitRanksResponse(_message.Message):
     __slots__ = ("instant_ms",)

@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.agent.v1 import session_service_pb2 as intertie_dot_api_dot_agent_dot_v1_dot_session__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class AgentSessionServiceStub(object):
+class AgentSessionServiceStub:
     """Sessions of agents. Callers: nodes of the region.
     """
 
@@ -47,7 +47,7 @@ class AgentSessionServiceStub(object):
                 _registered_method=True)
 
 
-class AgentSessionServiceServicer(object):
+class AgentSessionServiceServicer:
     """Sessions of agents. Callers: nodes of the region.
     """
 
@@ -86,7 +86,7 @@ def add_AgentSessionServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class AgentSessionService(object):
+class AgentSessionService:
     """Sessions of agents. Callers: nodes of the region.
     """
 

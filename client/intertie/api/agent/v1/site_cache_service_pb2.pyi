@@ -62,7 +62,7 @@ class ReleaseInputRequest(_message.Message):
     claim: str
     index: str
     is_complete: bool
-    def __init__(self, claim: _Optional[str] = ..., index: _Optional[str] = ..., is_complete: bool = ...) -> None: ...
+    def __init__(self, claim: _Optional[str] = ..., index: _Optional[str] = ..., is_complete: _Optional[bool] = ...) -> None: ...
 
 class ReleaseInputResponse(_message.Message):
     __slots__ = ()

@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.agent.v1 import site_cache_service_pb2 as intertie_dot_api_dot_agent_dot_v1_dot_site__cache__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class SiteCacheServiceStub(object):
+class SiteCacheServiceStub:
     """Coordinates the cache. Its content moves through BlobService. Callers: nodes of the region.
     """
 
@@ -47,7 +47,7 @@ class SiteCacheServiceStub(object):
                 _registered_method=True)
 
 
-class SiteCacheServiceServicer(object):
+class SiteCacheServiceServicer:
     """Coordinates the cache. Its content moves through BlobService. Callers: nodes of the region.
     """
 
@@ -87,7 +87,7 @@ def add_SiteCacheServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class SiteCacheService(object):
+class SiteCacheService:
     """Coordinates the cache. Its content moves through BlobService. Callers: nodes of the region.
     """
 

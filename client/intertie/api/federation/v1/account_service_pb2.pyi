@@ -53,7 +53,7 @@ class BillingAccount(_message.Message):
     create_time: _timestamp_pb2.Timestamp
     low_units: _containers.RepeatedScalarFieldContainer[str]
     events: _containers.RepeatedCompositeFieldContainer[AccountEvent]
-    def __init__(self, id: _Optional[str] = ..., display_name: _Optional[str] = ..., address: _Optional[str] = ..., allow_overage: bool = ..., low_balance_percent: _Optional[int] = ..., packages: _Optional[_Iterable[_Union[Package, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., low_units: _Optional[_Iterable[str]] = ..., events: _Optional[_Iterable[_Union[AccountEvent, _Mapping]]] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., display_name: _Optional[str] = ..., address: _Optional[str] = ..., allow_overage: _Optional[bool] = ..., low_balance_percent: _Optional[int] = ..., packages: _Optional[_Iterable[_Union[Package, _Mapping]]] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., low_units: _Optional[_Iterable[str]] = ..., events: _Optional[_Iterable[_Union[AccountEvent, _Mapping]]] = ...) -> None: ...
 
 class AccountStatus(_message.Message):
     __slots__ = ("account", "projects", "balances", "reserved", "unused")
@@ -100,7 +100,7 @@ class AccountSettings(_message.Message):
     address: str
     allow_overage: bool
     low_balance_percent: int
-    def __init__(self, display_name: _Optional[str] = ..., address: _Optional[str] = ..., allow_overage: bool = ..., low_balance_percent: _Optional[int] = ...) -> None: ...
+    def __init__(self, display_name: _Optional[str] = ..., address: _Optional[str] = ..., allow_overage: _Optional[bool] = ..., low_balance_percent: _Optional[int] = ...) -> None: ...
 
 class GetAccountRequest(_message.Message):
     __slots__ = ("name",)

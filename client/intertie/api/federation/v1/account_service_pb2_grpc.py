@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import account_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_account__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class AccountServiceStub(object):
+class AccountServiceStub:
     """Manages billing accounts. Administrators and the billing role may change them. A user may read
     the account that pays for their project.
     """
@@ -63,7 +63,7 @@ class AccountServiceStub(object):
                 _registered_method=True)
 
 
-class AccountServiceServicer(object):
+class AccountServiceServicer:
     """Manages billing accounts. Administrators and the billing role may change them. A user may read
     the account that pays for their project.
     """
@@ -139,7 +139,7 @@ def add_AccountServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class AccountService(object):
+class AccountService:
     """Manages billing accounts. Administrators and the billing role may change them. A user may read
     the account that pays for their project.
     """

@@ -89,7 +89,7 @@ class ListAuditEntriesRequest(_message.Message):
     subject: str
     action: str
     newest_first: bool
-    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., kinds: _Optional[_Iterable[_Union[AuditKind, str]]] = ..., actor: _Optional[str] = ..., subject: _Optional[str] = ..., action: _Optional[str] = ..., newest_first: bool = ...) -> None: ...
+    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., kinds: _Optional[_Iterable[_Union[AuditKind, str]]] = ..., actor: _Optional[str] = ..., subject: _Optional[str] = ..., action: _Optional[str] = ..., newest_first: _Optional[bool] = ...) -> None: ...
 
 class ListAuditEntriesResponse(_message.Message):
     __slots__ = ("entries", "next_page_token")
@@ -103,7 +103,7 @@ class ExportLogsRequest(_message.Message):
     __slots__ = ("audit_only",)
     AUDIT_ONLY_FIELD_NUMBER: _ClassVar[int]
     audit_only: bool
-    def __init__(self, audit_only: bool = ...) -> None: ...
+    def __init__(self, audit_only: _Optional[bool] = ...) -> None: ...
 
 class ExportLogsResponse(_message.Message):
     __slots__ = ("header", "entries")

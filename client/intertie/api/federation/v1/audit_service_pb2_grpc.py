@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import audit_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_audit__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class AuditServiceStub(object):
+class AuditServiceStub:
     """Reads the audit log and the hash-chained change logs. The federation and each regional scheduler
     serve their own. Callers: administrators, or the operators of the region.
     """
@@ -53,7 +53,7 @@ class AuditServiceStub(object):
                 _registered_method=True)
 
 
-class AuditServiceServicer(object):
+class AuditServiceServicer:
     """Reads the audit log and the hash-chained change logs. The federation and each regional scheduler
     serve their own. Callers: administrators, or the operators of the region.
     """
@@ -106,7 +106,7 @@ def add_AuditServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class AuditService(object):
+class AuditService:
     """Reads the audit log and the hash-chained change logs. The federation and each regional scheduler
     serve their own. Callers: administrators, or the operators of the region.
     """

@@ -37,7 +37,7 @@ class UploadBlobResponse(_message.Message):
     url: BlobUrl
     exists: bool
     batch: _containers.RepeatedCompositeFieldContainer[BatchedBlob]
-    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., exists: bool = ..., batch: _Optional[_Iterable[_Union[BatchedBlob, _Mapping]]] = ...) -> None: ...
+    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., url: _Optional[_Union[BlobUrl, _Mapping]] = ..., exists: _Optional[bool] = ..., batch: _Optional[_Iterable[_Union[BatchedBlob, _Mapping]]] = ...) -> None: ...
 
 class StatBlobsRequest(_message.Message):
     __slots__ = ("sha256", "scope")
@@ -55,7 +55,7 @@ class BlobStat(_message.Message):
     sha256: str
     exists: bool
     size_bytes: int
-    def __init__(self, sha256: _Optional[str] = ..., exists: bool = ..., size_bytes: _Optional[int] = ...) -> None: ...
+    def __init__(self, sha256: _Optional[str] = ..., exists: _Optional[bool] = ..., size_bytes: _Optional[int] = ...) -> None: ...
 
 class StatBlobsResponse(_message.Message):
     __slots__ = ("blobs",)
@@ -83,7 +83,7 @@ class ReadBlobRequest(_message.Message):
     scope: BlobScope
     may_be_arriving: bool
     batch: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., verify: bool = ..., restoring_task: _Optional[str] = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ..., may_be_arriving: bool = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, sha256: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., verify: _Optional[bool] = ..., restoring_task: _Optional[str] = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ..., scope: _Optional[_Union[BlobScope, _Mapping]] = ..., may_be_arriving: _Optional[bool] = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReadBlobResponse(_message.Message):
     __slots__ = ("data", "offset", "url", "size_bytes", "fetched_bytes", "batch")
@@ -119,7 +119,7 @@ class BlobScope(_message.Message):
     headroom_bytes: int
     remaining_bytes: int
     replaces_snapshots: bool
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., claim: _Optional[str] = ..., tree: _Optional[str] = ..., fail_if_full: bool = ..., headroom_bytes: _Optional[int] = ..., remaining_bytes: _Optional[int] = ..., replaces_snapshots: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., claim: _Optional[str] = ..., tree: _Optional[str] = ..., fail_if_full: _Optional[bool] = ..., headroom_bytes: _Optional[int] = ..., remaining_bytes: _Optional[int] = ..., replaces_snapshots: _Optional[bool] = ...) -> None: ...
 
 class ReserveSpaceRequest(_message.Message):
     __slots__ = ("scope", "size_bytes", "replace")
@@ -129,7 +129,7 @@ class ReserveSpaceRequest(_message.Message):
     scope: BlobScope
     size_bytes: int
     replace: bool
-    def __init__(self, scope: _Optional[_Union[BlobScope, _Mapping]] = ..., size_bytes: _Optional[int] = ..., replace: bool = ...) -> None: ...
+    def __init__(self, scope: _Optional[_Union[BlobScope, _Mapping]] = ..., size_bytes: _Optional[int] = ..., replace: _Optional[bool] = ...) -> None: ...
 
 class ReserveSpaceResponse(_message.Message):
     __slots__ = ()
@@ -149,7 +149,7 @@ class UploadSmallTreesResponse(_message.Message):
     __slots__ = ("is_stored",)
     IS_STORED_FIELD_NUMBER: _ClassVar[int]
     is_stored: bool
-    def __init__(self, is_stored: bool = ...) -> None: ...
+    def __init__(self, is_stored: _Optional[bool] = ...) -> None: ...
 
 class BlobUrl(_message.Message):
     __slots__ = ("store_url", "headers", "port", "path")
@@ -176,7 +176,7 @@ class AcceptedUrls(_message.Message):
     DATA_SERVER_FIELD_NUMBER: _ClassVar[int]
     store: bool
     data_server: bool
-    def __init__(self, store: bool = ..., data_server: bool = ...) -> None: ...
+    def __init__(self, store: _Optional[bool] = ..., data_server: _Optional[bool] = ...) -> None: ...
 
 class DirectUpload(_message.Message):
     __slots__ = ("commit", "accepted", "batch")
@@ -186,7 +186,7 @@ class DirectUpload(_message.Message):
     commit: bool
     accepted: AcceptedUrls
     batch: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, commit: bool = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, commit: _Optional[bool] = ..., accepted: _Optional[_Union[AcceptedUrls, _Mapping]] = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class BatchedBlob(_message.Message):
     __slots__ = ("sha256", "size_bytes", "url")

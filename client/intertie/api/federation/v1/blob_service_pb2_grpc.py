@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import blob_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_blob__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class BlobServiceStub(object):
+class BlobServiceStub:
     """Stores blobs by SHA-256. The federation and each region have their own blob store. A region's
     gateway accepts the files of a payload, with a capability of scope `upload`.
     """
@@ -63,7 +63,7 @@ class BlobServiceStub(object):
                 _registered_method=True)
 
 
-class BlobServiceServicer(object):
+class BlobServiceServicer:
     """Stores blobs by SHA-256. The federation and each region have their own blob store. A region's
     gateway accepts the files of a payload, with a capability of scope `upload`.
     """
@@ -141,7 +141,7 @@ def add_BlobServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class BlobService(object):
+class BlobService:
     """Stores blobs by SHA-256. The federation and each region have their own blob store. A region's
     gateway accepts the files of a payload, with a capability of scope `upload`.
     """

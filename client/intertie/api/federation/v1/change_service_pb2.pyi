@@ -58,7 +58,7 @@ class GateOptions(_message.Message):
     rehearse: bool
     force_reason: str
     dry_run: bool
-    def __init__(self, rehearse: bool = ..., force_reason: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
+    def __init__(self, rehearse: _Optional[bool] = ..., force_reason: _Optional[str] = ..., dry_run: _Optional[bool] = ...) -> None: ...
 
 class Rehearsal(_message.Message):
     __slots__ = ("name", "action", "creator", "create_time", "decision", "problem", "gate", "report")

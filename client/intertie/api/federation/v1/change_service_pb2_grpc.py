@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import change_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_change__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ChangeServiceStub(object):
+class ChangeServiceStub:
     """The federation serves this for its router, and each region for its scheduler.
     """
 
@@ -57,7 +57,7 @@ class ChangeServiceStub(object):
                 _registered_method=True)
 
 
-class ChangeServiceServicer(object):
+class ChangeServiceServicer:
     """The federation serves this for its router, and each region for its scheduler.
     """
 
@@ -120,7 +120,7 @@ def add_ChangeServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ChangeService(object):
+class ChangeService:
     """The federation serves this for its router, and each region for its scheduler.
     """
 

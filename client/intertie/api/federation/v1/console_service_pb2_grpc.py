@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import console_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_console__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ConsoleServiceStub(object):
+class ConsoleServiceStub:
     """Gives a browser the identity of the caller. Callers: users and administrators.
     """
 
@@ -42,7 +42,7 @@ class ConsoleServiceStub(object):
                 _registered_method=True)
 
 
-class ConsoleServiceServicer(object):
+class ConsoleServiceServicer:
     """Gives a browser the identity of the caller. Callers: users and administrators.
     """
 
@@ -70,7 +70,7 @@ def add_ConsoleServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ConsoleService(object):
+class ConsoleService:
     """Gives a browser the identity of the caller. Callers: users and administrators.
     """
 

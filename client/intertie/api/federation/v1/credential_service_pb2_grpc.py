@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import credential_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_credential__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class CredentialServiceStub(object):
+class CredentialServiceStub:
     """Manages credentials: long-lived, revocable rights to get short-lived certificates.
 
     GetLoginSettings, Login and Refresh are served on the join port, which needs no client
@@ -91,7 +91,7 @@ class CredentialServiceStub(object):
                 _registered_method=True)
 
 
-class CredentialServiceServicer(object):
+class CredentialServiceServicer:
     """Manages credentials: long-lived, revocable rights to get short-lived certificates.
 
     GetLoginSettings, Login and Refresh are served on the join port, which needs no client
@@ -204,7 +204,7 @@ def add_CredentialServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class CredentialService(object):
+class CredentialService:
     """Manages credentials: long-lived, revocable rights to get short-lived certificates.
 
     GetLoginSettings, Login and Refresh are served on the join port, which needs no client

@@ -129,7 +129,7 @@ class DebugResponse(_message.Message):
     save: SaveStatus
     call_response: bytes
     history: _containers.RepeatedCompositeFieldContainer[RankStats]
-    def __init__(self, stdout: _Optional[bytes] = ..., stderr: _Optional[bytes] = ..., exit_code: _Optional[int] = ..., stats: _Optional[_Union[RankStats, _Mapping]] = ..., connected: bool = ..., save: _Optional[_Union[SaveStatus, _Mapping]] = ..., call_response: _Optional[bytes] = ..., history: _Optional[_Iterable[_Union[RankStats, _Mapping]]] = ...) -> None: ...
+    def __init__(self, stdout: _Optional[bytes] = ..., stderr: _Optional[bytes] = ..., exit_code: _Optional[int] = ..., stats: _Optional[_Union[RankStats, _Mapping]] = ..., connected: _Optional[bool] = ..., save: _Optional[_Union[SaveStatus, _Mapping]] = ..., call_response: _Optional[bytes] = ..., history: _Optional[_Iterable[_Union[RankStats, _Mapping]]] = ...) -> None: ...
 
 class SaveStatus(_message.Message):
     __slots__ = ("delay_ms", "step", "is_committed", "is_failing")
@@ -141,7 +141,7 @@ class SaveStatus(_message.Message):
     step: int
     is_committed: bool
     is_failing: bool
-    def __init__(self, delay_ms: _Optional[int] = ..., step: _Optional[int] = ..., is_committed: bool = ..., is_failing: bool = ...) -> None: ...
+    def __init__(self, delay_ms: _Optional[int] = ..., step: _Optional[int] = ..., is_committed: _Optional[bool] = ..., is_failing: _Optional[bool] = ...) -> None: ...
 
 class RankStats(_message.Message):
     __slots__ = ("rank", "node", "cpu_millis", "cpu_limit_millis", "memory_bytes", "memory_limit_bytes", "disk_bytes", "pids", "output_age_ms", "devices", "measured_ms", "oom_kills", "last_use", "idle_ms", "error")
@@ -255,7 +255,7 @@ class DialBack(_message.Message):
     CANCEL_FIELD_NUMBER: _ClassVar[int]
     tunnel: int
     cancel: bool
-    def __init__(self, tunnel: _Optional[int] = ..., cancel: bool = ...) -> None: ...
+    def __init__(self, tunnel: _Optional[int] = ..., cancel: _Optional[bool] = ...) -> None: ...
 
 class DialBackRequest(_message.Message):
     __slots__ = ("tunnel", "response", "error")

@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import debug_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_debug__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class DebugServiceStub(object):
+class DebugServiceStub:
     """Debug sessions.
     """
 
@@ -57,7 +57,7 @@ class DebugServiceStub(object):
                 _registered_method=True)
 
 
-class DebugServiceServicer(object):
+class DebugServiceServicer:
     """Debug sessions.
     """
 
@@ -121,7 +121,7 @@ def add_DebugServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class DebugService(object):
+class DebugService:
     """Debug sessions.
     """
 

@@ -47,7 +47,7 @@ class CreateJoinTokenRequest(_message.Message):
     location: str
     manager: bool
     read_only: bool
-    def __init__(self, purpose: _Optional[_Union[_join_pb2.JoinPurpose, str]] = ..., region: _Optional[str] = ..., project: _Optional[str] = ..., member: _Optional[str] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., pre_approved: bool = ..., request_id: _Optional[str] = ..., location: _Optional[str] = ..., manager: bool = ..., read_only: bool = ...) -> None: ...
+    def __init__(self, purpose: _Optional[_Union[_join_pb2.JoinPurpose, str]] = ..., region: _Optional[str] = ..., project: _Optional[str] = ..., member: _Optional[str] = ..., ttl: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., pre_approved: _Optional[bool] = ..., request_id: _Optional[str] = ..., location: _Optional[str] = ..., manager: _Optional[bool] = ..., read_only: _Optional[bool] = ...) -> None: ...
 
 class RequestJoinRequest(_message.Message):
     __slots__ = ("token", "csr_pem", "jurisdiction", "hosts", "software", "protocol_min", "protocol_max", "validate_only", "log_key_proof")
@@ -69,7 +69,7 @@ class RequestJoinRequest(_message.Message):
     protocol_max: int
     validate_only: bool
     log_key_proof: LogKeyProof
-    def __init__(self, token: _Optional[str] = ..., csr_pem: _Optional[bytes] = ..., jurisdiction: _Optional[str] = ..., hosts: _Optional[_Iterable[str]] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., validate_only: bool = ..., log_key_proof: _Optional[_Union[LogKeyProof, _Mapping]] = ...) -> None: ...
+    def __init__(self, token: _Optional[str] = ..., csr_pem: _Optional[bytes] = ..., jurisdiction: _Optional[str] = ..., hosts: _Optional[_Iterable[str]] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., validate_only: _Optional[bool] = ..., log_key_proof: _Optional[_Union[LogKeyProof, _Mapping]] = ...) -> None: ...
 
 class LogKeyProof(_message.Message):
     __slots__ = ("region", "signed_ms", "signature")
@@ -139,7 +139,7 @@ class IssuedIdentity(_message.Message):
     expire_time: _timestamp_pb2.Timestamp
     banned: bool
     location: str
-    def __init__(self, subject: _Optional[str] = ..., key_sha256: _Optional[str] = ..., serial: _Optional[str] = ..., issue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., banned: bool = ..., location: _Optional[str] = ...) -> None: ...
+    def __init__(self, subject: _Optional[str] = ..., key_sha256: _Optional[str] = ..., serial: _Optional[str] = ..., issue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., banned: _Optional[bool] = ..., location: _Optional[str] = ...) -> None: ...
 
 class ListIdentitiesRequest(_message.Message):
     __slots__ = ("page_size", "page_token")
@@ -189,7 +189,7 @@ class ProjectMember(_message.Message):
     name: str
     role: MemberRole
     by_group: bool
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., role: _Optional[_Union[MemberRole, str]] = ..., by_group: bool = ...) -> None: ...
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., role: _Optional[_Union[MemberRole, str]] = ..., by_group: _Optional[bool] = ...) -> None: ...
 
 class ListMembersRequest(_message.Message):
     __slots__ = ("parent", "page_size", "page_token")
@@ -217,7 +217,7 @@ class UpdateMemberRequest(_message.Message):
     parent: str
     member: str
     manager: bool
-    def __init__(self, parent: _Optional[str] = ..., member: _Optional[str] = ..., manager: bool = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., member: _Optional[str] = ..., manager: _Optional[bool] = ...) -> None: ...
 
 class RemoveMemberRequest(_message.Message):
     __slots__ = ("parent", "member", "reason", "end_work", "validate_only")
@@ -231,7 +231,7 @@ class RemoveMemberRequest(_message.Message):
     reason: str
     end_work: bool
     validate_only: bool
-    def __init__(self, parent: _Optional[str] = ..., member: _Optional[str] = ..., reason: _Optional[str] = ..., end_work: bool = ..., validate_only: bool = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., member: _Optional[str] = ..., reason: _Optional[str] = ..., end_work: _Optional[bool] = ..., validate_only: _Optional[bool] = ...) -> None: ...
 
 class MemberRemoval(_message.Message):
     __slots__ = ("keys", "service_accounts", "tasks", "task_count", "workspaces", "services", "was_last_manager")
@@ -249,4 +249,4 @@ class MemberRemoval(_message.Message):
     workspaces: _containers.RepeatedScalarFieldContainer[str]
     services: _containers.RepeatedScalarFieldContainer[str]
     was_last_manager: bool
-    def __init__(self, keys: _Optional[_Iterable[str]] = ..., service_accounts: _Optional[_Iterable[str]] = ..., tasks: _Optional[_Iterable[str]] = ..., task_count: _Optional[int] = ..., workspaces: _Optional[_Iterable[str]] = ..., services: _Optional[_Iterable[str]] = ..., was_last_manager: bool = ...) -> None: ...
+    def __init__(self, keys: _Optional[_Iterable[str]] = ..., service_accounts: _Optional[_Iterable[str]] = ..., tasks: _Optional[_Iterable[str]] = ..., task_count: _Optional[int] = ..., workspaces: _Optional[_Iterable[str]] = ..., services: _Optional[_Iterable[str]] = ..., was_last_manager: _Optional[bool] = ...) -> None: ...

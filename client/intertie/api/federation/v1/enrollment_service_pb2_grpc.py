@@ -6,7 +6,7 @@ import warnings
 from intertie.api.federation.v1 import enrollment_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_enrollment__service__pb2
 from intertie.api.federation.v1 import join_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_join__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class EnrollmentServiceStub(object):
+class EnrollmentServiceStub:
     """Manages the identities of the federation. Callers: administrators, users and joining regions.
 
     RequestJoin and GetJoin are served on a separate port that needs no client certificate. The token
@@ -91,7 +91,7 @@ class EnrollmentServiceStub(object):
                 _registered_method=True)
 
 
-class EnrollmentServiceServicer(object):
+class EnrollmentServiceServicer:
     """Manages the identities of the federation. Callers: administrators, users and joining regions.
 
     RequestJoin and GetJoin are served on a separate port that needs no client certificate. The token
@@ -231,7 +231,7 @@ def add_EnrollmentServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class EnrollmentService(object):
+class EnrollmentService:
     """Manages the identities of the federation. Callers: administrators, users and joining regions.
 
     RequestJoin and GetJoin are served on a separate port that needs no client certificate. The token

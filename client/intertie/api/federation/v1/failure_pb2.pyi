@@ -48,7 +48,7 @@ class Diagnosis(_message.Message):
     device: str
     event_time: _timestamp_pb2.Timestamp
     is_symptom: bool
-    def __init__(self, failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., confidence: _Optional[float] = ..., source: _Optional[_Union[EvidenceSource, str]] = ..., summary: _Optional[str] = ..., evidence: _Optional[str] = ..., action: _Optional[str] = ..., device: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., is_symptom: bool = ...) -> None: ...
+    def __init__(self, failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., confidence: _Optional[float] = ..., source: _Optional[_Union[EvidenceSource, str]] = ..., summary: _Optional[str] = ..., evidence: _Optional[str] = ..., action: _Optional[str] = ..., device: _Optional[str] = ..., event_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., is_symptom: _Optional[bool] = ...) -> None: ...
 
 class Failure(_message.Message):
     __slots__ = ("node", "outcome", "failure_class", "signature", "message", "region", "run", "diagnosis", "placement", "is_retried", "checkpoint_step", "memory_bytes", "device_memory_bytes", "is_only_node", "is_node_fault", "is_lease_expiry", "runtime")
@@ -86,7 +86,7 @@ class Failure(_message.Message):
     is_node_fault: bool
     is_lease_expiry: bool
     runtime: str
-    def __init__(self, node: _Optional[str] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., signature: _Optional[str] = ..., message: _Optional[str] = ..., region: _Optional[str] = ..., run: _Optional[int] = ..., diagnosis: _Optional[_Union[Diagnosis, _Mapping]] = ..., placement: _Optional[int] = ..., is_retried: bool = ..., checkpoint_step: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., is_only_node: bool = ..., is_node_fault: bool = ..., is_lease_expiry: bool = ..., runtime: _Optional[str] = ...) -> None: ...
+    def __init__(self, node: _Optional[str] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., signature: _Optional[str] = ..., message: _Optional[str] = ..., region: _Optional[str] = ..., run: _Optional[int] = ..., diagnosis: _Optional[_Union[Diagnosis, _Mapping]] = ..., placement: _Optional[int] = ..., is_retried: _Optional[bool] = ..., checkpoint_step: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., device_memory_bytes: _Optional[int] = ..., is_only_node: _Optional[bool] = ..., is_node_fault: _Optional[bool] = ..., is_lease_expiry: _Optional[bool] = ..., runtime: _Optional[str] = ...) -> None: ...
 
 class Held(_message.Message):
     __slots__ = ("code", "reason", "remedy", "since_time", "failures", "is_expiring")
@@ -102,7 +102,7 @@ class Held(_message.Message):
     since_time: _timestamp_pb2.Timestamp
     failures: _containers.RepeatedCompositeFieldContainer[Failure]
     is_expiring: bool
-    def __init__(self, code: _Optional[str] = ..., reason: _Optional[str] = ..., remedy: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., failures: _Optional[_Iterable[_Union[Failure, _Mapping]]] = ..., is_expiring: bool = ...) -> None: ...
+    def __init__(self, code: _Optional[str] = ..., reason: _Optional[str] = ..., remedy: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., failures: _Optional[_Iterable[_Union[Failure, _Mapping]]] = ..., is_expiring: _Optional[bool] = ...) -> None: ...
 
 class Attestation(_message.Message):
     __slots__ = ("by", "event_time", "reason")
@@ -128,4 +128,4 @@ class CircuitBreakerStatus(_message.Message):
     unreachable: _containers.RepeatedScalarFieldContainer[str]
     held: int
     next_time: _timestamp_pb2.Timestamp
-    def __init__(self, is_open: bool = ..., reason: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., unreachable: _Optional[_Iterable[str]] = ..., held: _Optional[int] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    def __init__(self, is_open: _Optional[bool] = ..., reason: _Optional[str] = ..., since_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., unreachable: _Optional[_Iterable[str]] = ..., held: _Optional[int] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...

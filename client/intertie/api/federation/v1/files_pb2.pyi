@@ -37,7 +37,7 @@ class OutputTree(_message.Message):
     is_undeclared: bool
     is_call_results: bool
     is_summary: bool
-    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., rank: _Optional[int] = ..., is_saved: bool = ..., is_undeclared: bool = ..., is_call_results: bool = ..., is_summary: bool = ...) -> None: ...
+    def __init__(self, sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., rank: _Optional[int] = ..., is_saved: _Optional[bool] = ..., is_undeclared: _Optional[bool] = ..., is_call_results: _Optional[bool] = ..., is_summary: _Optional[bool] = ...) -> None: ...
 
 class Extent(_message.Message):
     __slots__ = ("sha256", "size_bytes", "offset")
@@ -79,7 +79,7 @@ class CheckpointRef(_message.Message):
     has_failed_early: bool
     is_partial: bool
     write_ms: int
-    def __init__(self, step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., committed_ms: _Optional[int] = ..., other_ranks: _Optional[_Iterable[str]] = ..., previous: _Optional[_Union[Snapshot, _Mapping]] = ..., is_torn: bool = ..., has_uneven_saves: bool = ..., is_on_trial: bool = ..., going_back_ms: _Optional[int] = ..., has_failed_early: bool = ..., is_partial: bool = ..., write_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, step: _Optional[int] = ..., manifest: _Optional[str] = ..., size_bytes: _Optional[int] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., committed_ms: _Optional[int] = ..., other_ranks: _Optional[_Iterable[str]] = ..., previous: _Optional[_Union[Snapshot, _Mapping]] = ..., is_torn: _Optional[bool] = ..., has_uneven_saves: _Optional[bool] = ..., is_on_trial: _Optional[bool] = ..., going_back_ms: _Optional[int] = ..., has_failed_early: _Optional[bool] = ..., is_partial: _Optional[bool] = ..., write_ms: _Optional[int] = ...) -> None: ...
 
 class Snapshot(_message.Message):
     __slots__ = ("step", "manifests", "size_bytes")
@@ -103,7 +103,7 @@ class CheckpointOrigin(_message.Message):
     region: str
     variant: int
     in_s3: bool
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., region: _Optional[str] = ..., variant: _Optional[int] = ..., in_s3: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., region: _Optional[str] = ..., variant: _Optional[int] = ..., in_s3: _Optional[bool] = ...) -> None: ...
 
 class CheckpointCopy(_message.Message):
     __slots__ = ("origin", "checkpoint", "is_primary", "is_abandoned", "is_proven")
@@ -117,4 +117,4 @@ class CheckpointCopy(_message.Message):
     is_primary: bool
     is_abandoned: bool
     is_proven: bool
-    def __init__(self, origin: _Optional[_Union[CheckpointOrigin, _Mapping]] = ..., checkpoint: _Optional[_Union[CheckpointRef, _Mapping]] = ..., is_primary: bool = ..., is_abandoned: bool = ..., is_proven: bool = ...) -> None: ...
+    def __init__(self, origin: _Optional[_Union[CheckpointOrigin, _Mapping]] = ..., checkpoint: _Optional[_Union[CheckpointRef, _Mapping]] = ..., is_primary: _Optional[bool] = ..., is_abandoned: _Optional[bool] = ..., is_proven: _Optional[bool] = ...) -> None: ...

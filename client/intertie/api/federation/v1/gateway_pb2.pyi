@@ -17,7 +17,7 @@ class Gateway(_message.Message):
     service_address: str
     public_certificate: bool
     public_services: bool
-    def __init__(self, address: _Optional[str] = ..., trust_pem: _Optional[str] = ..., service_address: _Optional[str] = ..., public_certificate: bool = ..., public_services: bool = ...) -> None: ...
+    def __init__(self, address: _Optional[str] = ..., trust_pem: _Optional[str] = ..., service_address: _Optional[str] = ..., public_certificate: _Optional[bool] = ..., public_services: _Optional[bool] = ...) -> None: ...
 
 class GatewayAccess(_message.Message):
     __slots__ = ("gateway", "capability", "ttl_ms", "unreachable")
@@ -29,4 +29,4 @@ class GatewayAccess(_message.Message):
     capability: bytes
     ttl_ms: int
     unreachable: bool
-    def __init__(self, gateway: _Optional[_Union[Gateway, _Mapping]] = ..., capability: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., unreachable: bool = ...) -> None: ...
+    def __init__(self, gateway: _Optional[_Union[Gateway, _Mapping]] = ..., capability: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., unreachable: _Optional[bool] = ...) -> None: ...

@@ -68,7 +68,7 @@ class JoinToken(_message.Message):
     revoked: bool
     endpoints: _containers.RepeatedScalarFieldContainer[str]
     warning: str
-    def __init__(self, name: _Optional[str] = ..., purpose: _Optional[_Union[JoinPurpose, str]] = ..., token: _Optional[str] = ..., subject: _Optional[str] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., max_uses: _Optional[int] = ..., uses: _Optional[int] = ..., pre_approved: bool = ..., networks: _Optional[_Iterable[str]] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., revoked: bool = ..., endpoints: _Optional[_Iterable[str]] = ..., warning: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., purpose: _Optional[_Union[JoinPurpose, str]] = ..., token: _Optional[str] = ..., subject: _Optional[str] = ..., expire_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., max_uses: _Optional[int] = ..., uses: _Optional[int] = ..., pre_approved: _Optional[bool] = ..., networks: _Optional[_Iterable[str]] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., revoked: _Optional[bool] = ..., endpoints: _Optional[_Iterable[str]] = ..., warning: _Optional[str] = ...) -> None: ...
 
 class Credentials(_message.Message):
     __slots__ = ("cert_pem", "chain_pem", "trust_pem", "serial", "expire_time", "region_trust_pem", "join_endpoints")

@@ -27,7 +27,7 @@ class ReadMemberOutputsRequest(_message.Message):
     region: str
     members: _containers.RepeatedCompositeFieldContainer[MemberRead]
     with_metrics: bool
-    def __init__(self, name: _Optional[str] = ..., region: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberRead, _Mapping]]] = ..., with_metrics: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., region: _Optional[str] = ..., members: _Optional[_Iterable[_Union[MemberRead, _Mapping]]] = ..., with_metrics: _Optional[bool] = ...) -> None: ...
 
 class MemberOutputs(_message.Message):
     __slots__ = ("trees", "contents")

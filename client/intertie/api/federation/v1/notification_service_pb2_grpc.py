@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import notification_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_notification__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class NotificationServiceStub(object):
+class NotificationServiceStub:
     """Manages the notification target of the caller. Nobody can read or change that of another user.
     """
 
@@ -47,7 +47,7 @@ class NotificationServiceStub(object):
                 _registered_method=True)
 
 
-class NotificationServiceServicer(object):
+class NotificationServiceServicer:
     """Manages the notification target of the caller. Nobody can read or change that of another user.
     """
 
@@ -86,7 +86,7 @@ def add_NotificationServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class NotificationService(object):
+class NotificationService:
     """Manages the notification target of the caller. Nobody can read or change that of another user.
     """
 

@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import policy_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_policy__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class PolicyServiceStub(object):
+class PolicyServiceStub:
     """Manages the residency policy, which defines where tasks and their data may be. Every
     authenticated caller may read it. Only administrators may change it.
     """
@@ -53,7 +53,7 @@ class PolicyServiceStub(object):
                 _registered_method=True)
 
 
-class PolicyServiceServicer(object):
+class PolicyServiceServicer:
     """Manages the residency policy, which defines where tasks and their data may be. Every
     authenticated caller may read it. Only administrators may change it.
     """
@@ -105,7 +105,7 @@ def add_PolicyServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class PolicyService(object):
+class PolicyService:
     """Manages the residency policy, which defines where tasks and their data may be. Every
     authenticated caller may read it. Only administrators may change it.
     """

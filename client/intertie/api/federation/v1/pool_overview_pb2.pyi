@@ -95,7 +95,7 @@ class OverviewDevice(_message.Message):
     utilization_percent: int
     holders: _containers.RepeatedCompositeFieldContainer[OverviewRun]
     is_reserved: bool
-    def __init__(self, index: _Optional[int] = ..., model: _Optional[str] = ..., availability: _Optional[_Union[Availability, str]] = ..., utilization_percent: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[OverviewRun, _Mapping]]] = ..., is_reserved: bool = ...) -> None: ...
+    def __init__(self, index: _Optional[int] = ..., model: _Optional[str] = ..., availability: _Optional[_Union[Availability, str]] = ..., utilization_percent: _Optional[int] = ..., holders: _Optional[_Iterable[_Union[OverviewRun, _Mapping]]] = ..., is_reserved: _Optional[bool] = ...) -> None: ...
 
 class OverviewRun(_message.Message):
     __slots__ = ("project", "user", "task_id", "name", "devices", "since_time", "idle_ms", "wait_detail")

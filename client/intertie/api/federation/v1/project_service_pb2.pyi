@@ -104,7 +104,7 @@ class ProjectTrust(_message.Message):
     within: _containers.RepeatedScalarFieldContainer[str]
     not_within: _containers.RepeatedScalarFieldContainer[str]
     allow_relay: bool
-    def __init__(self, regions: _Optional[_Iterable[str]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., allow_relay: bool = ...) -> None: ...
+    def __init__(self, regions: _Optional[_Iterable[str]] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., allow_relay: _Optional[bool] = ...) -> None: ...
 
 class GetProjectTrustRequest(_message.Message):
     __slots__ = ("name",)
@@ -122,7 +122,7 @@ class SetProjectTrustRequest(_message.Message):
     trust: ProjectTrust
     stop_runs: bool
     reason: str
-    def __init__(self, name: _Optional[str] = ..., trust: _Optional[_Union[ProjectTrust, _Mapping]] = ..., stop_runs: bool = ..., reason: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., trust: _Optional[_Union[ProjectTrust, _Mapping]] = ..., stop_runs: _Optional[bool] = ..., reason: _Optional[str] = ...) -> None: ...
 
 class SetProjectHomeRequest(_message.Message):
     __slots__ = ("name", "home", "on_disconnect", "reason")

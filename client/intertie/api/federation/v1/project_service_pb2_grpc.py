@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import project_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_project__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ProjectServiceStub(object):
+class ProjectServiceStub:
     """Manages the settings and quotas of projects. Administrators may change them. A user may read
     their own project.
     """
@@ -78,7 +78,7 @@ class ProjectServiceStub(object):
                 _registered_method=True)
 
 
-class ProjectServiceServicer(object):
+class ProjectServiceServicer:
     """Manages the settings and quotas of projects. Administrators may change them. A user may read
     their own project.
     """
@@ -190,7 +190,7 @@ def add_ProjectServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ProjectService(object):
+class ProjectService:
     """Manages the settings and quotas of projects. Administrators may change them. A user may read
     their own project.
     """

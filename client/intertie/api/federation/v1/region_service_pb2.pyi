@@ -81,7 +81,7 @@ class Region(_message.Message):
     coordinates: str
     homes: _containers.RepeatedCompositeFieldContainer[HomeAgreement]
     only_lends: bool
-    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RegionState, str]] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., jurisdiction: _Optional[str] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., software: _Optional[str] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., assigned_runs: _Optional[int] = ..., state_reason: _Optional[str] = ..., state_actor: _Optional[str] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., beacon: _Optional[str] = ..., bandwidth: _Optional[int] = ..., bandwidth_age_ms: _Optional[int] = ..., gateway: _Optional[str] = ..., coordinates: _Optional[str] = ..., homes: _Optional[_Iterable[_Union[HomeAgreement, _Mapping]]] = ..., only_lends: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[_states_pb2.RegionState, str]] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., jurisdiction: _Optional[str] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., software: _Optional[str] = ..., summary: _Optional[_Union[_pool_pb2.Summary, _Mapping]] = ..., assigned_runs: _Optional[int] = ..., state_reason: _Optional[str] = ..., state_actor: _Optional[str] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., beacon: _Optional[str] = ..., bandwidth: _Optional[int] = ..., bandwidth_age_ms: _Optional[int] = ..., gateway: _Optional[str] = ..., coordinates: _Optional[str] = ..., homes: _Optional[_Iterable[_Union[HomeAgreement, _Mapping]]] = ..., only_lends: _Optional[bool] = ...) -> None: ...
 
 class HomeAgreement(_message.Message):
     __slots__ = ("project", "region", "state")
@@ -151,7 +151,7 @@ class Rtt(_message.Message):
     samples: int
     lost: int
     age_ms: int
-    def __init__(self, origin: _Optional[str] = ..., region: _Optional[str] = ..., measured: bool = ..., p50_us: _Optional[int] = ..., p95_us: _Optional[int] = ..., samples: _Optional[int] = ..., lost: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, origin: _Optional[str] = ..., region: _Optional[str] = ..., measured: _Optional[bool] = ..., p50_us: _Optional[int] = ..., p95_us: _Optional[int] = ..., samples: _Optional[int] = ..., lost: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class ListJoinRequestsRequest(_message.Message):
     __slots__ = ("page_size", "page_token", "show_decided")
@@ -161,7 +161,7 @@ class ListJoinRequestsRequest(_message.Message):
     page_size: int
     page_token: str
     show_decided: bool
-    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., show_decided: bool = ...) -> None: ...
+    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., show_decided: _Optional[bool] = ...) -> None: ...
 
 class ListJoinRequestsResponse(_message.Message):
     __slots__ = ("joins", "next_page_token")
@@ -257,7 +257,7 @@ class Drain(_message.Message):
     handover_bytes: int
     handover_problem: str
     handover_secrets: int
-    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[DrainState, str]] = ..., guests: _Optional[int] = ..., guests_left: _Optional[int] = ..., guests_waited_for: _Optional[int] = ..., deadline: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., leave: bool = ..., reason: _Optional[str] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., discard_data: bool = ..., handover_tasks: _Optional[int] = ..., handover_bytes: _Optional[int] = ..., handover_problem: _Optional[str] = ..., handover_secrets: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[DrainState, str]] = ..., guests: _Optional[int] = ..., guests_left: _Optional[int] = ..., guests_waited_for: _Optional[int] = ..., deadline: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., leave: _Optional[bool] = ..., reason: _Optional[str] = ..., creator: _Optional[str] = ..., create_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., discard_data: _Optional[bool] = ..., handover_tasks: _Optional[int] = ..., handover_bytes: _Optional[int] = ..., handover_problem: _Optional[str] = ..., handover_secrets: _Optional[int] = ...) -> None: ...
 
 class CreateDrainRequest(_message.Message):
     __slots__ = ("parent", "reason", "deadline", "leave", "request_id", "gate", "discard_data", "immediate")
@@ -277,7 +277,7 @@ class CreateDrainRequest(_message.Message):
     gate: _change_service_pb2.GateOptions
     discard_data: bool
     immediate: bool
-    def __init__(self, parent: _Optional[str] = ..., reason: _Optional[str] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., leave: bool = ..., request_id: _Optional[str] = ..., gate: _Optional[_Union[_change_service_pb2.GateOptions, _Mapping]] = ..., discard_data: bool = ..., immediate: bool = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., reason: _Optional[str] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., leave: _Optional[bool] = ..., request_id: _Optional[str] = ..., gate: _Optional[_Union[_change_service_pb2.GateOptions, _Mapping]] = ..., discard_data: _Optional[bool] = ..., immediate: _Optional[bool] = ...) -> None: ...
 
 class GetDrainRequest(_message.Message):
     __slots__ = ("name",)

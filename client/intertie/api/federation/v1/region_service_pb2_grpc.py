@@ -8,7 +8,7 @@ from intertie.api.federation.v1 import join_pb2 as intertie_dot_api_dot_federati
 from intertie.api.federation.v1 import region_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_region__service__pb2
 from intertie.api.federation.v1 import restore_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_restore__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -28,7 +28,7 @@ if _version_not_supported:
     )
 
 
-class RegionServiceStub(object):
+class RegionServiceStub:
     """Manages regions. Callers: operators and administrators. Every authenticated caller may read
     regions.
     """
@@ -126,7 +126,7 @@ class RegionServiceStub(object):
                 _registered_method=True)
 
 
-class RegionServiceServicer(object):
+class RegionServiceServicer:
     """Manages regions. Callers: operators and administrators. Every authenticated caller may read
     regions.
     """
@@ -346,7 +346,7 @@ def add_RegionServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class RegionService(object):
+class RegionService:
     """Manages regions. Callers: operators and administrators. Every authenticated caller may read
     regions.
     """

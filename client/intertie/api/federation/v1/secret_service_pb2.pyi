@@ -24,7 +24,7 @@ class Secret(_message.Message):
     update_time: _timestamp_pb2.Timestamp
     updated_by: str
     shared: bool
-    def __init__(self, name: _Optional[str] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., updated_by: _Optional[str] = ..., shared: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., update_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., updated_by: _Optional[str] = ..., shared: _Optional[bool] = ...) -> None: ...
 
 class SetSecretRequest(_message.Message):
     __slots__ = ("parent", "secret", "scope", "value", "within", "regions", "version", "shared", "residency", "placement")
@@ -48,7 +48,7 @@ class SetSecretRequest(_message.Message):
     shared: bool
     residency: _task_spec_pb2.Residency
     placement: _task_spec_pb2.Placement
-    def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ..., scope: _Optional[str] = ..., value: _Optional[bytes] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., shared: bool = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ..., scope: _Optional[str] = ..., value: _Optional[bytes] = ..., within: _Optional[_Iterable[str]] = ..., regions: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., shared: _Optional[bool] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., placement: _Optional[_Union[_task_spec_pb2.Placement, _Mapping]] = ...) -> None: ...
 
 class ListSecretsRequest(_message.Message):
     __slots__ = ("parent",)
@@ -70,7 +70,7 @@ class DeleteSecretRequest(_message.Message):
     parent: str
     secret: str
     shared: bool
-    def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ..., shared: bool = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., secret: _Optional[str] = ..., shared: _Optional[bool] = ...) -> None: ...
 
 class LocateSecretRequest(_message.Message):
     __slots__ = ("parent", "residency", "placement")
@@ -110,7 +110,7 @@ class GetRunSecretsRequest(_message.Message):
     task: str
     run: int
     for_preparation: bool
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., for_preparation: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., for_preparation: _Optional[bool] = ...) -> None: ...
 
 class GetRunSecretsResponse(_message.Message):
     __slots__ = ("secrets",)

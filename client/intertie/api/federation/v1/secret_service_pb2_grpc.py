@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import secret_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_secret__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class SecretServiceStub(object):
+class SecretServiceStub:
     """Stores secrets and delivers them to runs.
 
     The value of a restricted secret never reaches the federation. The client encrypts it with a new
@@ -75,7 +75,7 @@ class SecretServiceStub(object):
                 _registered_method=True)
 
 
-class SecretServiceServicer(object):
+class SecretServiceServicer:
     """Stores secrets and delivers them to runs.
 
     The value of a restricted secret never reaches the federation. The client encrypts it with a new
@@ -178,7 +178,7 @@ def add_SecretServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class SecretService(object):
+class SecretService:
     """Stores secrets and delivers them to runs.
 
     The value of a restricted secret never reaches the federation. The client encrypts it with a new

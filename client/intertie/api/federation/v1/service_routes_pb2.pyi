@@ -89,7 +89,7 @@ class ServiceRoute(_message.Message):
     public: bool
     cors: _containers.RepeatedScalarFieldContainer[str]
     all_paths: bool
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., protocol: _Optional[_Union[_task_spec_pb2.ServiceProtocol, str]] = ..., idempotent: bool = ..., queue_timeout_ms: _Optional[int] = ..., request_timeout_ms: _Optional[int] = ..., key_sha256s: _Optional[_Iterable[str]] = ..., peers: _Optional[_Iterable[str]] = ..., sources: _Optional[_Iterable[str]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., models: _Optional[_Iterable[str]] = ..., affinity: _Optional[_Union[_task_spec_pb2.ServiceAffinity, str]] = ..., key_limits: _Optional[_Mapping[str, int]] = ..., public: bool = ..., cors: _Optional[_Iterable[str]] = ..., all_paths: bool = ...) -> None: ...
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., protocol: _Optional[_Union[_task_spec_pb2.ServiceProtocol, str]] = ..., idempotent: _Optional[bool] = ..., queue_timeout_ms: _Optional[int] = ..., request_timeout_ms: _Optional[int] = ..., key_sha256s: _Optional[_Iterable[str]] = ..., peers: _Optional[_Iterable[str]] = ..., sources: _Optional[_Iterable[str]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., models: _Optional[_Iterable[str]] = ..., affinity: _Optional[_Union[_task_spec_pb2.ServiceAffinity, str]] = ..., key_limits: _Optional[_Mapping[str, int]] = ..., public: _Optional[bool] = ..., cors: _Optional[_Iterable[str]] = ..., all_paths: _Optional[bool] = ...) -> None: ...
 
 class ServicePeer(_message.Message):
     __slots__ = ("region", "gateway", "jurisdiction")

@@ -99,7 +99,7 @@ class Service(_message.Message):
     replicas: _containers.RepeatedCompositeFieldContainer[Replica]
     settled: bool
     user: str
-    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., protocol: _Optional[_Union[_task_spec_pb2.ServiceProtocol, str]] = ..., revisions: _Optional[_Iterable[_Union[Revision, _Mapping]]] = ..., keys: _Optional[_Iterable[_Union[ServiceKey, _Mapping]]] = ..., regions: _Optional[_Iterable[_Union[ServiceRegion, _Mapping]]] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., settled: bool = ..., user: _Optional[str] = ...) -> None: ...
+    def __init__(self, project: _Optional[str] = ..., name: _Optional[str] = ..., protocol: _Optional[_Union[_task_spec_pb2.ServiceProtocol, str]] = ..., revisions: _Optional[_Iterable[_Union[Revision, _Mapping]]] = ..., keys: _Optional[_Iterable[_Union[ServiceKey, _Mapping]]] = ..., regions: _Optional[_Iterable[_Union[ServiceRegion, _Mapping]]] = ..., replicas: _Optional[_Iterable[_Union[Replica, _Mapping]]] = ..., settled: _Optional[bool] = ..., user: _Optional[str] = ...) -> None: ...
 
 class Revision(_message.Message):
     __slots__ = ("number", "task", "state", "replicas", "create_time", "message", "failed_task", "models")
@@ -165,7 +165,7 @@ class ServiceRegion(_message.Message):
     public_certificate: bool
     public: bool
     websockets: int
-    def __init__(self, region: _Optional[str] = ..., peers: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., trust_pem: _Optional[str] = ..., reachable: bool = ..., desired: _Optional[int] = ..., in_flight: _Optional[int] = ..., queued: _Optional[int] = ..., scaling: _Optional[_Union[ScalingStatus, _Mapping]] = ..., traffic: _Optional[_Union[_service_routes_pb2.ServiceTraffic, _Mapping]] = ..., usage: _Optional[_Iterable[_Union[_service_routes_pb2.KeyUsage, _Mapping]]] = ..., public_certificate: bool = ..., public: bool = ..., websockets: _Optional[int] = ...) -> None: ...
+    def __init__(self, region: _Optional[str] = ..., peers: _Optional[_Iterable[str]] = ..., url: _Optional[str] = ..., trust_pem: _Optional[str] = ..., reachable: _Optional[bool] = ..., desired: _Optional[int] = ..., in_flight: _Optional[int] = ..., queued: _Optional[int] = ..., scaling: _Optional[_Union[ScalingStatus, _Mapping]] = ..., traffic: _Optional[_Union[_service_routes_pb2.ServiceTraffic, _Mapping]] = ..., usage: _Optional[_Iterable[_Union[_service_routes_pb2.KeyUsage, _Mapping]]] = ..., public_certificate: _Optional[bool] = ..., public: _Optional[bool] = ..., websockets: _Optional[int] = ...) -> None: ...
 
 class ScalingStatus(_message.Message):
     __slots__ = ("rule", "reason", "saving", "replica_time_change")

@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import serving_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_serving__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ServingServiceStub(object):
+class ServingServiceStub:
     """Reads and changes services. To create or update one, call TaskService.CreateTask with a spec of
     KIND_SERVICE. A service's name is `projects/{project}/services/{name}`.
     """
@@ -58,7 +58,7 @@ class ServingServiceStub(object):
                 _registered_method=True)
 
 
-class ServingServiceServicer(object):
+class ServingServiceServicer:
     """Reads and changes services. To create or update one, call TaskService.CreateTask with a spec of
     KIND_SERVICE. A service's name is `projects/{project}/services/{name}`.
     """
@@ -122,7 +122,7 @@ def add_ServingServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ServingService(object):
+class ServingService:
     """Reads and changes services. To create or update one, call TaskService.CreateTask with a spec of
     KIND_SERVICE. A service's name is `projects/{project}/services/{name}`.
     """

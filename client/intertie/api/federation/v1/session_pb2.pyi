@@ -152,7 +152,7 @@ class RegionHello(_message.Message):
     changes_runs: bool
     features: _containers.RepeatedScalarFieldContainer[str]
     only_lends: bool
-    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., log_vkey: _Optional[str] = ..., beacon: _Optional[str] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., coordinates: _Optional[str] = ..., gateway: _Optional[_Union[_gateway_pb2.Gateway, _Mapping]] = ..., log_key_rotations: _Optional[_Iterable[str]] = ..., copy_bytes: _Optional[int] = ..., gates_drains: bool = ..., max_project_bytes: _Optional[int] = ..., takes_last_disks: bool = ..., changes_runs: bool = ..., features: _Optional[_Iterable[str]] = ..., only_lends: bool = ...) -> None: ...
+    def __init__(self, region: _Optional[str] = ..., incarnation: _Optional[str] = ..., jurisdiction: _Optional[str] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., log_vkey: _Optional[str] = ..., beacon: _Optional[str] = ..., high_water: _Optional[_Union[HighWater, _Mapping]] = ..., coordinates: _Optional[str] = ..., gateway: _Optional[_Union[_gateway_pb2.Gateway, _Mapping]] = ..., log_key_rotations: _Optional[_Iterable[str]] = ..., copy_bytes: _Optional[int] = ..., gates_drains: _Optional[bool] = ..., max_project_bytes: _Optional[int] = ..., takes_last_disks: _Optional[bool] = ..., changes_runs: _Optional[bool] = ..., features: _Optional[_Iterable[str]] = ..., only_lends: _Optional[bool] = ...) -> None: ...
 
 class HighWater(_message.Message):
     __slots__ = ("generation", "mark_ms", "proof")
@@ -210,7 +210,7 @@ class Offer(_message.Message):
     destroyed_ms: int
     node_warning: str
     reservation: str
-    def __init__(self, id: _Optional[str] = ..., units: _Optional[int] = ..., units_now: _Optional[int] = ..., expected_wait_ms: _Optional[int] = ..., hold_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., variant: _Optional[int] = ..., refusal: _Optional[str] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., notice_ms: _Optional[int] = ..., pilot_grace_ms: _Optional[int] = ..., is_storage_full: bool = ..., known_wait_ms: _Optional[int] = ..., destroyed_ms: _Optional[int] = ..., node_warning: _Optional[str] = ..., reservation: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., units: _Optional[int] = ..., units_now: _Optional[int] = ..., expected_wait_ms: _Optional[int] = ..., hold_ms: _Optional[int] = ..., incarnation: _Optional[str] = ..., variant: _Optional[int] = ..., refusal: _Optional[str] = ..., position: _Optional[int] = ..., preempts: _Optional[int] = ..., saturated: _Optional[str] = ..., staging_allowance_ms: _Optional[int] = ..., notice_ms: _Optional[int] = ..., pilot_grace_ms: _Optional[int] = ..., is_storage_full: _Optional[bool] = ..., known_wait_ms: _Optional[int] = ..., destroyed_ms: _Optional[int] = ..., node_warning: _Optional[str] = ..., reservation: _Optional[str] = ...) -> None: ...
 
 class AssignAck(_message.Message):
     __slots__ = ("task", "epoch", "accepted", "reason", "message")
@@ -224,7 +224,7 @@ class AssignAck(_message.Message):
     accepted: bool
     reason: str
     message: str
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., accepted: bool = ..., reason: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., accepted: _Optional[bool] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
 class RunUpdate(_message.Message):
     __slots__ = ("task", "token", "revision", "state", "outcome", "node", "placements", "started_ms", "ended_ms", "exit_code", "signal", "failure_class", "cause", "message", "useful_ms", "lost_ms", "reclaimed_ms", "staging_ms", "billed_staging_ms", "device_model", "fetch_rates", "resumed_step", "checkpoint", "outputs", "logs", "excluded", "failures", "attestation", "wait", "nodes", "run_ms", "image_digest", "pins", "placement_reasons", "proof_salt", "record", "conditions", "progress", "is_redacted", "last_disk", "update_number", "update_refusal", "interruption", "save_warning", "all_conditions")
@@ -325,7 +325,7 @@ class RunUpdate(_message.Message):
     interruption: _move_cost_pb2.RunInterruption
     save_warning: str
     all_conditions: _containers.RepeatedCompositeFieldContainer[_run_conditions_pb2.RunCondition]
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., revision: _Optional[int] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., placements: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[_Union[_states_pb2.Party, str]] = ..., message: _Optional[str] = ..., useful_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., reclaimed_ms: _Optional[int] = ..., staging_ms: _Optional[int] = ..., billed_staging_ms: _Optional[int] = ..., device_model: _Optional[str] = ..., fetch_rates: _Optional[_Mapping[str, int]] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., run_ms: _Optional[int] = ..., image_digest: _Optional[str] = ..., pins: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., proof_salt: _Optional[str] = ..., record: _Optional[_Union[_run_record_pb2.RecordedRun, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., is_redacted: bool = ..., last_disk: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., update_number: _Optional[int] = ..., update_refusal: _Optional[str] = ..., interruption: _Optional[_Union[_move_cost_pb2.RunInterruption, _Mapping]] = ..., save_warning: _Optional[str] = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., revision: _Optional[int] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., node: _Optional[str] = ..., placements: _Optional[int] = ..., started_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., exit_code: _Optional[int] = ..., signal: _Optional[int] = ..., failure_class: _Optional[_Union[_states_pb2.FailureClass, str]] = ..., cause: _Optional[_Union[_states_pb2.Party, str]] = ..., message: _Optional[str] = ..., useful_ms: _Optional[int] = ..., lost_ms: _Optional[int] = ..., reclaimed_ms: _Optional[int] = ..., staging_ms: _Optional[int] = ..., billed_staging_ms: _Optional[int] = ..., device_model: _Optional[str] = ..., fetch_rates: _Optional[_Mapping[str, int]] = ..., resumed_step: _Optional[int] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., logs: _Optional[_Iterable[_Union[_files_pb2.StoredFile, _Mapping]]] = ..., excluded: _Optional[_Iterable[str]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., nodes: _Optional[_Iterable[str]] = ..., run_ms: _Optional[int] = ..., image_digest: _Optional[str] = ..., pins: _Optional[str] = ..., placement_reasons: _Optional[_Iterable[str]] = ..., proof_salt: _Optional[str] = ..., record: _Optional[_Union[_run_record_pb2.RecordedRun, _Mapping]] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., is_redacted: _Optional[bool] = ..., last_disk: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., update_number: _Optional[int] = ..., update_refusal: _Optional[str] = ..., interruption: _Optional[_Union[_move_cost_pb2.RunInterruption, _Mapping]] = ..., save_warning: _Optional[str] = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ...) -> None: ...
 
 class InventoryEntry(_message.Message):
     __slots__ = ("task", "token", "state", "revision")
@@ -349,7 +349,7 @@ class RunInventory(_message.Message):
     entries: _containers.RepeatedCompositeFieldContainer[InventoryEntry]
     last: bool
     restored: bool
-    def __init__(self, id: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[InventoryEntry, _Mapping]]] = ..., last: bool = ..., restored: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., entries: _Optional[_Iterable[_Union[InventoryEntry, _Mapping]]] = ..., last: _Optional[bool] = ..., restored: _Optional[bool] = ...) -> None: ...
 
 class ByteChunk(_message.Message):
     __slots__ = ("id", "data", "offset", "next_offset", "final", "error", "error_message", "end_offset", "index")
@@ -371,7 +371,7 @@ class ByteChunk(_message.Message):
     error_message: str
     end_offset: int
     index: bytes
-    def __init__(self, id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., final: bool = ..., error: _Optional[str] = ..., error_message: _Optional[str] = ..., end_offset: _Optional[int] = ..., index: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., data: _Optional[bytes] = ..., offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., final: _Optional[bool] = ..., error: _Optional[str] = ..., error_message: _Optional[str] = ..., end_offset: _Optional[int] = ..., index: _Optional[bytes] = ...) -> None: ...
 
 class FederationHello(_message.Message):
     __slots__ = ("replica", "software", "protocol", "generation", "shard_epoch", "regions_trust_pem", "refuses_simulated_devices")
@@ -389,7 +389,7 @@ class FederationHello(_message.Message):
     shard_epoch: int
     regions_trust_pem: str
     refuses_simulated_devices: bool
-    def __init__(self, replica: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., generation: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., regions_trust_pem: _Optional[str] = ..., refuses_simulated_devices: bool = ...) -> None: ...
+    def __init__(self, replica: _Optional[str] = ..., software: _Optional[str] = ..., protocol: _Optional[int] = ..., generation: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., regions_trust_pem: _Optional[str] = ..., refuses_simulated_devices: _Optional[bool] = ...) -> None: ...
 
 class LeaseGrant(_message.Message):
     __slots__ = ("seq", "lease_ms", "high_water", "min_generation", "weights")
@@ -446,7 +446,7 @@ class OfferRequest(_message.Message):
     estimate_ms: int
     checkpoint_ms: int
     user: str
-    def __init__(self, id: _Optional[str] = ..., resource_requests: _Optional[_Iterable[_Union[_pool_pb2.ResourceRequest, _Mapping]]] = ..., count: _Optional[int] = ..., hold_ms: _Optional[int] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., interruptible: bool = ..., timeout_ms: _Optional[int] = ..., write_ms: _Optional[int] = ..., at_home: bool = ..., wants_known_wait: bool = ..., estimate_ms: _Optional[int] = ..., checkpoint_ms: _Optional[int] = ..., user: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., resource_requests: _Optional[_Iterable[_Union[_pool_pb2.ResourceRequest, _Mapping]]] = ..., count: _Optional[int] = ..., hold_ms: _Optional[int] = ..., within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., excluded: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., interruptible: _Optional[bool] = ..., timeout_ms: _Optional[int] = ..., write_ms: _Optional[int] = ..., at_home: _Optional[bool] = ..., wants_known_wait: _Optional[bool] = ..., estimate_ms: _Optional[int] = ..., checkpoint_ms: _Optional[int] = ..., user: _Optional[str] = ...) -> None: ...
 
 class QueueInfo(_message.Message):
     __slots__ = ("project", "weight", "priority", "attained_ms", "waited_ms", "slack_ms", "as_of_ms", "name_hash", "interactive", "preemptions", "principal")
@@ -472,7 +472,7 @@ class QueueInfo(_message.Message):
     interactive: bool
     preemptions: int
     principal: str
-    def __init__(self, project: _Optional[str] = ..., weight: _Optional[int] = ..., priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., attained_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., slack_ms: _Optional[int] = ..., as_of_ms: _Optional[int] = ..., name_hash: _Optional[int] = ..., interactive: bool = ..., preemptions: _Optional[int] = ..., principal: _Optional[str] = ...) -> None: ...
+    def __init__(self, project: _Optional[str] = ..., weight: _Optional[int] = ..., priority: _Optional[_Union[_task_spec_pb2.Priority, str]] = ..., attained_ms: _Optional[int] = ..., waited_ms: _Optional[int] = ..., slack_ms: _Optional[int] = ..., as_of_ms: _Optional[int] = ..., name_hash: _Optional[int] = ..., interactive: _Optional[bool] = ..., preemptions: _Optional[int] = ..., principal: _Optional[str] = ...) -> None: ...
 
 class OfferRelease(_message.Message):
     __slots__ = ("id",)
@@ -575,7 +575,7 @@ class Assignment(_message.Message):
     inputs_revision: int
     git_commit: str
     variables: _containers.ScalarMap[str, str]
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., submit_user: _Optional[str] = ..., user: _Optional[str] = ..., cache_scope: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., image_digests: _Optional[_Mapping[int, str]] = ..., pins: _Optional[_Iterable[str]] = ..., checkpoint_origin: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., has_other_copy: bool = ..., follows_reclaim: bool = ..., uncounted_runs: _Optional[int] = ..., fenced_runs: _Optional[_Iterable[int]] = ..., max_share: _Optional[int] = ..., preparation: _Optional[int] = ..., at_home: bool = ..., reclaimable: bool = ..., default_on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., inputs_revision: _Optional[int] = ..., git_commit: _Optional[str] = ..., variables: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., shard: _Optional[int] = ..., shard_epoch: _Optional[int] = ..., offer: _Optional[str] = ..., variant: _Optional[int] = ..., local_retries: _Optional[int] = ..., index: _Optional[int] = ..., spec: _Optional[bytes] = ..., principal: _Optional[str] = ..., submit_user: _Optional[str] = ..., user: _Optional[str] = ..., cache_scope: _Optional[str] = ..., payer: _Optional[str] = ..., excluded: _Optional[_Iterable[str]] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., places: _Optional[_Mapping[str, str]] = ..., deadline_ms: _Optional[int] = ..., last_seen: _Optional[_Union[LastSeenRun, _Mapping]] = ..., relays: _Optional[_Iterable[str]] = ..., queue: _Optional[_Union[QueueInfo, _Mapping]] = ..., image_digests: _Optional[_Mapping[int, str]] = ..., pins: _Optional[_Iterable[str]] = ..., checkpoint_origin: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., has_other_copy: _Optional[bool] = ..., follows_reclaim: _Optional[bool] = ..., uncounted_runs: _Optional[int] = ..., fenced_runs: _Optional[_Iterable[int]] = ..., max_share: _Optional[int] = ..., preparation: _Optional[int] = ..., at_home: _Optional[bool] = ..., reclaimable: _Optional[bool] = ..., default_on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., inputs_revision: _Optional[int] = ..., git_commit: _Optional[str] = ..., variables: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class Assign(_message.Message):
     __slots__ = ("assignment", "grant", "grant_index", "proof", "envelope")
@@ -617,7 +617,7 @@ class CancelRun(_message.Message):
     is_withdrawn: bool
     discard: bool
     or_fetching: bool
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., reason: _Optional[str] = ..., superseded: bool = ..., evict: bool = ..., if_queued: bool = ..., for_task: bool = ..., max_unsaved_ms: _Optional[int] = ..., prepare_ms: _Optional[int] = ..., is_withdrawn: bool = ..., discard: bool = ..., or_fetching: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., reason: _Optional[str] = ..., superseded: _Optional[bool] = ..., evict: _Optional[bool] = ..., if_queued: _Optional[bool] = ..., for_task: _Optional[bool] = ..., max_unsaved_ms: _Optional[int] = ..., prepare_ms: _Optional[int] = ..., is_withdrawn: _Optional[bool] = ..., discard: _Optional[bool] = ..., or_fetching: _Optional[bool] = ...) -> None: ...
 
 class RunClosed(_message.Message):
     __slots__ = ("task", "token")
@@ -675,7 +675,7 @@ class ReadBytes(_message.Message):
     since_ms: int
     members: _containers.RepeatedCompositeFieldContainer[_member_outputs_pb2.MemberRead]
     with_metrics: bool
-    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., checkpoint_blob: _Optional[str] = ..., for_copy: bool = ..., result_blob: _Optional[str] = ..., reader_region: _Optional[str] = ..., verify: bool = ..., since: _Optional[str] = ..., until: _Optional[str] = ..., since_ms: _Optional[int] = ..., members: _Optional[_Iterable[_Union[_member_outputs_pb2.MemberRead, _Mapping]]] = ..., with_metrics: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., limit: _Optional[int] = ..., wait_ms: _Optional[int] = ..., relay: _Optional[str] = ..., reader: _Optional[str] = ..., checkpoint_blob: _Optional[str] = ..., for_copy: _Optional[bool] = ..., result_blob: _Optional[str] = ..., reader_region: _Optional[str] = ..., verify: _Optional[bool] = ..., since: _Optional[str] = ..., until: _Optional[str] = ..., since_ms: _Optional[int] = ..., members: _Optional[_Iterable[_Union[_member_outputs_pb2.MemberRead, _Mapping]]] = ..., with_metrics: _Optional[bool] = ...) -> None: ...
 
 class PolicyUpdate(_message.Message):
     __slots__ = ("revision", "sha256", "body")
@@ -753,7 +753,7 @@ class LastSeenRun(_message.Message):
     accepted: bool
     nodes: _containers.RepeatedScalarFieldContainer[str]
     since_ms: int
-    def __init__(self, token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., accepted: bool = ..., nodes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., accepted: _Optional[bool] = ..., nodes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ...) -> None: ...
 
 class ResyncDone(_message.Message):
     __slots__ = ("inventory_id",)
@@ -797,7 +797,7 @@ class ResyncRun(_message.Message):
     at_home: bool
     reclaimable: bool
     default_on_disconnect: _states_pb2.OnDisconnect
-    def __init__(self, update: _Optional[_Union[RunUpdate, _Mapping]] = ..., variant: _Optional[int] = ..., grant: _Optional[bytes] = ..., grant_index: _Optional[int] = ..., proof: _Optional[_Iterable[bytes]] = ..., envelope: _Optional[bytes] = ..., at_home: bool = ..., reclaimable: bool = ..., default_on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ...) -> None: ...
+    def __init__(self, update: _Optional[_Union[RunUpdate, _Mapping]] = ..., variant: _Optional[int] = ..., grant: _Optional[bytes] = ..., grant_index: _Optional[int] = ..., proof: _Optional[_Iterable[bytes]] = ..., envelope: _Optional[bytes] = ..., at_home: _Optional[bool] = ..., reclaimable: _Optional[bool] = ..., default_on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ...) -> None: ...
 
 class GrantRequest(_message.Message):
     __slots__ = ("task", "epoch", "needed_ms")
@@ -879,7 +879,7 @@ class CopyRequest(_message.Message):
     secret: str
     is_last_disk: bool
     is_checkpoint: bool
-    def __init__(self, is_continued: bool = ..., id: _Optional[int] = ..., task: _Optional[str] = ..., source: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., source_jurisdiction: _Optional[str] = ..., run: _Optional[int] = ..., snapshots: _Optional[_Iterable[_Union[_files_pb2.Snapshot, _Mapping]]] = ..., keep: _Optional[_Union[_files_pb2.Snapshot, _Mapping]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., data_classes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ..., proof_for: _Optional[str] = ..., proof_only: bool = ..., check_only: bool = ..., payload: _Optional[str] = ..., secret: _Optional[str] = ..., is_last_disk: bool = ..., is_checkpoint: bool = ...) -> None: ...
+    def __init__(self, is_continued: _Optional[bool] = ..., id: _Optional[int] = ..., task: _Optional[str] = ..., source: _Optional[_Union[_files_pb2.CheckpointOrigin, _Mapping]] = ..., source_jurisdiction: _Optional[str] = ..., run: _Optional[int] = ..., snapshots: _Optional[_Iterable[_Union[_files_pb2.Snapshot, _Mapping]]] = ..., keep: _Optional[_Union[_files_pb2.Snapshot, _Mapping]] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ..., data_classes: _Optional[_Iterable[str]] = ..., since_ms: _Optional[int] = ..., proof_for: _Optional[str] = ..., proof_only: _Optional[bool] = ..., check_only: _Optional[bool] = ..., payload: _Optional[str] = ..., secret: _Optional[str] = ..., is_last_disk: _Optional[bool] = ..., is_checkpoint: _Optional[bool] = ...) -> None: ...
 
 class ReleaseCopy(_message.Message):
     __slots__ = ("id", "task", "run", "when_full")
@@ -891,7 +891,7 @@ class ReleaseCopy(_message.Message):
     task: str
     run: int
     when_full: bool
-    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., when_full: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., task: _Optional[str] = ..., run: _Optional[int] = ..., when_full: _Optional[bool] = ...) -> None: ...
 
 class CopyStatus(_message.Message):
     __slots__ = ("id", "copied_bytes", "done", "error", "message", "lacks_previous", "proof")
@@ -909,7 +909,7 @@ class CopyStatus(_message.Message):
     message: str
     lacks_previous: bool
     proof: str
-    def __init__(self, id: _Optional[int] = ..., copied_bytes: _Optional[int] = ..., done: bool = ..., error: _Optional[str] = ..., message: _Optional[str] = ..., lacks_previous: bool = ..., proof: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., copied_bytes: _Optional[int] = ..., done: _Optional[bool] = ..., error: _Optional[str] = ..., message: _Optional[str] = ..., lacks_previous: _Optional[bool] = ..., proof: _Optional[str] = ...) -> None: ...
 
 class PreparationRequest(_message.Message):
     __slots__ = ("task", "epoch", "for_move", "may_stay", "snapshot")
@@ -923,7 +923,7 @@ class PreparationRequest(_message.Message):
     for_move: bool
     may_stay: bool
     snapshot: _files_pb2.CheckpointRef
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., for_move: bool = ..., may_stay: bool = ..., snapshot: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., for_move: _Optional[bool] = ..., may_stay: _Optional[bool] = ..., snapshot: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ...) -> None: ...
 
 class PreparationEnded(_message.Message):
     __slots__ = ("task", "epoch", "is_ready", "number", "is_build_limited")
@@ -937,7 +937,7 @@ class PreparationEnded(_message.Message):
     is_ready: bool
     number: int
     is_build_limited: bool
-    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., is_ready: bool = ..., number: _Optional[int] = ..., is_build_limited: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., epoch: _Optional[_Union[_token_pb2.Epoch, _Mapping]] = ..., is_ready: _Optional[bool] = ..., number: _Optional[int] = ..., is_build_limited: _Optional[bool] = ...) -> None: ...
 
 class StopPreparation(_message.Message):
     __slots__ = ("task", "epoch", "number")

@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import session_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_session__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class FederationSessionServiceStub(object):
+class FederationSessionServiceStub:
     """Sessions of regions. Callers: regional schedulers.
     """
 
@@ -42,7 +42,7 @@ class FederationSessionServiceStub(object):
                 _registered_method=True)
 
 
-class FederationSessionServiceServicer(object):
+class FederationSessionServiceServicer:
     """Sessions of regions. Callers: regional schedulers.
     """
 
@@ -69,7 +69,7 @@ def add_FederationSessionServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class FederationSessionService(object):
+class FederationSessionService:
     """Sessions of regions. Callers: regional schedulers.
     """
 

@@ -14,7 +14,7 @@ class ReadSnapshotRequest(_message.Message):
     REPLAY_FIELD_NUMBER: _ClassVar[int]
     since: _duration_pb2.Duration
     replay: bool
-    def __init__(self, since: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., replay: bool = ...) -> None: ...
+    def __init__(self, since: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., replay: _Optional[bool] = ...) -> None: ...
 
 class ReadSnapshotResponse(_message.Message):
     __slots__ = ("data",)

@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.federation.v1 import snapshot_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_snapshot__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class SnapshotServiceStub(object):
+class SnapshotServiceStub:
     """Captures a federation or a region for rehearsals. Callers: users and administrators at the
     federation, and operators at their region.
     """
@@ -43,7 +43,7 @@ class SnapshotServiceStub(object):
                 _registered_method=True)
 
 
-class SnapshotServiceServicer(object):
+class SnapshotServiceServicer:
     """Captures a federation or a region for rehearsals. Callers: users and administrators at the
     federation, and operators at their region.
     """
@@ -72,7 +72,7 @@ def add_SnapshotServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class SnapshotService(object):
+class SnapshotService:
     """Captures a federation or a region for rehearsals. Callers: users and administrators at the
     federation, and operators at their region.
     """

@@ -50,7 +50,7 @@ class Condition(_message.Message):
     passed: bool
     runbook: str
     is_warning: bool
-    def __init__(self, subject: _Optional[str] = ..., name: _Optional[str] = ..., need: _Optional[str] = ..., have: _Optional[str] = ..., passed: bool = ..., runbook: _Optional[str] = ..., is_warning: bool = ...) -> None: ...
+    def __init__(self, subject: _Optional[str] = ..., name: _Optional[str] = ..., need: _Optional[str] = ..., have: _Optional[str] = ..., passed: _Optional[bool] = ..., runbook: _Optional[str] = ..., is_warning: _Optional[bool] = ...) -> None: ...
 
 class GetStorageRequest(_message.Message):
     __slots__ = ("name",)
@@ -68,7 +68,7 @@ class StorageReport(_message.Message):
     items: _containers.RepeatedCompositeFieldContainer[StoredData]
     is_truncated: bool
     missing_regions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, totals: _Optional[_Iterable[_Union[StoredData, _Mapping]]] = ..., items: _Optional[_Iterable[_Union[StoredData, _Mapping]]] = ..., is_truncated: bool = ..., missing_regions: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, totals: _Optional[_Iterable[_Union[StoredData, _Mapping]]] = ..., items: _Optional[_Iterable[_Union[StoredData, _Mapping]]] = ..., is_truncated: _Optional[bool] = ..., missing_regions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class StoredData(_message.Message):
     __slots__ = ("region", "project", "owner", "storage_class", "size_bytes", "expire_time")

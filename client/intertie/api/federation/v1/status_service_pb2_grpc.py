@@ -6,7 +6,7 @@ import warnings
 from intertie.api.federation.v1 import pool_overview_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_pool__overview__pb2
 from intertie.api.federation.v1 import status_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_status__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -26,7 +26,7 @@ if _version_not_supported:
     )
 
 
-class StatusServiceStub(object):
+class StatusServiceStub:
     """Reports the health of a federation replica or regional scheduler. Callers: users and operators.
     """
 
@@ -53,7 +53,7 @@ class StatusServiceStub(object):
                 _registered_method=True)
 
 
-class StatusServiceServicer(object):
+class StatusServiceServicer:
     """Reports the health of a federation replica or regional scheduler. Callers: users and operators.
     """
 
@@ -105,7 +105,7 @@ def add_StatusServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class StatusService(object):
+class StatusService:
     """Reports the health of a federation replica or regional scheduler. Callers: users and operators.
     """
 

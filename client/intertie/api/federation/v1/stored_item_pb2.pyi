@@ -68,7 +68,7 @@ class StoredItem(_message.Message):
     problem: str
     failures: int
     retry_time: _timestamp_pb2.Timestamp
-    def __init__(self, kind: _Optional[_Union[ItemKind, str]] = ..., run: _Optional[int] = ..., sha256: _Optional[str] = ..., size: _Optional[int] = ..., wanted_copies: _Optional[int] = ..., locations: _Optional[_Iterable[_Union[ItemLocation, _Mapping]]] = ..., lacks_copy: bool = ..., problem: _Optional[str] = ..., failures: _Optional[int] = ..., retry_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    def __init__(self, kind: _Optional[_Union[ItemKind, str]] = ..., run: _Optional[int] = ..., sha256: _Optional[str] = ..., size: _Optional[int] = ..., wanted_copies: _Optional[int] = ..., locations: _Optional[_Iterable[_Union[ItemLocation, _Mapping]]] = ..., lacks_copy: _Optional[bool] = ..., problem: _Optional[str] = ..., failures: _Optional[int] = ..., retry_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class ItemLocation(_message.Message):
     __slots__ = ("region", "state", "is_damaged")
@@ -78,4 +78,4 @@ class ItemLocation(_message.Message):
     region: str
     state: LocationState
     is_damaged: bool
-    def __init__(self, region: _Optional[str] = ..., state: _Optional[_Union[LocationState, str]] = ..., is_damaged: bool = ...) -> None: ...
+    def __init__(self, region: _Optional[str] = ..., state: _Optional[_Union[LocationState, str]] = ..., is_damaged: _Optional[bool] = ...) -> None: ...

@@ -41,7 +41,7 @@ class CreateTaskRequest(_message.Message):
     fail_if_unmatched: bool
     pending_uploads: _containers.RepeatedScalarFieldContainer[str]
     canonical_spec: bytes
-    def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., request_id: _Optional[str] = ..., validate_only: bool = ..., fail_if_unmatched: bool = ..., pending_uploads: _Optional[_Iterable[str]] = ..., canonical_spec: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., spec: _Optional[_Union[_task_spec_pb2.TaskSpec, _Mapping]] = ..., request_id: _Optional[str] = ..., validate_only: _Optional[bool] = ..., fail_if_unmatched: _Optional[bool] = ..., pending_uploads: _Optional[_Iterable[str]] = ..., canonical_spec: _Optional[bytes] = ...) -> None: ...
 
 class CheckResidencyRequest(_message.Message):
     __slots__ = ("parent", "spec")
@@ -59,7 +59,7 @@ class CheckResidencyResponse(_message.Message):
     gateways: _containers.RepeatedScalarFieldContainer[str]
     relay_allowed: bool
     residency: _task_spec_pb2.Residency
-    def __init__(self, gateways: _Optional[_Iterable[str]] = ..., relay_allowed: bool = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ...) -> None: ...
+    def __init__(self, gateways: _Optional[_Iterable[str]] = ..., relay_allowed: _Optional[bool] = ..., residency: _Optional[_Union[_task_spec_pb2.Residency, _Mapping]] = ...) -> None: ...
 
 class RunLocation(_message.Message):
     __slots__ = ("n", "region", "listing_sha256", "is_continued")
@@ -71,7 +71,7 @@ class RunLocation(_message.Message):
     region: str
     listing_sha256: str
     is_continued: bool
-    def __init__(self, n: _Optional[int] = ..., region: _Optional[str] = ..., listing_sha256: _Optional[str] = ..., is_continued: bool = ...) -> None: ...
+    def __init__(self, n: _Optional[int] = ..., region: _Optional[str] = ..., listing_sha256: _Optional[str] = ..., is_continued: _Optional[bool] = ...) -> None: ...
 
 class BatchCreateTasksItem(_message.Message):
     __slots__ = ("spec", "request_id", "canonical_spec")
@@ -127,7 +127,7 @@ class ListTasksRequest(_message.Message):
     count_only: bool
     count_by: str
     omit_repeated_specs: bool
-    def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., filter: _Optional[str] = ..., count_only: bool = ..., count_by: _Optional[str] = ..., omit_repeated_specs: bool = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., filter: _Optional[str] = ..., count_only: _Optional[bool] = ..., count_by: _Optional[str] = ..., omit_repeated_specs: _Optional[bool] = ...) -> None: ...
 
 class ListTasksResponse(_message.Message):
     __slots__ = ("tasks", "next_page_token", "count", "counts")
@@ -162,7 +162,7 @@ class DeleteTasksResponse(_message.Message):
     PENDING_REGIONS_FIELD_NUMBER: _ClassVar[int]
     more: bool
     pending_regions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, more: bool = ..., pending_regions: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, more: _Optional[bool] = ..., pending_regions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class CancelTaskRequest(_message.Message):
     __slots__ = ("name", "reason", "request_id", "etag", "discard")
@@ -176,7 +176,7 @@ class CancelTaskRequest(_message.Message):
     request_id: str
     etag: str
     discard: bool
-    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., discard: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., discard: _Optional[bool] = ...) -> None: ...
 
 class BatchCancelTasksRequest(_message.Message):
     __slots__ = ("parent", "requests")
@@ -242,7 +242,7 @@ class RetryTaskRequest(_message.Message):
     repeat_lost: bool
     from_older_copy: bool
     code: _task_spec_pb2.RunSpec
-    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: bool = ..., from_start: bool = ..., workspace: _Optional[_Union[_task_pb2.WorkspaceChanges, _Mapping]] = ..., accept_writers: _Optional[_Iterable[str]] = ..., accept_outputs: bool = ..., repeat_lost: bool = ..., from_older_copy: bool = ..., code: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., etag: _Optional[str] = ..., limits: _Optional[_Union[RetryLimits, _Mapping]] = ..., previous_checkpoint: _Optional[bool] = ..., from_start: _Optional[bool] = ..., workspace: _Optional[_Union[_task_pb2.WorkspaceChanges, _Mapping]] = ..., accept_writers: _Optional[_Iterable[str]] = ..., accept_outputs: _Optional[bool] = ..., repeat_lost: _Optional[bool] = ..., from_older_copy: _Optional[bool] = ..., code: _Optional[_Union[_task_spec_pb2.RunSpec, _Mapping]] = ...) -> None: ...
 
 class RetryLimits(_message.Message):
     __slots__ = ("timeout_ms", "deadline_ms", "memory_bytes", "disk_bytes", "budget")
@@ -276,7 +276,7 @@ class ReadTaskCheckpointRequest(_message.Message):
     consumer: str
     wants_url: bool
     batch: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ..., run: _Optional[int] = ..., verify: bool = ..., consumer: _Optional[str] = ..., wants_url: bool = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., sha256: _Optional[str] = ..., offset: _Optional[int] = ..., run: _Optional[int] = ..., verify: _Optional[bool] = ..., consumer: _Optional[str] = ..., wants_url: _Optional[bool] = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReadTaskCheckpointResponse(_message.Message):
     __slots__ = ("data", "offset", "url", "batch")
@@ -381,7 +381,7 @@ class WatchTasksRequest(_message.Message):
     resume_token: str
     tasks: _containers.RepeatedScalarFieldContainer[str]
     send_initial: bool
-    def __init__(self, parent: _Optional[str] = ..., resume_token: _Optional[str] = ..., tasks: _Optional[_Iterable[str]] = ..., send_initial: bool = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., resume_token: _Optional[str] = ..., tasks: _Optional[_Iterable[str]] = ..., send_initial: _Optional[bool] = ...) -> None: ...
 
 class WatchTasksResponse(_message.Message):
     __slots__ = ("events", "tasks", "resume_token")
@@ -437,7 +437,7 @@ class ReadTaskLogsRequest(_message.Message):
     follow: bool
     since_ms: int
     consumer: str
-    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., tail_bytes: _Optional[int] = ..., follow: bool = ..., since_ms: _Optional[int] = ..., consumer: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., rank: _Optional[int] = ..., stream: _Optional[str] = ..., offset: _Optional[int] = ..., tail_bytes: _Optional[int] = ..., follow: _Optional[bool] = ..., since_ms: _Optional[int] = ..., consumer: _Optional[str] = ...) -> None: ...
 
 class ReadTaskLogsResponse(_message.Message):
     __slots__ = ("data", "offset", "index")
@@ -461,7 +461,7 @@ class ListTaskOutputsRequest(_message.Message):
     page_token: str
     all_runs: bool
     run: int
-    def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., all_runs: bool = ..., run: _Optional[int] = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., all_runs: _Optional[bool] = ..., run: _Optional[int] = ...) -> None: ...
 
 class TaskOutput(_message.Message):
     __slots__ = ("path", "sha256", "size_bytes", "run", "mode", "mtime_ns", "directory", "symlink", "hardlink", "rank", "is_continued", "is_undeclared", "extents")
@@ -491,7 +491,7 @@ class TaskOutput(_message.Message):
     is_continued: bool
     is_undeclared: bool
     extents: _containers.RepeatedCompositeFieldContainer[_files_pb2.Extent]
-    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., run: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ..., rank: _Optional[int] = ..., is_continued: bool = ..., is_undeclared: bool = ..., extents: _Optional[_Iterable[_Union[_files_pb2.Extent, _Mapping]]] = ...) -> None: ...
+    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., run: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: _Optional[bool] = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ..., rank: _Optional[int] = ..., is_continued: _Optional[bool] = ..., is_undeclared: _Optional[bool] = ..., extents: _Optional[_Iterable[_Union[_files_pb2.Extent, _Mapping]]] = ...) -> None: ...
 
 class ListTaskOutputsResponse(_message.Message):
     __slots__ = ("outputs", "next_page_token", "other_runs")
@@ -525,7 +525,7 @@ class ReadTaskOutputRequest(_message.Message):
     consumer: str
     wants_url: bool
     batch: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., sha256: _Optional[str] = ..., verify: bool = ..., consumer: _Optional[str] = ..., wants_url: bool = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., path: _Optional[str] = ..., offset: _Optional[int] = ..., rank: _Optional[int] = ..., run: _Optional[int] = ..., sha256: _Optional[str] = ..., verify: _Optional[bool] = ..., consumer: _Optional[str] = ..., wants_url: _Optional[bool] = ..., batch: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReadTaskOutputResponse(_message.Message):
     __slots__ = ("data", "offset", "url", "batch")
@@ -573,7 +573,7 @@ class SubmitTaskRequest(_message.Message):
     fail_if_unmatched: bool
     blobs: _containers.RepeatedScalarFieldContainer[bytes]
     explain: bool
-    def __init__(self, parent: _Optional[str] = ..., canonical_spec: _Optional[bytes] = ..., request_id: _Optional[str] = ..., fail_if_unmatched: bool = ..., blobs: _Optional[_Iterable[bytes]] = ..., explain: bool = ...) -> None: ...
+    def __init__(self, parent: _Optional[str] = ..., canonical_spec: _Optional[bytes] = ..., request_id: _Optional[str] = ..., fail_if_unmatched: _Optional[bool] = ..., blobs: _Optional[_Iterable[bytes]] = ..., explain: _Optional[bool] = ...) -> None: ...
 
 class SubmitTaskResponse(_message.Message):
     __slots__ = ("task", "plan")
@@ -591,7 +591,7 @@ class ListRunLocationsRequest(_message.Message):
     name: str
     run: int
     all_runs: bool
-    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., all_runs: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., run: _Optional[int] = ..., all_runs: _Optional[bool] = ...) -> None: ...
 
 class ListRunLocationsResponse(_message.Message):
     __slots__ = ("runs", "is_waiting")
@@ -599,7 +599,7 @@ class ListRunLocationsResponse(_message.Message):
     IS_WAITING_FIELD_NUMBER: _ClassVar[int]
     runs: _containers.RepeatedCompositeFieldContainer[RunLocation]
     is_waiting: bool
-    def __init__(self, runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ..., is_waiting: bool = ...) -> None: ...
+    def __init__(self, runs: _Optional[_Iterable[_Union[RunLocation, _Mapping]]] = ..., is_waiting: _Optional[bool] = ...) -> None: ...
 
 class ListProducersRequest(_message.Message):
     __slots__ = ("name", "consumer", "page_token")
@@ -671,7 +671,7 @@ class StoredRun(_message.Message):
     is_damaged: bool
     repaired_item: str
     offered_item: str
-    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., manifest: _Optional[str] = ..., drops_last_disk: bool = ..., lost_item: _Optional[str] = ..., is_damaged: bool = ..., repaired_item: _Optional[str] = ..., offered_item: _Optional[str] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., run: _Optional[int] = ..., manifest: _Optional[str] = ..., drops_last_disk: _Optional[bool] = ..., lost_item: _Optional[str] = ..., is_damaged: _Optional[bool] = ..., repaired_item: _Optional[str] = ..., offered_item: _Optional[str] = ...) -> None: ...
 
 class StoredRunStatus(_message.Message):
     __slots__ = ("is_live", "is_needed", "is_snapshot_needed", "is_superseded", "is_continued", "is_elsewhere", "is_handed_back", "is_handing_back")
@@ -691,7 +691,7 @@ class StoredRunStatus(_message.Message):
     is_elsewhere: bool
     is_handed_back: bool
     is_handing_back: bool
-    def __init__(self, is_live: bool = ..., is_needed: bool = ..., is_snapshot_needed: bool = ..., is_superseded: bool = ..., is_continued: bool = ..., is_elsewhere: bool = ..., is_handed_back: bool = ..., is_handing_back: bool = ...) -> None: ...
+    def __init__(self, is_live: _Optional[bool] = ..., is_needed: _Optional[bool] = ..., is_snapshot_needed: _Optional[bool] = ..., is_superseded: _Optional[bool] = ..., is_continued: _Optional[bool] = ..., is_elsewhere: _Optional[bool] = ..., is_handed_back: _Optional[bool] = ..., is_handing_back: _Optional[bool] = ...) -> None: ...
 
 class CheckCheckpointsResponse(_message.Message):
     __slots__ = ("statuses",)

@@ -8,7 +8,7 @@ from intertie.api.federation.v1 import member_outputs_pb2 as intertie_dot_api_do
 from intertie.api.federation.v1 import task_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__pb2
 from intertie.api.federation.v1 import task_service_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_task__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -28,7 +28,7 @@ if _version_not_supported:
     )
 
 
-class TaskServiceStub(object):
+class TaskServiceStub:
     """Manages the tasks of the caller's project. Callers: clients.
 
     To submit a task, call CheckResidency, and put the `residency` of its response into the spec. If
@@ -200,7 +200,7 @@ class TaskServiceStub(object):
                 _registered_method=True)
 
 
-class TaskServiceServicer(object):
+class TaskServiceServicer:
     """Manages the tasks of the caller's project. Callers: clients.
 
     To submit a task, call CheckResidency, and put the `residency` of its response into the spec. If
@@ -600,7 +600,7 @@ def add_TaskServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class TaskService(object):
+class TaskService:
     """Manages the tasks of the caller's project. Callers: clients.
 
     To submit a task, call CheckResidency, and put the `residency` of its response into the spec. If

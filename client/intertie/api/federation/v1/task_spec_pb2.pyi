@@ -130,7 +130,7 @@ class ScheduleSpec(_message.Message):
     cron: str
     time_zone: str
     paused: bool
-    def __init__(self, cron: _Optional[str] = ..., time_zone: _Optional[str] = ..., paused: bool = ...) -> None: ...
+    def __init__(self, cron: _Optional[str] = ..., time_zone: _Optional[str] = ..., paused: _Optional[bool] = ...) -> None: ...
 
 class TaskSpec(_message.Message):
     __slots__ = ("name", "project", "labels", "annotations", "array", "indexes", "matrix", "max_parallel", "depends_on", "run_if", "start_at", "schedule", "allow_failed_members", "connect", "kind", "run", "resources", "gang", "requires", "placement", "latency", "data", "model_weights", "checkpoint", "outputs", "residency", "tolerance", "objective", "budget", "estimate", "priority", "resume_from", "accept_writers", "allow_submit", "submit_limit", "payload", "service", "workspace")
@@ -224,7 +224,7 @@ class TaskSpec(_message.Message):
     payload: PayloadRef
     service: ServiceSpec
     workspace: WorkspaceSpec
-    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., annotations: _Optional[_Mapping[str, str]] = ..., array: _Optional[int] = ..., indexes: _Optional[str] = ..., matrix: _Optional[_Iterable[_Union[Parameter, _Mapping]]] = ..., max_parallel: _Optional[int] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[RunIf, str]] = ..., start_at: _Optional[str] = ..., schedule: _Optional[_Union[ScheduleSpec, _Mapping]] = ..., allow_failed_members: bool = ..., connect: _Optional[_Iterable[_Union[Link, _Mapping]]] = ..., kind: _Optional[_Union[Kind, str]] = ..., run: _Optional[_Union[RunSpec, _Mapping]] = ..., resources: _Optional[_Union[Resources, _Mapping]] = ..., gang: _Optional[_Union[Gang, _Mapping]] = ..., requires: _Optional[_Iterable[str]] = ..., placement: _Optional[_Union[Placement, _Mapping]] = ..., latency: _Optional[_Union[Latency, _Mapping]] = ..., data: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., checkpoint: _Optional[_Union[CheckpointSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[OutputSpec, _Mapping]]] = ..., residency: _Optional[_Union[Residency, _Mapping]] = ..., tolerance: _Optional[_Union[Tolerance, _Mapping]] = ..., objective: _Optional[_Union[Objective, str]] = ..., budget: _Optional[_Union[Budget, _Mapping]] = ..., estimate: _Optional[_Union[Estimate, _Mapping]] = ..., priority: _Optional[_Union[Priority, str]] = ..., resume_from: _Optional[str] = ..., accept_writers: _Optional[_Iterable[str]] = ..., allow_submit: bool = ..., submit_limit: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., payload: _Optional[_Union[PayloadRef, _Mapping]] = ..., service: _Optional[_Union[ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[WorkspaceSpec, _Mapping]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., project: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., annotations: _Optional[_Mapping[str, str]] = ..., array: _Optional[int] = ..., indexes: _Optional[str] = ..., matrix: _Optional[_Iterable[_Union[Parameter, _Mapping]]] = ..., max_parallel: _Optional[int] = ..., depends_on: _Optional[_Iterable[str]] = ..., run_if: _Optional[_Union[RunIf, str]] = ..., start_at: _Optional[str] = ..., schedule: _Optional[_Union[ScheduleSpec, _Mapping]] = ..., allow_failed_members: _Optional[bool] = ..., connect: _Optional[_Iterable[_Union[Link, _Mapping]]] = ..., kind: _Optional[_Union[Kind, str]] = ..., run: _Optional[_Union[RunSpec, _Mapping]] = ..., resources: _Optional[_Union[Resources, _Mapping]] = ..., gang: _Optional[_Union[Gang, _Mapping]] = ..., requires: _Optional[_Iterable[str]] = ..., placement: _Optional[_Union[Placement, _Mapping]] = ..., latency: _Optional[_Union[Latency, _Mapping]] = ..., data: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., model_weights: _Optional[_Iterable[_Union[DataItem, _Mapping]]] = ..., checkpoint: _Optional[_Union[CheckpointSpec, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[OutputSpec, _Mapping]]] = ..., residency: _Optional[_Union[Residency, _Mapping]] = ..., tolerance: _Optional[_Union[Tolerance, _Mapping]] = ..., objective: _Optional[_Union[Objective, str]] = ..., budget: _Optional[_Union[Budget, _Mapping]] = ..., estimate: _Optional[_Union[Estimate, _Mapping]] = ..., priority: _Optional[_Union[Priority, str]] = ..., resume_from: _Optional[str] = ..., accept_writers: _Optional[_Iterable[str]] = ..., allow_submit: _Optional[bool] = ..., submit_limit: _Optional[_Union[_money_pb2.Money, _Mapping]] = ..., payload: _Optional[_Union[PayloadRef, _Mapping]] = ..., service: _Optional[_Union[ServiceSpec, _Mapping]] = ..., workspace: _Optional[_Union[WorkspaceSpec, _Mapping]] = ...) -> None: ...
 
 class Parameter(_message.Message):
     __slots__ = ("name", "values")
@@ -283,7 +283,7 @@ class RunSpec(_message.Message):
     secret_scope: str
     network: str
     timeout: _duration_pb2.Duration
-    def __init__(self, command: _Optional[_Iterable[str]] = ..., shell: bool = ..., image: _Optional[str] = ..., entrypoint: _Optional[_Iterable[str]] = ..., image_pull_secret: _Optional[str] = ..., python: _Optional[_Union[PythonSpec, _Mapping]] = ..., build: _Optional[_Union[BuildSpec, _Mapping]] = ..., setup: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[Variant, _Mapping]]] = ..., workdir: _Optional[str] = ..., cwd: _Optional[str] = ..., user: _Optional[str] = ..., caches: _Optional[_Iterable[str]] = ..., files: _Optional[_Iterable[_Union[FileRef, _Mapping]]] = ..., env: _Optional[_Mapping[str, str]] = ..., public_env: _Optional[_Iterable[str]] = ..., secrets: _Optional[_Iterable[str]] = ..., secret_scope: _Optional[str] = ..., network: _Optional[str] = ..., timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    def __init__(self, command: _Optional[_Iterable[str]] = ..., shell: _Optional[bool] = ..., image: _Optional[str] = ..., entrypoint: _Optional[_Iterable[str]] = ..., image_pull_secret: _Optional[str] = ..., python: _Optional[_Union[PythonSpec, _Mapping]] = ..., build: _Optional[_Union[BuildSpec, _Mapping]] = ..., setup: _Optional[str] = ..., variants: _Optional[_Iterable[_Union[Variant, _Mapping]]] = ..., workdir: _Optional[str] = ..., cwd: _Optional[str] = ..., user: _Optional[str] = ..., caches: _Optional[_Iterable[str]] = ..., files: _Optional[_Iterable[_Union[FileRef, _Mapping]]] = ..., env: _Optional[_Mapping[str, str]] = ..., public_env: _Optional[_Iterable[str]] = ..., secrets: _Optional[_Iterable[str]] = ..., secret_scope: _Optional[str] = ..., network: _Optional[str] = ..., timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class PythonSpec(_message.Message):
     __slots__ = ("requirements", "file", "version", "extras", "groups", "cache_key")
@@ -329,7 +329,7 @@ class FileRef(_message.Message):
     directory: bool
     symlink: str
     hardlink: str
-    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: bool = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ...) -> None: ...
+    def __init__(self, path: _Optional[str] = ..., sha256: _Optional[str] = ..., size_bytes: _Optional[int] = ..., mode: _Optional[int] = ..., mtime_ns: _Optional[int] = ..., directory: _Optional[bool] = ..., symlink: _Optional[str] = ..., hardlink: _Optional[str] = ...) -> None: ...
 
 class Variant(_message.Message):
     __slots__ = ("when", "command", "image", "resources", "name", "python", "build", "setup", "env", "gang", "speed_millis")
@@ -432,7 +432,7 @@ class Gang(_message.Message):
     independent: bool
     shared: StringList
     directories: GangDirectories
-    def __init__(self, nodes: _Optional[int] = ..., topology: _Optional[_Union[Topology, _Mapping]] = ..., rdma: bool = ..., end_with_rank0: bool = ..., independent: bool = ..., shared: _Optional[_Union[StringList, _Mapping]] = ..., directories: _Optional[_Union[GangDirectories, str]] = ...) -> None: ...
+    def __init__(self, nodes: _Optional[int] = ..., topology: _Optional[_Union[Topology, _Mapping]] = ..., rdma: _Optional[bool] = ..., end_with_rank0: _Optional[bool] = ..., independent: _Optional[bool] = ..., shared: _Optional[_Union[StringList, _Mapping]] = ..., directories: _Optional[_Union[GangDirectories, str]] = ...) -> None: ...
 
 class StringList(_message.Message):
     __slots__ = ("values",)
@@ -464,7 +464,7 @@ class Placement(_message.Message):
     spread: bool
     only_nodes: _containers.RepeatedScalarFieldContainer[str]
     never_nodes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, only: _Optional[_Iterable[str]] = ..., never: _Optional[_Iterable[str]] = ..., prefer: _Optional[_Iterable[str]] = ..., spill_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., spread: bool = ..., only_nodes: _Optional[_Iterable[str]] = ..., never_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, only: _Optional[_Iterable[str]] = ..., never: _Optional[_Iterable[str]] = ..., prefer: _Optional[_Iterable[str]] = ..., spill_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., spread: _Optional[bool] = ..., only_nodes: _Optional[_Iterable[str]] = ..., never_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Link(_message.Message):
     __slots__ = ("task", "port", "local_port", "max_rtt", "keep_running")
@@ -478,7 +478,7 @@ class Link(_message.Message):
     local_port: int
     max_rtt: _duration_pb2.Duration
     keep_running: bool
-    def __init__(self, task: _Optional[str] = ..., port: _Optional[int] = ..., local_port: _Optional[int] = ..., max_rtt: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., keep_running: bool = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., port: _Optional[int] = ..., local_port: _Optional[int] = ..., max_rtt: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., keep_running: _Optional[bool] = ...) -> None: ...
 
 class Latency(_message.Message):
     __slots__ = ("origin", "max_rtt", "allow_estimated", "measured")
@@ -490,7 +490,7 @@ class Latency(_message.Message):
     max_rtt: _duration_pb2.Duration
     allow_estimated: bool
     measured: _containers.RepeatedCompositeFieldContainer[MeasuredRtt]
-    def __init__(self, origin: _Optional[str] = ..., max_rtt: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., allow_estimated: bool = ..., measured: _Optional[_Iterable[_Union[MeasuredRtt, _Mapping]]] = ...) -> None: ...
+    def __init__(self, origin: _Optional[str] = ..., max_rtt: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., allow_estimated: _Optional[bool] = ..., measured: _Optional[_Iterable[_Union[MeasuredRtt, _Mapping]]] = ...) -> None: ...
 
 class MeasuredRtt(_message.Message):
     __slots__ = ("region", "p95")
@@ -546,7 +546,7 @@ class CheckpointSpec(_message.Message):
     ignore: _containers.RepeatedScalarFieldContainer[str]
     max_requeues: int
     always_restore: bool
-    def __init__(self, uri: _Optional[str] = ..., interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., write_time: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., size_bytes: _Optional[int] = ..., settle: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., portable: bool = ..., if_unavailable: _Optional[_Union[IfUnavailable, str]] = ..., copies: _Optional[int] = ..., restore: _Optional[_Union[RestoreScope, str]] = ..., shards: _Optional[_Iterable[str]] = ..., ignore: _Optional[_Iterable[str]] = ..., max_requeues: _Optional[int] = ..., always_restore: bool = ...) -> None: ...
+    def __init__(self, uri: _Optional[str] = ..., interval: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., write_time: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., size_bytes: _Optional[int] = ..., settle: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., portable: _Optional[bool] = ..., if_unavailable: _Optional[_Union[IfUnavailable, str]] = ..., copies: _Optional[int] = ..., restore: _Optional[_Union[RestoreScope, str]] = ..., shards: _Optional[_Iterable[str]] = ..., ignore: _Optional[_Iterable[str]] = ..., max_requeues: _Optional[int] = ..., always_restore: _Optional[bool] = ...) -> None: ...
 
 class OutputSpec(_message.Message):
     __slots__ = ("path", "uri")
@@ -568,7 +568,7 @@ class Residency(_message.Message):
     data_class: str
     transfer_basis: TransferBasis
     allow_relay: bool
-    def __init__(self, within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., data_class: _Optional[str] = ..., transfer_basis: _Optional[_Union[TransferBasis, _Mapping]] = ..., allow_relay: bool = ...) -> None: ...
+    def __init__(self, within: _Optional[_Iterable[str]] = ..., not_within: _Optional[_Iterable[str]] = ..., data_class: _Optional[str] = ..., transfer_basis: _Optional[_Union[TransferBasis, _Mapping]] = ..., allow_relay: _Optional[bool] = ...) -> None: ...
 
 class TransferBasis(_message.Message):
     __slots__ = ("basis", "reference", "expires")
@@ -600,7 +600,7 @@ class Tolerance(_message.Message):
     hang_timeout: _duration_pb2.Duration
     max_memory: int
     reclaimable: bool
-    def __init__(self, interruptible: bool = ..., on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., move_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., max_attempts: _Optional[int] = ..., retry_on_exit_codes: _Optional[_Iterable[int]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., hang_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., max_memory: _Optional[int] = ..., reclaimable: bool = ...) -> None: ...
+    def __init__(self, interruptible: _Optional[bool] = ..., on_disconnect: _Optional[_Union[_states_pb2.OnDisconnect, str]] = ..., move_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., max_attempts: _Optional[int] = ..., retry_on_exit_codes: _Optional[_Iterable[int]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., hang_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., max_memory: _Optional[int] = ..., reclaimable: _Optional[bool] = ...) -> None: ...
 
 class Budget(_message.Message):
     __slots__ = ("total", "per_hour")
@@ -638,7 +638,7 @@ class WorkspaceSpec(_message.Message):
     idle_timeout: _duration_pb2.Duration
     retention: _duration_pb2.Duration
     jupyter: bool
-    def __init__(self, idle_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., retention: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., jupyter: bool = ...) -> None: ...
+    def __init__(self, idle_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., retention: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., jupyter: _Optional[bool] = ...) -> None: ...
 
 class ServiceSpec(_message.Message):
     __slots__ = ("port", "protocol", "readiness", "replicas", "concurrency", "idempotent", "max_rtt", "queue_timeout", "request_timeout", "scale_down_after", "wait_cost", "models", "affinity", "public", "cors", "websockets", "all_paths")
@@ -676,7 +676,7 @@ class ServiceSpec(_message.Message):
     cors: _containers.RepeatedScalarFieldContainer[str]
     websockets: int
     all_paths: bool
-    def __init__(self, port: _Optional[int] = ..., protocol: _Optional[_Union[ServiceProtocol, str]] = ..., readiness: _Optional[_Union[Readiness, _Mapping]] = ..., replicas: _Optional[_Union[Replicas, _Mapping]] = ..., concurrency: _Optional[int] = ..., idempotent: bool = ..., max_rtt: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., queue_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., scale_down_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., wait_cost: _Optional[int] = ..., models: _Optional[_Iterable[str]] = ..., affinity: _Optional[_Union[ServiceAffinity, str]] = ..., public: bool = ..., cors: _Optional[_Iterable[str]] = ..., websockets: _Optional[int] = ..., all_paths: bool = ...) -> None: ...
+    def __init__(self, port: _Optional[int] = ..., protocol: _Optional[_Union[ServiceProtocol, str]] = ..., readiness: _Optional[_Union[Readiness, _Mapping]] = ..., replicas: _Optional[_Union[Replicas, _Mapping]] = ..., concurrency: _Optional[int] = ..., idempotent: _Optional[bool] = ..., max_rtt: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., queue_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., request_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., scale_down_after: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., wait_cost: _Optional[int] = ..., models: _Optional[_Iterable[str]] = ..., affinity: _Optional[_Union[ServiceAffinity, str]] = ..., public: _Optional[bool] = ..., cors: _Optional[_Iterable[str]] = ..., websockets: _Optional[int] = ..., all_paths: _Optional[bool] = ...) -> None: ...
 
 class Readiness(_message.Message):
     __slots__ = ("path", "timeout")

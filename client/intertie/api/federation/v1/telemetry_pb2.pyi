@@ -46,7 +46,7 @@ class DeviceTelemetry(_message.Message):
     pcie: float
     thermal_headroom: float
     has_owner_process: bool
-    def __init__(self, index: _Optional[int] = ..., utilization: _Optional[float] = ..., memory: _Optional[float] = ..., memory_bandwidth: _Optional[float] = ..., power: _Optional[float] = ..., throttled: _Optional[float] = ..., temperature: _Optional[float] = ..., clock: _Optional[float] = ..., owner_memory: _Optional[int] = ..., owner_utilization: _Optional[float] = ..., pcie: _Optional[float] = ..., thermal_headroom: _Optional[float] = ..., has_owner_process: bool = ...) -> None: ...
+    def __init__(self, index: _Optional[int] = ..., utilization: _Optional[float] = ..., memory: _Optional[float] = ..., memory_bandwidth: _Optional[float] = ..., power: _Optional[float] = ..., throttled: _Optional[float] = ..., temperature: _Optional[float] = ..., clock: _Optional[float] = ..., owner_memory: _Optional[int] = ..., owner_utilization: _Optional[float] = ..., pcie: _Optional[float] = ..., thermal_headroom: _Optional[float] = ..., has_owner_process: _Optional[bool] = ...) -> None: ...
 
 class NodeTelemetry(_message.Message):
     __slots__ = ("devices", "cpu_pressure", "memory_pressure", "io_pressure", "owner_cpu", "owner_memory", "coolant_headroom", "disk_capacity", "disk_problem", "is_paused")
@@ -70,4 +70,4 @@ class NodeTelemetry(_message.Message):
     disk_capacity: int
     disk_problem: DiskProblem
     is_paused: bool
-    def __init__(self, devices: _Optional[_Iterable[_Union[DeviceTelemetry, _Mapping]]] = ..., cpu_pressure: _Optional[float] = ..., memory_pressure: _Optional[float] = ..., io_pressure: _Optional[float] = ..., owner_cpu: _Optional[int] = ..., owner_memory: _Optional[int] = ..., coolant_headroom: _Optional[float] = ..., disk_capacity: _Optional[int] = ..., disk_problem: _Optional[_Union[DiskProblem, str]] = ..., is_paused: bool = ...) -> None: ...
+    def __init__(self, devices: _Optional[_Iterable[_Union[DeviceTelemetry, _Mapping]]] = ..., cpu_pressure: _Optional[float] = ..., memory_pressure: _Optional[float] = ..., io_pressure: _Optional[float] = ..., owner_cpu: _Optional[int] = ..., owner_memory: _Optional[int] = ..., coolant_headroom: _Optional[float] = ..., disk_capacity: _Optional[int] = ..., disk_problem: _Optional[_Union[DiskProblem, str]] = ..., is_paused: _Optional[bool] = ...) -> None: ...

@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.metering.v1 import dispute_service_pb2 as intertie_dot_api_dot_metering_dot_v1_dot_dispute__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class DisputeServiceStub(object):
+class DisputeServiceStub:
     """Corrects bills without changing the logs. Callers: a project disputes its own charges, an
     operator answers for its own region, and billing systems and administrators do both.
     """
@@ -58,7 +58,7 @@ class DisputeServiceStub(object):
                 _registered_method=True)
 
 
-class DisputeServiceServicer(object):
+class DisputeServiceServicer:
     """Corrects bills without changing the logs. Callers: a project disputes its own charges, an
     operator answers for its own region, and billing systems and administrators do both.
     """
@@ -124,7 +124,7 @@ def add_DisputeServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class DisputeService(object):
+class DisputeService:
     """Corrects bills without changing the logs. Callers: a project disputes its own charges, an
     operator answers for its own region, and billing systems and administrators do both.
     """

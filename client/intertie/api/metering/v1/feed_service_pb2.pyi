@@ -18,7 +18,7 @@ class ReadFeedRequest(_message.Message):
     follow: bool
     skip_expired: bool
     accept_void: bool
-    def __init__(self, cursor: _Optional[str] = ..., payer: _Optional[str] = ..., region: _Optional[str] = ..., follow: bool = ..., skip_expired: bool = ..., accept_void: bool = ...) -> None: ...
+    def __init__(self, cursor: _Optional[str] = ..., payer: _Optional[str] = ..., region: _Optional[str] = ..., follow: _Optional[bool] = ..., skip_expired: _Optional[bool] = ..., accept_void: _Optional[bool] = ...) -> None: ...
 
 class ReadFeedResponse(_message.Message):
     __slots__ = ("envelope", "cursor")

@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.metering.v1 import feed_service_pb2 as intertie_dot_api_dot_metering_dot_v1_dot_feed__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class FeedServiceStub(object):
+class FeedServiceStub:
     """Publishes every change to what a payer owes as one entry. The entries that an invoice covers add
     up to its amount due exactly. Callers: the role `billing-reader` reads all entries, a project
     those of the account with its own name, and an operator the sales of its region.
@@ -44,7 +44,7 @@ class FeedServiceStub(object):
                 _registered_method=True)
 
 
-class FeedServiceServicer(object):
+class FeedServiceServicer:
     """Publishes every change to what a payer owes as one entry. The entries that an invoice covers add
     up to its amount due exactly. Callers: the role `billing-reader` reads all entries, a project
     those of the account with its own name, and an operator the sales of its region.
@@ -81,7 +81,7 @@ def add_FeedServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class FeedService(object):
+class FeedService:
     """Publishes every change to what a payer owes as one entry. The entries that an invoice covers add
     up to its amount due exactly. Callers: the role `billing-reader` reads all entries, a project
     those of the account with its own name, and an operator the sales of its region.

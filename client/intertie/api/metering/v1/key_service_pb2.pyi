@@ -42,7 +42,7 @@ class WaitingRegion(_message.Message):
     software: str
     connected: bool
     reported: bool
-    def __init__(self, region: _Optional[str] = ..., software: _Optional[str] = ..., connected: bool = ..., reported: bool = ...) -> None: ...
+    def __init__(self, region: _Optional[str] = ..., software: _Optional[str] = ..., connected: _Optional[bool] = ..., reported: _Optional[bool] = ...) -> None: ...
 
 class RotateSigningKeysRequest(_message.Message):
     __slots__ = ("candidate", "certificates")

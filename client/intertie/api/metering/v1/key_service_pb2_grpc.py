@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.metering.v1 import key_service_pb2 as intertie_dot_api_dot_metering_dot_v1_dot_key__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class KeyServiceStub(object):
+class KeyServiceStub:
     """Rotates the grant key, which also signs statements and invoices, and the witness key. Callers:
     administrators. Verifiers do not need this service: they read
     `GetTrustFileResponse.successions`.
@@ -54,7 +54,7 @@ class KeyServiceStub(object):
                 _registered_method=True)
 
 
-class KeyServiceServicer(object):
+class KeyServiceServicer:
     """Rotates the grant key, which also signs statements and invoices, and the witness key. Callers:
     administrators. Verifiers do not need this service: they read
     `GetTrustFileResponse.successions`.
@@ -109,7 +109,7 @@ def add_KeyServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class KeyService(object):
+class KeyService:
     """Rotates the grant key, which also signs statements and invoices, and the witness key. Callers:
     administrators. Verifiers do not need this service: they read
     `GetTrustFileResponse.successions`.

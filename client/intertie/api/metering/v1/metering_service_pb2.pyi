@@ -136,7 +136,7 @@ class ClosePeriodRequest(_message.Message):
     EARLY_FIELD_NUMBER: _ClassVar[int]
     period: str
     early: bool
-    def __init__(self, period: _Optional[str] = ..., early: bool = ...) -> None: ...
+    def __init__(self, period: _Optional[str] = ..., early: _Optional[bool] = ...) -> None: ...
 
 class ClosePeriodResponse(_message.Message):
     __slots__ = ("closed", "previous_serial", "warnings")
@@ -146,7 +146,7 @@ class ClosePeriodResponse(_message.Message):
     closed: bool
     previous_serial: int
     warnings: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, closed: bool = ..., previous_serial: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, closed: _Optional[bool] = ..., previous_serial: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class PullInvoicesRequest(_message.Message):
     __slots__ = ("period", "payer", "number", "after_serial")
@@ -166,7 +166,7 @@ class PullInvoicesResponse(_message.Message):
     LAST_FIELD_NUMBER: _ClassVar[int]
     data: bytes
     last: bool
-    def __init__(self, data: _Optional[bytes] = ..., last: bool = ...) -> None: ...
+    def __init__(self, data: _Optional[bytes] = ..., last: _Optional[bool] = ...) -> None: ...
 
 class PublishTariffRequest(_message.Message):
     __slots__ = ("tariff", "region", "allow_large_change")
@@ -176,7 +176,7 @@ class PublishTariffRequest(_message.Message):
     tariff: bytes
     region: str
     allow_large_change: bool
-    def __init__(self, tariff: _Optional[bytes] = ..., region: _Optional[str] = ..., allow_large_change: bool = ...) -> None: ...
+    def __init__(self, tariff: _Optional[bytes] = ..., region: _Optional[str] = ..., allow_large_change: _Optional[bool] = ...) -> None: ...
 
 class GetPriceListsRequest(_message.Message):
     __slots__ = ("version",)
@@ -198,7 +198,7 @@ class SignedPriceList(_message.Message):
     envelope: bytes
     common: bool
     regions: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, envelope: _Optional[bytes] = ..., common: bool = ..., regions: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, envelope: _Optional[bytes] = ..., common: _Optional[bool] = ..., regions: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ArchiveLogsRequest(_message.Message):
     __slots__ = ()
@@ -232,7 +232,7 @@ class ImportInvoiceResponse(_message.Message):
     IMPORTED_FIELD_NUMBER: _ClassVar[int]
     number: str
     imported: bool
-    def __init__(self, number: _Optional[str] = ..., imported: bool = ...) -> None: ...
+    def __init__(self, number: _Optional[str] = ..., imported: _Optional[bool] = ...) -> None: ...
 
 class GetWitnessedRequest(_message.Message):
     __slots__ = ("origin",)

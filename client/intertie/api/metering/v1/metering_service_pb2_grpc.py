@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.metering.v1 import metering_service_pb2 as intertie_dot_api_dot_metering_dot_v1_dot_metering__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class MeteringServiceStub(object):
+class MeteringServiceStub:
     """Mirrors and witnesses the metering logs of regions. Callers: billing systems, and the parties
     to the usage.
     """
@@ -118,7 +118,7 @@ class MeteringServiceStub(object):
                 _registered_method=True)
 
 
-class MeteringServiceServicer(object):
+class MeteringServiceServicer:
     """Mirrors and witnesses the metering logs of regions. Callers: billing systems, and the parties
     to the usage.
     """
@@ -328,7 +328,7 @@ def add_MeteringServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class MeteringService(object):
+class MeteringService:
     """Mirrors and witnesses the metering logs of regions. Callers: billing systems, and the parties
     to the usage.
     """

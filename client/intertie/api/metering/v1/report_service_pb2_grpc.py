@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.metering.v1 import report_service_pb2 as intertie_dot_api_dot_metering_dot_v1_dot_report__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class ReportServiceStub(object):
+class ReportServiceStub:
     """Computes reports from rated usage and invoices. Callers: billing systems and administrators read
     everything, a project reads its own usage, and an operator its own settlement.
     """
@@ -48,7 +48,7 @@ class ReportServiceStub(object):
                 _registered_method=True)
 
 
-class ReportServiceServicer(object):
+class ReportServiceServicer:
     """Computes reports from rated usage and invoices. Callers: billing systems and administrators read
     everything, a project reads its own usage, and an operator its own settlement.
     """
@@ -88,7 +88,7 @@ def add_ReportServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class ReportService(object):
+class ReportService:
     """Computes reports from rated usage and invoices. Callers: billing systems and administrators read
     everything, a project reads its own usage, and an operator its own settlement.
     """

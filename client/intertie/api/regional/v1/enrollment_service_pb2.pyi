@@ -68,7 +68,7 @@ class EnrollRequest(_message.Message):
     protocol_min: int
     protocol_max: int
     validate_only: bool
-    def __init__(self, token: _Optional[str] = ..., node: _Optional[str] = ..., csr_pem: _Optional[bytes] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., validate_only: bool = ...) -> None: ...
+    def __init__(self, token: _Optional[str] = ..., node: _Optional[str] = ..., csr_pem: _Optional[bytes] = ..., software: _Optional[str] = ..., protocol_min: _Optional[int] = ..., protocol_max: _Optional[int] = ..., validate_only: _Optional[bool] = ...) -> None: ...
 
 class Enrollment(_message.Message):
     __slots__ = ("subject", "credentials", "region", "trust_domain", "jurisdiction", "endpoints")

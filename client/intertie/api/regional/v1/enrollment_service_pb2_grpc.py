@@ -8,7 +8,7 @@ from intertie.api.federation.v1 import enrollment_service_pb2 as intertie_dot_ap
 from intertie.api.federation.v1 import join_pb2 as intertie_dot_api_dot_federation_dot_v1_dot_join__pb2
 from intertie.api.regional.v1 import enrollment_service_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_enrollment__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -28,7 +28,7 @@ if _version_not_supported:
     )
 
 
-class EnrollmentServiceStub(object):
+class EnrollmentServiceStub:
     """Manages the identities in the region's trust domain. Callers: the operator and nodes.
 
     Enroll and Refresh are served on a separate port that needs no client certificate.
@@ -82,7 +82,7 @@ class EnrollmentServiceStub(object):
                 _registered_method=True)
 
 
-class EnrollmentServiceServicer(object):
+class EnrollmentServiceServicer:
     """Manages the identities in the region's trust domain. Callers: the operator and nodes.
 
     Enroll and Refresh are served on a separate port that needs no client certificate.
@@ -195,7 +195,7 @@ def add_EnrollmentServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class EnrollmentService(object):
+class EnrollmentService:
     """Manages the identities in the region's trust domain. Callers: the operator and nodes.
 
     Enroll and Refresh are served on a separate port that needs no client certificate.

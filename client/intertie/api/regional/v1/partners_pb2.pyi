@@ -52,7 +52,7 @@ class PartnerStatus(_message.Message):
     unwitnessed_records: int
     problem: str
     owes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[PartnerState, str]] = ..., region: _Optional[str] = ..., trust_domain: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., connected: bool = ..., runs: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., handover_tasks: _Optional[int] = ..., handover_bytes: _Optional[int] = ..., unwitnessed_records: _Optional[int] = ..., problem: _Optional[str] = ..., owes: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., state: _Optional[_Union[PartnerState, str]] = ..., region: _Optional[str] = ..., trust_domain: _Optional[str] = ..., endpoints: _Optional[_Iterable[str]] = ..., connected: _Optional[bool] = ..., runs: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., handover_tasks: _Optional[int] = ..., handover_bytes: _Optional[int] = ..., unwitnessed_records: _Optional[int] = ..., problem: _Optional[str] = ..., owes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class AddPartnerRequest(_message.Message):
     __slots__ = ("name", "token")
@@ -80,4 +80,4 @@ class RemovePartnerRequest(_message.Message):
     DISCARD_FIELD_NUMBER: _ClassVar[int]
     name: str
     discard: bool
-    def __init__(self, name: _Optional[str] = ..., discard: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., discard: _Optional[bool] = ...) -> None: ...

@@ -5,7 +5,7 @@ import warnings
 
 from intertie.api.regional.v1 import payload_service_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_payload__service__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -25,7 +25,7 @@ if _version_not_supported:
     )
 
 
-class PayloadServiceStub(object):
+class PayloadServiceStub:
     """Served by a region's gateway. Every call needs a capability (TaskService.IssueCapability).
     """
 
@@ -47,7 +47,7 @@ class PayloadServiceStub(object):
                 _registered_method=True)
 
 
-class PayloadServiceServicer(object):
+class PayloadServiceServicer:
     """Served by a region's gateway. Every call needs a capability (TaskService.IssueCapability).
     """
 
@@ -88,7 +88,7 @@ def add_PayloadServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class PayloadService(object):
+class PayloadService:
     """Served by a region's gateway. Every call needs a capability (TaskService.IssueCapability).
     """
 

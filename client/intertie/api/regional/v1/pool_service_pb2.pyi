@@ -98,7 +98,7 @@ class Node(_message.Message):
     reservation: str
     is_reserved: bool
     availability: _pool_overview_pb2.Availability
-    def __init__(self, name: _Optional[str] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., free_devices: _Optional[int] = ..., runs: _Optional[int] = ..., incarnation: _Optional[str] = ..., unfenced_runs: _Optional[int] = ..., quarantine: _Optional[_Union[Quarantine, _Mapping]] = ..., next: _Optional[str] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., device_users: _Optional[_Iterable[_Union[DeviceUser, _Mapping]]] = ..., topology_error: _Optional[str] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., owner_devices: _Optional[_Iterable[int]] = ..., saturated: _Optional[_Iterable[str]] = ..., health: _Optional[_Union[Health, _Mapping]] = ..., device_health: _Optional[_Iterable[_Union[Health, _Mapping]]] = ..., version: _Optional[str] = ..., missing_devices: _Optional[_Iterable[str]] = ..., reservation: _Optional[str] = ..., is_reserved: bool = ..., availability: _Optional[_Union[_pool_overview_pb2.Availability, str]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., reachability: _Optional[_Union[_states_pb2.Reachability, str]] = ..., seen_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., capability: _Optional[_Union[_pool_pb2.NodeCapability, _Mapping]] = ..., free_cpu_millis: _Optional[int] = ..., free_memory_bytes: _Optional[int] = ..., free_disk_bytes: _Optional[int] = ..., free_devices: _Optional[int] = ..., runs: _Optional[int] = ..., incarnation: _Optional[str] = ..., unfenced_runs: _Optional[int] = ..., quarantine: _Optional[_Union[Quarantine, _Mapping]] = ..., next: _Optional[str] = ..., next_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., device_users: _Optional[_Iterable[_Union[DeviceUser, _Mapping]]] = ..., topology_error: _Optional[str] = ..., telemetry: _Optional[_Union[_telemetry_pb2.NodeTelemetry, _Mapping]] = ..., owner_devices: _Optional[_Iterable[int]] = ..., saturated: _Optional[_Iterable[str]] = ..., health: _Optional[_Union[Health, _Mapping]] = ..., device_health: _Optional[_Iterable[_Union[Health, _Mapping]]] = ..., version: _Optional[str] = ..., missing_devices: _Optional[_Iterable[str]] = ..., reservation: _Optional[str] = ..., is_reserved: _Optional[bool] = ..., availability: _Optional[_Union[_pool_overview_pb2.Availability, str]] = ...) -> None: ...
 
 class DeviceUser(_message.Message):
     __slots__ = ("index", "task", "share_millis")
@@ -200,7 +200,7 @@ class PoolRun(_message.Message):
     at_home: bool
     reclaimable: bool
     all_conditions: _containers.RepeatedCompositeFieldContainer[_run_conditions_pb2.RunCondition]
-    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., native: bool = ..., node: _Optional[str] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., message: _Optional[str] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., rank: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., principal: _Optional[str] = ..., user: _Optional[str] = ..., at_home: bool = ..., reclaimable: bool = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., token: _Optional[_Union[_token_pb2.Token, _Mapping]] = ..., state: _Optional[_Union[_states_pb2.RunState, str]] = ..., outcome: _Optional[_Union[_states_pb2.Outcome, str]] = ..., native: _Optional[bool] = ..., node: _Optional[str] = ..., queue_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., start_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., end_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ..., exit_code: _Optional[int] = ..., message: _Optional[str] = ..., checkpoint: _Optional[_Union[_files_pb2.CheckpointRef, _Mapping]] = ..., outputs: _Optional[_Iterable[_Union[_files_pb2.OutputTree, _Mapping]]] = ..., failures: _Optional[_Iterable[_Union[_failure_pb2.Failure, _Mapping]]] = ..., attestation: _Optional[_Union[_failure_pb2.Attestation, _Mapping]] = ..., wait: _Optional[_Union[_task_pb2.Wait, _Mapping]] = ..., rank: _Optional[int] = ..., conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ..., progress: _Optional[_Union[_run_conditions_pb2.StagingProgress, _Mapping]] = ..., principal: _Optional[str] = ..., user: _Optional[str] = ..., at_home: _Optional[bool] = ..., reclaimable: _Optional[bool] = ..., all_conditions: _Optional[_Iterable[_Union[_run_conditions_pb2.RunCondition, _Mapping]]] = ...) -> None: ...
 
 class ListNodesRequest(_message.Message):
     __slots__ = ("page_size", "page_token")
@@ -232,7 +232,7 @@ class ListRunsRequest(_message.Message):
     page_size: int
     page_token: str
     live_only: bool
-    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., live_only: bool = ...) -> None: ...
+    def __init__(self, page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., live_only: _Optional[bool] = ...) -> None: ...
 
 class ListRunsResponse(_message.Message):
     __slots__ = ("runs", "next_page_token")
@@ -300,7 +300,7 @@ class ListForecastsRequest(_message.Message):
     __slots__ = ("nodes",)
     NODES_FIELD_NUMBER: _ClassVar[int]
     nodes: bool
-    def __init__(self, nodes: bool = ...) -> None: ...
+    def __init__(self, nodes: _Optional[bool] = ...) -> None: ...
 
 class ListForecastsResponse(_message.Message):
     __slots__ = ("forecasts",)
@@ -336,7 +336,7 @@ class SetLendingPolicyRequest(_message.Message):
     request_id: str
     gate: _change_service_pb2.GateOptions
     replace_home: bool
-    def __init__(self, policy: _Optional[_Union[_lending_pb2.Lending, _Mapping]] = ..., etag: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., gate: _Optional[_Union[_change_service_pb2.GateOptions, _Mapping]] = ..., replace_home: bool = ...) -> None: ...
+    def __init__(self, policy: _Optional[_Union[_lending_pb2.Lending, _Mapping]] = ..., etag: _Optional[str] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., gate: _Optional[_Union[_change_service_pb2.GateOptions, _Mapping]] = ..., replace_home: _Optional[bool] = ...) -> None: ...
 
 class CreateReclaimRequest(_message.Message):
     __slots__ = ("quantity", "deadline", "duration", "reason", "request_id", "immediate")
@@ -352,7 +352,7 @@ class CreateReclaimRequest(_message.Message):
     reason: str
     request_id: str
     immediate: bool
-    def __init__(self, quantity: _Optional[_Union[_lending_pb2.Quantity, _Mapping]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., duration: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., immediate: bool = ...) -> None: ...
+    def __init__(self, quantity: _Optional[_Union[_lending_pb2.Quantity, _Mapping]] = ..., deadline: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., duration: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ..., immediate: _Optional[bool] = ...) -> None: ...
 
 class GetReclaimRequest(_message.Message):
     __slots__ = ("name",)
@@ -404,7 +404,7 @@ class CreateReservationRequest(_message.Message):
     reservation: _reservations_pb2.NodeReservation
     may_interrupt: bool
     request_id: str
-    def __init__(self, reservation: _Optional[_Union[_reservations_pb2.NodeReservation, _Mapping]] = ..., may_interrupt: bool = ..., request_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, reservation: _Optional[_Union[_reservations_pb2.NodeReservation, _Mapping]] = ..., may_interrupt: _Optional[bool] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class ListReservationsRequest(_message.Message):
     __slots__ = ()
@@ -438,7 +438,7 @@ class RemoveNodeRequest(_message.Message):
     dead: bool
     reason: str
     request_id: str
-    def __init__(self, name: _Optional[str] = ..., dead: bool = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., dead: _Optional[bool] = ..., reason: _Optional[str] = ..., request_id: _Optional[str] = ...) -> None: ...
 
 class RemoveNodeResponse(_message.Message):
     __slots__ = ("runs",)

@@ -11,7 +11,7 @@ from intertie.api.regional.v1 import pool_service_pb2 as intertie_dot_api_dot_re
 from intertie.api.regional.v1 import queue_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_queue__pb2
 from intertie.api.regional.v1 import reservations_pb2 as intertie_dot_api_dot_regional_dot_v1_dot_reservations__pb2
 
-GRPC_GENERATED_VERSION = '1.76.0'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -31,7 +31,7 @@ if _version_not_supported:
     )
 
 
-class PoolServiceStub(object):
+class PoolServiceStub:
     """Manages the nodes, runs and lending policy of a pool. Callers: the region's operator.
     """
 
@@ -198,7 +198,7 @@ class PoolServiceStub(object):
                 _registered_method=True)
 
 
-class PoolServiceServicer(object):
+class PoolServiceServicer:
     """Manages the nodes, runs and lending policy of a pool. Callers: the region's operator.
     """
 
@@ -587,7 +587,7 @@ def add_PoolServiceServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class PoolService(object):
+class PoolService:
     """Manages the nodes, runs and lending policy of a pool. Callers: the region's operator.
     """
 

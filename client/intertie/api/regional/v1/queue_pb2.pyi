@@ -54,7 +54,7 @@ class ReservedNodes(_message.Message):
     backfilled: int
     preempting: bool
     until_time: _timestamp_pb2.Timestamp
-    def __init__(self, task: _Optional[str] = ..., nodes: _Optional[_Iterable[str]] = ..., blockers: _Optional[int] = ..., backfilled: _Optional[int] = ..., preempting: bool = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
+    def __init__(self, task: _Optional[str] = ..., nodes: _Optional[_Iterable[str]] = ..., blockers: _Optional[int] = ..., backfilled: _Optional[int] = ..., preempting: _Optional[bool] = ..., until_time: _Optional[_Union[datetime.datetime, _timestamp_pb2.Timestamp, _Mapping]] = ...) -> None: ...
 
 class ProjectShare(_message.Message):
     __slots__ = ("project", "weight", "usage_ms", "devices", "queued")
