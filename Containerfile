@@ -3,12 +3,12 @@
 #     podman build -t intertie .        (or: docker build -f Containerfile -t intertie .)
 #
 # Tasks without an image of their own see the programs of this image.
-ARG BASE=docker.io/library/debian:bookworm-slim
+ARG BASE=docker.io/library/python:3.15-slim-bookworm
 FROM ${BASE}
 
 RUN apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
-        ca-certificates catatonit crun haproxy nftables python3 python3-venv rclone skopeo slirp4netns \
+        ca-certificates catatonit crun haproxy nftables rclone skopeo slirp4netns \
         busybox-static dropbear-bin libnss-wrapper openssh-sftp-server rsync sshfs \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --uid 7443 --create-home intertie \

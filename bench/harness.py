@@ -18,7 +18,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from importlib import metadata
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -86,8 +85,6 @@ def _look_for(need: str | Path) -> tuple[bool, str]:
         return need.exists(), REMEDY
     if need == "root":
         return os.geteuid() == 0, "run it with `sudo -E`"
-    if need == "atheris":
-        return find_spec(need) is not None, "run `.venv/bin/pip install --group fuzzing`"
     if need == "postgres":
         return postgres_programs() is not None, _INSTALL_TEST
     if need in _IN_TOOLS:

@@ -13,6 +13,7 @@ import contextlib
 import json
 import logging
 import os
+import subprocess
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
@@ -22,6 +23,7 @@ from typing import Any
 from urllib.request import urlopen
 
 import httpx
+import uv
 
 from bench.harness import CLUSTER, Figure, Report, quantile, require
 from bench.hostile_network import NETWORK_NEEDS, network_figures
@@ -37,6 +39,7 @@ from intertie.transport.channel import open_channel
 from intertie.transport.credentials import anonymous_credentials
 from tests.support.cluster import LARGE, SMALL, RealCluster, connect, make_cluster
 from tests.support.hostile import calls, tenants, trees, web
+from tools.environment import ROOT
 
 ATTACKS = ("calls", "trees", "console", "join")
 AGENTS = 2
@@ -312,11 +315,23 @@ def _add_results(out: Report, name: str, results: list[Any]) -> None:
         print(f"{took_s:6.2f} s {result} {recipe}", file=sys.stderr)
 
 
+def fuzzing_python() -> str:
+    """Install atheris, which has no build for Python 3.15, beside our dependencies."""
+    python, program = str(ROOT / ".tools/fuzzing/bin/python"), uv.find_uv_bin()
+    create = [program, "venv", "-q", "--allow-existing", "--no-project", "-p", "3.14"]
+    install = [program, "pip", "install", "-q", "-p", python, "--group", "fuzzing"]
+    for command in ([*create, ".tools/fuzzing"], [*install, "-r", "tools/constraints.txt"]):
+        subprocess.run(command, cwd=ROOT, check=True)
+    return python
+
+
 async def fuzz_parsers(out: Report, seconds: float, seed: int) -> None:
     """Run `bench.hostile_parsers`, which stops at the first crash or slow input."""
     flags = (f"-max_total_time={max(1, round(seconds))}", f"-seed={seed}")
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "bench.hostile_parsers", *flags, stderr=asyncio.subprocess.PIPE
+        *(fuzzing_python(), "-m", "bench.hostile_parsers", *flags),
+        env={**os.environ, "PYTHONPATH": f"{ROOT}:{ROOT / 'client'}"},
+        stderr=asyncio.subprocess.PIPE,
     )
     _, log = await process.communicate()
     lines = log.decode(errors="replace").splitlines()
@@ -332,7 +347,7 @@ async def main() -> None:
     parser.add_argument("--seconds", type=float, default=600, help="duration of the attack")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--attack", nargs="+", choices=ATTACKS, default=ATTACKS)
-    needs = {"attacks": CLUSTER, "parsers": ("atheris",), "network": NETWORK_NEEDS}
+    needs = {"attacks": CLUSTER, "parsers": (), "network": NETWORK_NEEDS}
     parser.add_argument("--only", nargs="+", choices=needs, default=list(needs))
     options = parser.parse_args()
     require(*(need for name in options.only for need in needs[name]))

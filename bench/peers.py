@@ -65,13 +65,25 @@ RATIOS = {
 Peer = Callable[[str], Any]
 """Returns the result of the named measurement, or the peer's "version"."""
 
+PEERS_PYTHON = "3.14"
+"""Ray has no build for Python 3.15."""
+
 
 def peers_python() -> str:
     """Return an interpreter that has the peers, and install them if necessary."""
     if python := os.environ.get("INTERTIE_PEERS_PYTHON"):
         return python
     python, program = str(ROOT / ".tools/peers/bin/python"), uv.find_uv_bin()
-    create = [program, "venv", "-q", "--allow-existing", "-p", sys.executable, ".tools/peers"]
+    create = [
+        program,
+        "venv",
+        "-q",
+        "--allow-existing",
+        "--no-project",
+        "-p",
+        PEERS_PYTHON,
+        ".tools/peers",
+    ]
     for command in (create, [program, "pip", "install", "-q", "-p", python, "--group", "peers"]):
         subprocess.run(command, cwd=ROOT, check=True)
     return python

@@ -220,9 +220,7 @@ def install_heavy_software() -> None:
         subprocess.run([*create, *CONDA_PROGRAMS.values()], check=True)
     if not ML_VENV.exists():
         progress("installing PyTorch and other ML libraries into .tools/")
-        # Tasks run under their own user IDs, which cannot reach a Python in a home directory.
-        python = shutil.which("python3", path=os.defpath) or sys.executable
-        subprocess.run([python, "-m", "venv", "--without-pip", str(ML_VENV)], check=True)
+        create_task_environment(ML_VENV)
     pip = [str(VENV / "bin" / "python"), "-m", "pip", "--python", str(ML_VENV)]
     subprocess.run([*pip, "install", "-qq", "--group", "ml"], check=True, cwd=ROOT)
     if not any(WHEELS.glob("torch-*.whl")):
@@ -234,12 +232,17 @@ def install_heavy_software() -> None:
         subprocess.run([*download, "jupyterlab==4.*", "tensorboard==2.*"], check=True)
 
 
+def create_task_environment(directory: Path) -> None:
+    """Create an empty virtual environment that tasks can use under their own user IDs."""
+    python = Path(sys.executable).resolve()  # They cannot follow a link through a home directory.
+    subprocess.run([str(python), "-m", "venv", "--without-pip", str(directory)], check=True)
+
+
 def install_flower() -> None:
     """Install Flower and PyTorch for the nodes that run examples/flower."""
     if not FLOWER_VENV.exists():
         progress("installing Flower into .tools/")
-        python = shutil.which("python3", path=os.defpath) or sys.executable
-        subprocess.run([python, "-m", "venv", "--without-pip", str(FLOWER_VENV)], check=True)
+        create_task_environment(FLOWER_VENV)
     pip = [str(VENV / "bin" / "python"), "-m", "pip", "--python", str(FLOWER_VENV)]
     subprocess.run([*pip, "install", "-qq", "--group", "flower"], check=True, cwd=ROOT)
 

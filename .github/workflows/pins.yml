@@ -15,13 +15,14 @@ jobs:
   # This job installs packages that nobody has reviewed, so it cannot write to the repository.
   resolve:
     runs-on: ubuntu-24.04
-    container: debian:12  # The pins must accept its Python 3.11.2.
     timeout-minutes: 45
     steps:
-      - run: apt-get update && apt-get install --yes ca-certificates git make python3
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: make pins
       - uses: actions/upload-artifact@v4
         with:

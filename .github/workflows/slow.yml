@@ -21,6 +21,9 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       # Each slow part gets a job.
       - id: list
         run: |
@@ -45,13 +48,18 @@ jobs:
       max-parallel: 8  # Leaves runners for pull requests.
       matrix:
         include: ${{ fromJSON(needs.list.outputs.jobs) }}
-    # The tests use Ubuntu's Python, because the wheels for tasks are downloaded for that version.
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
           fetch-depth: 0  # The upgrade tests install earlier releases.
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
       - name: Free disk space for PyTorch and the guests
         run: sudo rm -rf /usr/local/lib/android /usr/local/.ghcup /usr/share/dotnet /usr/share/swift /opt/hostedtoolcache/CodeQL
       - name: Allow the user namespaces of rootless agents

@@ -17,17 +17,13 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 75
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.14"]
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - name: Allow the user namespaces of rootless agents
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - name: Let the users of tasks reach the checkout
@@ -42,6 +38,6 @@ jobs:
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
-          name: logs-${{ matrix.python }}
+          name: logs
           path: .tools/logs/
           include-hidden-files: true

@@ -1,6 +1,6 @@
 name: hub
 run:
-  python: ["flwr==1.42.0", torch, scikit-learn]
+  python: ["flwr==1.47.0", torch, scikit-learn]
   command: [sh, hub.sh]
   workdir: .
   env: {ROUNDS: "10", WORKERS: "2", FLWR_TELEMETRY_ENABLED: "0", FLWR_DISABLE_UPDATE_CHECK: "1"}
@@ -13,7 +13,7 @@ array: 2
 connect: [{task: hub, port: 9092}]
 placement: {spread: true}
 run:
-  python: ["flwr==1.42.0", torch, scikit-learn]
+  python: ["flwr==1.47.0", torch, scikit-learn]
   command: [flower-supernode, --insecure, --superlink, "127.0.0.1:9092", --node-config, "shard=${INTERTIE_ARRAY_INDEX}"]
   env: {FLWR_TELEMETRY_ENABLED: "0", FLWR_DISABLE_UPDATE_CHECK: "1"}
   variants:

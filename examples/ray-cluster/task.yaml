@@ -1,6 +1,6 @@
 name: ray-cluster
 run:
-  python: [ray==2.61.0]
+  python: {requirements: [ray==2.61.0], version: "3.14"}  # Ray has no build for 3.15.
   command: [python, cluster.py]
   workdir: .
   env: {RAY_AUTH_MODE: token}

@@ -106,9 +106,8 @@ async def join_region(
     write_private(plan.directory / "operator" / JOIN_ENDPOINTS, join_endpoint.encode())
     config = plan.directory / "config.toml"
     messages = []
-    if not lookup.exists(
-        config
-    ):  # Joining again must not open ports that the operator has not chosen.
+    # Joining again must not open ports that the operator has not chosen.
+    if not lookup.exists(config):
         messages = notes
         settings = flatten_settings(_config(plan, region, join.federation))
         settings |= plan.features.for_new_region(settings, notice).region_settings(settings)

@@ -122,9 +122,8 @@ class WorkDirectory:
         root = self.tree.root
         if self.in_image is None:
             return has_entries(self.directories.work)
-        return (
-            lookup.is_dir(root) and root.resolve() == root
-        )  # The run may have replaced it with a link.
+        # The run may have replaced it with a link.
+        return lookup.is_dir(root) and root.resolve() == root
 
     def _replaces_output_directory(self) -> bool:
         """Whether the run left its output directory empty. The answer survives a crash."""

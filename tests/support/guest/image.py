@@ -20,12 +20,12 @@ from typing import Any
 
 from packaging.requirements import Requirement
 
+from tests.support.image_python import PYTHON_VERSION, add_python
 from tools.environment import DEBIAN_KEYRING, ROOT, TOOLS
 
 CACHE = TOOLS / "guest"
 SUITE = "trixie"
-PYTHON_VERSION = "3.13"
-"""The Python of `SUITE`."""
+PYTHON_PREFIX = "/opt/python"
 VENV = "/opt/intertie"
 SITE_PACKAGES = f"{VENV}/lib/python{PYTHON_VERSION}/site-packages"
 DEFAULT_MIRROR = "http://deb.debian.org/debian"
@@ -164,21 +164,10 @@ def ensure_image(recipe: Recipe = X86_64) -> Image:
 
 
 def compile_bytecode(directory: Path) -> None:
-    """Compile the modules below `directory` for the guest's Python, without emulation.
-
-    Bytecode depends on the version of Python, which the host may lack, but not on the architecture.
-    So this runs the x86-64 image's interpreter on the host, with the image's own libraries.
-    """
-    usr = next(CACHE.glob("x86_64-*")) / "root" / "usr"
-    libraries = usr / "lib" / "x86_64-linux-gnu"
-    loader = (libraries / "ld-linux-x86-64.so.2", "--library-path", libraries)
-    python = usr / "bin" / f"python{PYTHON_VERSION}"
+    """Compile the modules below `directory` on the host, because emulation is slow."""
     # The status is ignored: a file with a syntax error fails when it is imported, if ever.
-    subprocess.run(
-        [*loader, python, "-W", "ignore", "-m", "compileall", "-qq", directory],
-        env={"PYTHONHOME": str(usr)},
-        check=False,
-    )
+    command = [sys.executable, "-W", "ignore", "-m", "compileall", "-qq", str(directory)]
+    subprocess.run(command, check=False)
 
 
 @contextmanager
@@ -192,7 +181,7 @@ def locked(name: str) -> Iterator[None]:
 
 def _digest(recipe: Recipe) -> str:
     inputs = (
-        (FORMAT, SUITE, recipe, COMMON_FILES),
+        (FORMAT, SUITE, PYTHON_VERSION, recipe, COMMON_FILES),
         recipe.setup_script.read_text(encoding="utf-8"),
         _requirements(recipe),
         CONSTRAINTS.read_text(encoding="utf-8"),
@@ -260,12 +249,13 @@ def _mirror() -> str:
 
 
 def _install_python_packages(image: Image) -> None:
+    add_python(image.root, PYTHON_PREFIX)
     programs = image.root / VENV[1:] / "bin"
     programs.mkdir(parents=True)
-    settings = "home = /usr/bin\ninclude-system-site-packages = false\n"
+    settings = f"home = {PYTHON_PREFIX}/bin\ninclude-system-site-packages = false\n"
     programs.with_name("pyvenv.cfg").write_text(settings, encoding="utf-8")
     for name in ("python", "python3"):
-        (programs / name).symlink_to(f"/usr/bin/python{PYTHON_VERSION}")
+        (programs / name).symlink_to(f"{PYTHON_PREFIX}/bin/python{PYTHON_VERSION}")
     target = image.root / SITE_PACKAGES[1:]
     requirements = _requirements(image.recipe)
     _pip(image.recipe, "install", "--no-compile", f"--target={target}", *requirements)
@@ -280,7 +270,6 @@ def _pip(recipe: Recipe, *arguments: str) -> None:
     tags = ["manylinux2014", *(f"manylinux_2_{minor}" for minor in range(17, 42))]
     _run(
         *(sys.executable, "-m", "pip", *arguments, "-qq", "--only-binary=:all:"),
-        f"--python-version={PYTHON_VERSION}",
         *(f"--platform={tag}_{recipe.architecture}" for tag in tags),
         f"--constraint={CONSTRAINTS}",
     )

@@ -1,6 +1,7 @@
 """Builds images without a registry: the project's Containerfile, and the pause image of pods.
 
-debootstrap replaces the download of the base image. Layers are cached in `.tools/containers`.
+debootstrap and micromamba replace the download of the base image. Layers are cached in
+`.tools/containers`.
 """
 
 import fcntl
@@ -10,10 +11,12 @@ import tempfile
 from functools import partial
 from pathlib import Path
 
+from tests.support.image_python import PYTHON_VERSION, add_python
+
 ROOT = Path(__file__).parents[3]
 CACHE = ROOT / ".tools" / "containers"
 IMAGE, PAUSE_IMAGE = "localhost/intertie:test", "localhost/pause:test"
-_BASE = "localhost/debian:test"
+_BASE = f"localhost/python:{PYTHON_VERSION}"
 _HOST_SETTINGS = ("etc/pip.conf", "usr/local/share/ca-certificates")
 """A build on a machine with a package mirror or a private CA needs these."""
 
@@ -50,6 +53,8 @@ def _build_base() -> None:
         debootstrap = ["debootstrap", "--variant=minbase", "bookworm", str(root)]
         subprocess.run(["unshare", "--mount", *debootstrap], check=True, capture_output=True)
         shutil.rmtree(root / "var/cache/apt/archives")
+        add_python(root, "/opt/python")
+        (root / "usr/local/bin/python3").symlink_to("/opt/python/bin/python3")
         settings = [name for name in _HOST_SETTINGS if Path("/", name).exists()]
         subprocess.run(["cp", "-r", "--parents", *settings, root], cwd="/", check=bool(settings))
         container = _buildah("from", "scratch")
