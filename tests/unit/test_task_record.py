@@ -13,6 +13,7 @@ from edge_agent.run_files.contents.installed import installed_software
 from intertie.base.clock import SystemClock
 from intertie.base.values import changed
 from intertie.cli.tasks.sweep_view import print_csv
+from intertie.errors import IntertieError, Reason
 from intertie.formats.sweep import MAX_METRICS, SweepMember, SweepTable, parse_metrics
 from intertie.model.devices import DeviceSample
 from intertie.model.run_record import MAX_POINTS, UsagePoint, combined, git_commit, usage_series
@@ -155,6 +156,16 @@ def test_a_flood_of_names_does_not_displace_common_metrics() -> None:
     assert (len(table.metrics), len(table.problems)) == (MAX_METRICS, 2)
     assert "metrics.N" in table.metrics
     assert [each.parameters["N"] for each in table.sorted_by("N")] == ["9", "10", "x"]
+
+
+def test_no_order_by_a_metric_leaves_out_an_unread_member() -> None:
+    task = Task(project="lab", id="a", spec=None)
+    read = SweepMember(task=task, metrics={"loss": 1})
+    unread = SweepMember(task=task, read_error=Reason.REGION_UNREACHABLE)
+    table = SweepTable([read, unread])
+    assert table.sorted_by("state") == [read, unread]
+    with pytest.raises(IntertieError, match="1 of 2 members could not be read"):
+        table.sorted_by("-loss")
 
 
 def test_csv_has_no_formulas_or_control_characters(capsys: pytest.CaptureFixture[str]) -> None:

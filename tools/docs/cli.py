@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Iterator
-from itertools import groupby
 from typing import Any
 
 import typer
@@ -59,10 +58,11 @@ def pages() -> dict[str, str]:
 def _index() -> Iterator[str]:
     yield "# The command line\n"
     yield NOTICE
-    for panel, entries in groupby(COMMANDS.items(), lambda item: item[1].panel):
+    for panel in dict.fromkeys(entry.panel for entry in COMMANDS.values()):
         rows = [
             f"| [`{name}`]({name}.md) | {with_labels(entry.help, command_labels(name))} |\n"
-            for name, entry in entries
+            for name, entry in COMMANDS.items()
+            if entry.panel == panel
         ]
         yield f"## {panel}\n"
         yield "| command | purpose |\n|---|---|\n" + "".join(rows)

@@ -126,7 +126,7 @@ class SweepTable:
                 """region, add: --filter 'region != "REGION"'""",
             )
 
-    def needs_metrics(self, order: str) -> bool:
+    def _needs_metrics(self, order: str) -> bool:
         """Return whether an order is by a metric, which the table may not have."""
         known = ("", "index", "state", "time", *self.parameters)
         title = order.removeprefix("-")
@@ -136,8 +136,10 @@ class SweepTable:
         """Sort by a column, descending if it starts with `-`. Missing values and NaN come last.
 
         Raises:
-            CallerError: There is no such column.
+            IntertieError: There is no such column, or the order needs unread metrics.
         """
+        if self._needs_metrics(order):
+            self.check_complete()
         title = order.removeprefix("-") or "index"
         titles = ["index", "state", "time", *self.parameters, *self.metrics]
         if title not in titles:

@@ -3,7 +3,7 @@
 from starlette.responses import Response
 
 from federation.console.pages.task_files import MAX_LISTING_BYTES, client_and_name
-from intertie.errors import CallerError
+from intertie.errors import IntertieError
 from intertie.formats.sweep import SweepTable, format_metric
 from intertie.sdk.calls.sweeps import read_sweep, without_metrics
 from serverlib.console.visit import Visit
@@ -26,7 +26,7 @@ async def show_members(visit: Visit) -> Response:
     sort_problem = None
     try:
         members = table.sorted_by(order)
-    except CallerError as exc:
+    except IntertieError as exc:
         sort_problem = exc
     return visit.render(
         "tasks/members.html",

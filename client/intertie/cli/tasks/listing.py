@@ -175,7 +175,7 @@ def _print_members(
     table = SweepTable(members)
     for problem in table.problems:
         print_notice(f"warning: {problem}")
-    if table.needs_metrics(order) or output is TaskListFormat.CSV:
+    if output is TaskListFormat.CSV:
         table.check_complete()
     rows = table.sorted_by(order)[:max_rows] if members else []
     if output is TaskListFormat.CSV:
