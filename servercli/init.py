@@ -35,6 +35,10 @@ _ConsoleCert = Annotated[
 _ConsoleKey = Annotated[
     Path | None, typer.Option(metavar="FILE", help="PEM private key of that certificate.")
 ]
+_BACKUP_ADVICE = (
+    "for a restore, set backup.url and backup.recipients in {config}, and keep the key of "
+    "`intertie server backup keygen` on another machine"
+)
 
 
 def init(
@@ -94,10 +98,7 @@ def init(
     lines = [
         f"created the federation {trust_domain} in {directory}",
         f"move {directory / 'root'} off this machine",
-        (
-            f"for a restore, set backup.url and backup.recipients in {config}, and keep the key of "
-            "`intertie server backup keygen` on another machine"
-        ),
+        _BACKUP_ADVICE.format(config=config),
         *write_context(context, directory / "admin", access),
         *notes,
         *describe_ports(federation_ports(read_config(config))),

@@ -343,6 +343,8 @@ def missing_packages(purpose: str) -> list[str]:
         missing += ["openmpi-bin", "python3-mpi4py"]
     if purpose == "heavy":
         missing += [package for file, package in GENERATOR_FILES.items() if not Path(file).exists()]
+    if purpose in ("heavy", "hosts") and not Path("/usr/include/hdf5").exists():
+        missing += ["libhdf5-dev", "pkgconf"]  # pip compiles h5py for Keras: it has no wheel.
     if purpose in ("heavy", "hosts") and not DEBIAN_KEYRING.exists():
         missing.append("debian-archive-keyring")
     if importlib.util.find_spec("ensurepip") is None:
