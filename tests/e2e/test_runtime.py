@@ -197,6 +197,20 @@ async def test_a_start_failure_names_what_is_missing(
     assert message in (await user.wait(await user.create(spec, base=tmp_path))).message
 
 
+async def test_the_first_program_in_path_runs_even_from_a_private_directory(
+    user: User, tmp_path: Path
+) -> None:
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin" / "date").write_text('#!/bin/sh\necho own\nexec sleep "${1:-0}"\n')
+    (tmp_path / "bin" / "date").chmod(0o755)
+    run = RunSpec(command=("date", "100"), workdir=".", env={"PATH": "bin:/usr/bin"})
+    task = await user.create(changed(shell(""), run=run), base=tmp_path)
+    await user.wait_running(task)
+    await user.wait_for_log(task, b"own")
+    printed = [each.stdout async for each in user.client.exec(str(task.name), ["date"])]
+    assert b"".join(printed) == b"own\n"
+
+
 PROGRAMS = {
     "node": "node -e 'os.userInfo(); new WebAssembly.Memory({initial: 1})'",
     "java": 'java -XshowSettings:properties -version 2>&1 | grep "user.name = $USER"',

@@ -206,6 +206,15 @@ class RealCluster(Cluster):
         self.down()
         eventually_sync(lambda: not any(map(self.supervisors, names)), what="no supervisor")
 
+    def _bare_python(self) -> str:
+        """Return a directory whose `python3` is ours without its packages, as functions need."""
+        link = self.layout.root / "task-bin" / "python3"
+        link.parent.mkdir(parents=True, exist_ok=True)
+        link.parent.chmod(0o755)
+        with contextlib.suppress(FileExistsError):
+            link.symlink_to(Path(sys.executable).resolve())
+        return str(link.parent)
+
     def _config(self, name: str) -> dict[str, configs.Table]:
         tables = dict(super()._config(name))
         if name in self.description.replicas:
@@ -214,7 +223,7 @@ class RealCluster(Cluster):
             tables["timing"] = {**tables["timing"], **self.leases.region}
         else:
             first = self._user_ids.first_uid(name) if self.per_task_users else 0
-            tables[""] = {**tables[""], "uid_base": first, "task_path": ""}
+            tables[""] = {**tables[""], "uid_base": first, "task_path": self._bare_python()}
             shared = [*self.description.host_paths, f"{self.layout.root}:rw"]
             if ml_python := os.environ.get("INTERTIE_TEST_ML_PYTHON"):
                 shared += [

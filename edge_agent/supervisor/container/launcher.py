@@ -46,6 +46,7 @@ from edge_agent.supervisor.container.spec import (
     runtime_command,
 )
 from edge_agent.supervisor.machine import linux, procfs, programs
+from edge_agent.supervisor.protocol import Body
 
 _READY_FD: Final = 3
 _EXEC_POLL_S: Final = 0.001
@@ -149,7 +150,9 @@ def launch(
         veth.record_owner(*json.loads(owner))
     if annotation := spec.config.get("annotations", {}).get(links.ANNOTATION):
         links.hand_over(annotation, init)
-    _check_command(spec, command, init, uid)
+    _check_size(command)
+    where = "in the image" if spec.image else "on the node"
+    command = with_program(spec.config, command, init, where, is_root=uid is not None)
     _wait_for_exec(init)
     before_command(init)
     for pid in (*helpers, 0):
@@ -372,21 +375,32 @@ def _spawn(argv: Sequence[str], streams: Mapping[int, int], blocked: Sequence[in
     )
 
 
-def _check_command(
-    spec: ContainerSpec, command: ContainerCommand, init: int, uid: int | None
-) -> None:
-    """Look for the program inside the container, because crun cannot report most exec errors."""
+def _check_size(command: ContainerCommand) -> None:
     texts = (*command.argv, *(f"{name}={value}" for name, value in command.env.items()))
     sizes = [len(os.fsencode(text)) + 1 for text in texts]
     if max(sizes) > 32 * os.sysconf("SC_PAGE_SIZE") or sum(sizes) > os.sysconf("SC_ARG_MAX"):
         message = "the arguments and environment exceed the limits of execve(2)"
         raise StageError("exec", errno.E2BIG, message)
+
+
+def with_program(
+    config: Body,
+    command: ContainerCommand,
+    init: int,
+    where: str,
+    *,
+    is_root: bool,
+) -> ContainerCommand:
+    """Look for the program as the task's user, and return a command that can mean no other.
+
+    crun cannot report most exec errors. It also searches PATH before it becomes that user, and so
+    would pass over a private directory to another program of the same name.
+    """
     result = linux.memory_file()
     if (pid := os.fork()) == 0:
         try:
-            _enter_as_user(spec, init, uid)
-            problem = _program_problem(command, "in the image" if spec.image else "on the node")
-            os.write(result, json.dumps(problem).encode())
+            _enter_as_user(config, init, is_root=is_root)
+            os.write(result, json.dumps(_find_program(command, where)).encode())
             os._exit(0)
         except OSError as error:
             os.write(result, str(error).encode(errors="replace"))
@@ -397,11 +411,13 @@ def _check_command(
     os.close(result)
     if status:
         raise OSError(errno.EIO, f"cannot look into the container: {text}")
-    if problem := json.loads(text):
-        raise StageError("exec", *problem)
+    found = json.loads(text)
+    if not isinstance(found, str):
+        raise StageError("exec", *found)
+    return command._replace(argv=(found, *command.argv[1:]))
 
 
-def _enter_as_user(spec: ContainerSpec, init: int, uid: int | None) -> None:
+def _enter_as_user(config: Body, init: int, *, is_root: bool) -> None:
     """Take the container's root directory and its user, for good.
 
     The errors of the host's root would tell a task what is in another user's home. A file server
@@ -409,8 +425,8 @@ def _enter_as_user(spec: ContainerSpec, init: int, uid: int | None) -> None:
     """
     namespace = os.open(f"/proc/{init}/ns/user", os.O_RDONLY)
     os.chroot(f"/proc/{init}/root")
-    if uid is not None:
-        user = spec.config["process"]["user"]
+    if is_root:
+        user = config["process"]["user"]
         os.setgroups(())
         linux.set_namespace(namespace)
         if groups := user.get("additionalGids"):
@@ -420,8 +436,8 @@ def _enter_as_user(spec: ContainerSpec, init: int, uid: int | None) -> None:
     linux.die_with_parent(signal.SIGKILL)
 
 
-def _program_problem(command: ContainerCommand, where: str) -> tuple[int | None, str | None] | None:
-    """Return the errno and the message with which a command would fail to start."""
+def _find_program(command: ContainerCommand, where: str) -> str | tuple[int | None, str | None]:
+    """Return the program, or the errno and the message with which it would fail to start."""
     try:
         os.chdir(command.cwd)
     except PermissionError:
@@ -429,7 +445,6 @@ def _program_problem(command: ContainerCommand, where: str) -> tuple[int | None,
     except OSError, ValueError:
         return errno.ENOENT, f"run.cwd: {command.cwd!r} is not a directory {where}"
     try:
-        programs.check(command.argv[0], command.env, where)
+        return programs.find(command.argv[0], command.env, where)
     except OSError as error:
         return error.errno, error.strerror
-    return None

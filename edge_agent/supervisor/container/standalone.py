@@ -136,6 +136,9 @@ def _enter(state_dir: str, runtime: str, argv: list[str], *, tty: bool) -> NoRet
     with open(f"{state_dir}/runtime/{NAME}/config.json", "rb") as file:
         config = json.load(file)
     command = launcher.ContainerCommand(argv, {"TERM": "xterm", **env} if tty else env, cwd)
+    if os.geteuid() == 0:
+        with contextlib.suppress(launcher.StageError):  # crun reports a missing program.
+            command = launcher.with_program(config, command, init, "", is_root=True)
     process = {**launcher.process_config(config, command), "terminal": tty}
     path = f"/proc/{os.getpid()}/fd/{linux.memory_file(json.dumps(process))}"
     os.set_inheritable(int(os.path.basename(path)), True)

@@ -14,8 +14,12 @@ def candidates(name: str, environment: Mapping[str, str]) -> Iterator[str]:
         yield os.path.join(directory, name)
 
 
-def check(name: str, environment: Mapping[str, str], where: str) -> None:
-    """Raise the OSError that executing a program would give, as far as its file shows that."""
+def find(name: str, environment: Mapping[str, str], where: str) -> str:
+    """Return a program's name, or its path if PATH has several programs of that name.
+
+    Raises:
+        OSError: Executing it would fail, as far as its file shows that.
+    """
     found = [path for path in candidates(name, environment) if os.path.exists(path)]
     if not found and "/" in name and _is_out_of_reach(name):
         raise OSError(errno.EACCES, f"cannot run {name!r}: the task's user may not enter its path")
@@ -24,8 +28,13 @@ def check(name: str, environment: Mapping[str, str], where: str) -> None:
     path = next((p for p in found if os.path.isfile(p) and os.access(p, os.X_OK)), None)
     if path is None:
         raise cannot_run(found[0], errno.EACCES, where)
-    if not os.access(path, os.R_OK):  # A binary need not be readable.
-        return
+    if os.access(path, os.R_OK):  # A binary need not be readable.
+        _check_format(path, where)
+    is_unique = all(os.path.samestat(os.lstat(path), os.lstat(other)) for other in found)
+    return name if is_unique else os.path.join(os.curdir, path)
+
+
+def _check_format(path: str, where: str) -> None:
     line = _first_line(path)
     if line.startswith("#!"):
         if not os.path.exists(line[2:].replace("\t", " ").strip(" ").partition(" ")[0]):
