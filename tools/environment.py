@@ -255,6 +255,7 @@ def install_gpu_software(target: Path = GPU_SOFTWARE) -> None:
     with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
         result = Path(scratch, "result")
         pip = [str(VENV / "bin" / "python"), "-m", "pip", "wheel", "-qq", "--no-deps"]
+        pip.append("--ignore-requires-python")  # vLLM needs an older one, but not in GPU_MODULES.
         subprocess.run([*pip, "-w", str(result), *GPU_PACKAGES], check=True)
         for wheel in (*result.glob("deepspeed-*"), *result.glob("vllm-*")):
             with zipfile.ZipFile(wheel) as archive:

@@ -10,6 +10,7 @@ import json
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from operator import attrgetter
 from typing import Any
 
 import flask
@@ -17,6 +18,7 @@ import httpx
 import jwt
 import oidc_provider_mock
 import pytest
+from authlib.integrations.flask_oauth2.requests import FlaskOAuth2Request
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from werkzeug.serving import make_server
 
@@ -102,6 +104,9 @@ class Provider:
 def running_provider(monkeypatch: pytest.MonkeyPatch) -> Iterator[Provider]:
     monkeypatch.setenv("AUTHLIB_INSECURE_TRANSPORT", "1")  # for the provider, which has no TLS
     monkeypatch.setenv("no_proxy", "127.0.0.1,localhost")
+    for name in ("redirect_uri", "data"):  # The provider still uses Authlib's old names.
+        alias = property(attrgetter(f"payload.{name}"))
+        monkeypatch.setattr(FlaskOAuth2Request, name, alias, raising=False)
     provider = Provider()
     thread = threading.Thread(target=provider.server.serve_forever, args=(0.02,))
     thread.start()
