@@ -19,6 +19,8 @@ import zipfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
+PYTHON = os.path.realpath(sys.executable)
+"""Tasks run under their own user IDs, and cannot follow a link through a home directory."""
 VENV = ROOT / ".venv"
 TOOLS = ROOT / ".tools"
 ML_VENV = (TOOLS / "ml").resolve()
@@ -34,8 +36,9 @@ GPU_PACKAGES = (
     "deepspeed==0.20.3",
     "nvidia-cuda-runtime==13.0.96",
     "nvidia-cuda-runtime-cu12==12.8.90",
-    "vllm==0.11.0",
 )
+VLLM = "vllm==0.11.0"
+"""The version of examples/llm. It needs an older Python, except for its part of `GPU_MODULES`."""
 GPU_MODULES = ("deepspeed/launcher/", "deepspeed/constants.py", "vllm/platforms/")
 """The parts of the frameworks that select devices."""
 TORCH = "torch==2.16.0"
@@ -220,7 +223,7 @@ def install_heavy_software() -> None:
         subprocess.run([*create, *CONDA_PROGRAMS.values()], check=True)
     if not ML_VENV.exists():
         progress("installing PyTorch and other ML libraries into .tools/")
-        create_task_environment(ML_VENV)
+        subprocess.run([PYTHON, "-m", "venv", "--without-pip", str(ML_VENV)], check=True)
     pip = [str(VENV / "bin" / "python"), "-m", "pip", "--python", str(ML_VENV)]
     subprocess.run([*pip, "install", "-qq", "--group", "ml"], check=True, cwd=ROOT)
     if not any(WHEELS.glob("torch-*.whl")):
@@ -232,17 +235,11 @@ def install_heavy_software() -> None:
         subprocess.run([*download, "jupyterlab==4.*", "tensorboard==2.*"], check=True)
 
 
-def create_task_environment(directory: Path) -> None:
-    """Create an empty virtual environment that tasks can use under their own user IDs."""
-    python = Path(sys.executable).resolve()  # They cannot follow a link through a home directory.
-    subprocess.run([str(python), "-m", "venv", "--without-pip", str(directory)], check=True)
-
-
 def install_flower() -> None:
     """Install Flower and PyTorch for the nodes that run examples/flower."""
     if not FLOWER_VENV.exists():
         progress("installing Flower into .tools/")
-        create_task_environment(FLOWER_VENV)
+        subprocess.run([PYTHON, "-m", "venv", "--without-pip", str(FLOWER_VENV)], check=True)
     pip = [str(VENV / "bin" / "python"), "-m", "pip", "--python", str(FLOWER_VENV)]
     subprocess.run([*pip, "install", "-qq", "--group", "flower"], check=True, cwd=ROOT)
 
@@ -255,8 +252,9 @@ def install_gpu_software(target: Path = GPU_SOFTWARE) -> None:
     with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
         result = Path(scratch, "result")
         pip = [str(VENV / "bin" / "python"), "-m", "pip", "wheel", "-qq", "--no-deps"]
-        pip.append("--ignore-requires-python")  # vLLM needs an older one, but not in GPU_MODULES.
         subprocess.run([*pip, "-w", str(result), *GPU_PACKAGES], check=True)
+        download = [*pip[:3], "download", "-qq", "--no-deps", "--python-version=3.13", VLLM]
+        subprocess.run([*download, "-d", str(result)], check=True)
         for wheel in (*result.glob("deepspeed-*"), *result.glob("vllm-*")):
             with zipfile.ZipFile(wheel) as archive:
                 names = [name for name in archive.namelist() if name.startswith(GPU_MODULES)]
@@ -288,7 +286,7 @@ def install_aws_tools() -> None:
     if stamp.exists() and stamp.read_text(encoding="ascii") == environment_digest():
         return
     progress("installing the AWS client and moto into .tools/")
-    create = [sys.executable, "-m", "venv", "--clear", "--without-pip", str(AWS_VENV)]
+    create = [PYTHON, "-m", "venv", "--clear", "--without-pip", str(AWS_VENV)]
     subprocess.run(create, check=True)
     pip = [str(VENV / "bin" / "python"), "-m", "pip", "--python", str(AWS_VENV)]
     subprocess.run([*pip, "install", "-qq", "--no-compile", "--group", "aws"], check=True, cwd=ROOT)
@@ -384,9 +382,9 @@ def install_python_packages(*, with_tools: bool) -> None:
         return
     progress("installing Python packages into .venv/")
     TOOLS.mkdir(exist_ok=True)
-    if not is_intact or (VENV / "bin" / "python").resolve() != Path(sys.executable).resolve():
+    if not is_intact or (VENV / "bin" / "python").resolve() != Path(PYTHON):
         unfinished.touch()
-        subprocess.run([sys.executable, "-m", "venv", "--clear", str(VENV)], check=True)
+        subprocess.run([PYTHON, "-m", "venv", "--clear", str(VENV)], check=True)
     subprocess.run([*PIP_INSTALL, PIP], check=True, cwd=ROOT)
     tools = ["--group", "dev"] if with_tools else []
     pip_install(["--editable", "client", "--editable", ".[examples,postgres,twin]", *tools])
