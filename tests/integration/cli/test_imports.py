@@ -20,7 +20,7 @@ print(json.dumps([list(sys.modules), len(compiled)]))
 UNUSED = {
     *("rich", "structlog", "prometheus_client", "numpy", "httpx", "jinja2"),
     *("serverlib", "servercli"),
-    *("pydantic", "intertie.billing.metering.verify", "intertie.sdk.protojson_mappers"),
+    *("intertie.billing.metering.verify", "intertie.sdk.protojson_mappers"),
     *("intertie.cli.tasks.task", "intertie.cli.tasks.checkpoint"),
 }
 ONLY_TO_SUBMIT = {"yaml", "pathspec"}

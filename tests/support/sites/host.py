@@ -8,6 +8,7 @@ import re
 import shlex
 import signal
 import subprocess
+import sys
 import tomllib
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -65,9 +66,10 @@ mount -t overlay -o "lowerdir=/etc,upperdir=$1/etc,workdir=$1/etc-work" none /et
 _INIT = "echo ready; exec catatonit -P"
 # The unit path hides this machine's own units, which would clean /tmp and start its services.
 _BARE_INIT = """
+case $3 in /opt/*) mkdir -p "$1/disk$3"; mount --bind "$3" "$1/disk$3" ;; esac  # our Python
 for path in /opt /usr/local/bin /var/lib /etc/systemd/system; do
     mkdir -p "$1/disk$path"
-    mount --bind "$1/disk$path" $path
+    mount --rbind "$1/disk$path" $path
 done
 echo "$2" >/run/hostname; [ ! -e /etc/hostname ] || mount --bind /run/hostname /etc/hostname
 touch /run/machine-id; [ ! -e /etc/machine-id ] || mount --bind /run/machine-id /etc/machine-id
@@ -138,7 +140,8 @@ class Host:
         (self.directory / "resolv.conf").write_text(resolver)
         self._cgroups = stack.enter_context(child_cgroups(f"{site.bed.directory.name}-{name}"))
         script = _OWN_ETC + _BOOT + _BARE_INIT if self._is_bare else _BOOT + _INIT
-        boot = self._cgroups.unshare("sh", "-ec", script, "sh", str(self.directory), name)
+        arguments = (str(self.directory), name, sys.base_prefix)
+        boot = self._cgroups.unshare("sh", "-ec", script, "sh", *arguments)
         self._unshare = stack.enter_context(
             subprocess.Popen(boot, stdout=subprocess.PIPE, env=self._variables)
         )
