@@ -35,6 +35,10 @@ def cluster() -> Iterator[RealCluster]:
     plan = {"federation": "suzhou-core", "region": [each | common for each in regions]}
     cluster = make_cluster()
     cluster.changes.clear()
+    find = [uv.find_uv_bin(), "python", "find", "--system", "--no-project", "3.14"]
+    found = subprocess.run(find, capture_output=True, text=True, check=False)
+    if found.returncode == 0:  # Ray needs it. Otherwise the nodes download it.
+        cluster.task_path.append(str(Path(found.stdout.strip()).resolve().parent))
     try:
         cluster.up(plan=ClusterPlan.model_validate(plan))
         yield cluster

@@ -37,7 +37,9 @@ def test_the_example_saves_and_resumes_across_hosts(unpacked: Path, bed: Bed) ->
     hosts = [site.add_host(name, bare=True) for name in ("fed", "head", "worker", "laptop")]
     federation, head, worker, laptop = hosts
     for host in hosts:
-        host.run(f"mount --bind {unpacked} /opt && ln -s /opt/intertie/bin/intertie /usr/local/bin")
+        for name in ("intertie", "models"):
+            host.run(f"mkdir /opt/{name} && mount --bind {unpacked}/{name} /opt/{name}")
+        host.run("ln -s /opt/intertie/bin/intertie /usr/local/bin")
     deployment.start_federation(federation)
     deployment.join_region(federation, head, "lab")
     deployment.join_node(head, head, settings=SETTINGS, wait=False)

@@ -76,6 +76,8 @@ class RealCluster(Cluster):
         self.agents = agents
         self.per_task_users = True
         """Whether each task gets its own user ID (needs root). Set it before `up`."""
+        self.task_path: list[str] = []
+        """Directories that tasks search after the one with `python3`."""
         self.leases = LONG_LEASES
         self._user_ids = UserIdRanges()
         self.changes: dict[str, Tables] = {  # A console slows down each start.
@@ -223,7 +225,8 @@ class RealCluster(Cluster):
             tables["timing"] = {**tables["timing"], **self.leases.region}
         else:
             first = self._user_ids.first_uid(name) if self.per_task_users else 0
-            tables[""] = {**tables[""], "uid_base": first, "task_path": self._bare_python()}
+            task_path = ":".join((self._bare_python(), *self.task_path))
+            tables[""] = {**tables[""], "uid_base": first, "task_path": task_path}
             shared = [*self.description.host_paths, f"{self.layout.root}:rw"]
             if ml_python := os.environ.get("INTERTIE_TEST_ML_PYTHON"):
                 shared += [
