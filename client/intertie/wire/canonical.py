@@ -58,7 +58,8 @@ def read_spec(data: bytes) -> TaskSpec:
     if len(data) > _SMALL_BYTES:
         check_counts(spec)
     if _ENCODER.encode(spec) != data:
-        with suppress(UnicodeDecodeError):  # The decoder did not look at an unknown key's bytes.
+        # The decoder did not look at an unknown key's bytes.
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):
             if field := next(_unknown_fields(spec, data, "spec"), ""):
                 raise unknown_error(field[:_MAX_ERROR_CHARS], "is an unknown field")
         raise _not_canonical()

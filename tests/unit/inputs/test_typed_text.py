@@ -3,11 +3,13 @@
 import json
 from unittest.mock import Mock, patch
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from intertie.cli.tasks import inline
 from intertie.cli.tasks.specs import read_task
+from intertie.errors import IntertieError
 from intertie.formats.specfile import parse_spec
 from intertie.formats.specwriter import format_spec
 from intertie.wire.canonical import decode_spec, encode_spec
@@ -45,3 +47,8 @@ def test_a_rerun_keeps_the_text(text):
     changes = ["run.command=[a, b]", f"run.command[1]={text}", f"run.env.V={text}"]
     spec = read_task("", [*changes, f"matrix={json.dumps({'M': [text]})}"]).spec
     assert parse_spec(format_spec(spec).encode()) == spec
+
+
+def test_a_spec_with_a_key_that_is_not_utf8_is_refused() -> None:
+    with pytest.raises(IntertieError, match="canonical"):
+        decode_spec(b'{"budg\xb8et":1,"run":{"command":["true"]}}')
