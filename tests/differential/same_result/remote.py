@@ -157,7 +157,12 @@ class _Run:
     def _process(self) -> Path:
         """Return the program's directory in /proc."""
         processes = [Path(f"/proc/{pid}") for pid in self.user.processes(self.task)]
-        (program,) = (each for each in processes if "python" in (each / "exe").readlink().name)
+        (program,) = (
+            each
+            for each in processes
+            if "python" in (each / "exe").readlink().name
+            and b"multiprocessing.resource_tracker" not in (each / "cmdline").read_bytes()
+        )
         return program
 
     async def _is_stored(self, process: Path) -> bool:
