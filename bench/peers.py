@@ -66,7 +66,7 @@ Peer = Callable[[str], Any]
 """Returns the result of the named measurement, or the peer's "version"."""
 
 PEERS_PYTHON = "3.14"
-"""Ray has no build for Python 3.15."""
+"""The Python version of the peers' environment, because Ray has no build for 3.15."""
 
 
 def peers_python() -> str:

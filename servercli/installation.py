@@ -98,10 +98,10 @@ def _sees_all_users_of(top: Path) -> bool:
 
 
 def _possible_references() -> Iterator[Path]:
-    for config in filter(Path.exists, systemd.configs_of("agent")):
+    for config in filter(lookup.exists, systemd.configs_of("agent")):
         state = Path(read_config(config)["state_dir"])
         # A task has built these, so only the text of a link is read.
-        yield from filter(Path.is_symlink, state.glob("trees/*/content/venv/bin/python*"))
+        yield from filter(lookup.is_symlink, state.glob("trees/*/content/venv/bin/python*"))
     for name in ("maps", "environ", "mountinfo"):
         yield from (each / name for each in Path("/proc").iterdir() if each.name.isdigit())
 

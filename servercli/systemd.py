@@ -217,7 +217,7 @@ def install_timer(
 def remove_timer(name: str) -> None:
     """Undo `install_timer`, if the timer exists. Raises CONFIG_INVALID."""
     timer = _unit_directory() / f"{name}.timer"
-    for unit in filter(Path.exists, (timer, timer.with_suffix(".service"))):
+    for unit in filter(lookup.exists, (timer, timer.with_suffix(".service"))):
         stop_unit(unit)
         remove_unit(unit)
 

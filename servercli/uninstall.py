@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from intertie.base import lookup
 from intertie.cli.options import Format, Output, Yes, confirm
 from intertie.cli.printing import print_notice, print_result
 from intertie.errors import IntertieError, Reason, error
@@ -125,7 +126,7 @@ def _report(
 
 def _check_owner(*paths: Path) -> None:
     """Refuse another user's node. Its settings and links could make root delete any directory."""
-    for path in filter(Path.exists, paths):
+    for path in filter(lookup.exists, paths):
         if others := {path.lstat().st_uid, path.stat().st_uid} - {0, os.geteuid()}:
             remedy = "Run the command as that user. If root runs the agent, give the path to root."
             message = f"{path} belongs to the user with ID {min(others)}."

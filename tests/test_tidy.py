@@ -235,12 +235,13 @@ def test_production_code_does_not_use_asyncio_wait_for() -> None:
 
 
 def test_code_that_keeps_files_does_not_take_an_error_for_absence() -> None:
+    method = "(exists|is_file|is_dir|is_symlink)"
     client = ("identity", "sdk", "tree", "cli/audit", "cli/billing")
     servers = ("serverlib", "servercli", "federation", "regional", "edge_agent/run_files")
     violations = [
         name
         for name, text in python_files(*(f"client/intertie/{each}" for each in client), *servers)
-        if re.search(r"(?<!\bentry)\.(exists|is_file|is_dir|is_symlink)\(\)", text)
+        if re.search(rf"(?<!\bentry)\.{method}\(\)|\bPath\.{method}\b", text)
     ]
     assert_none(violations, "use intertie.base.lookup: Path answers False after any error")
 

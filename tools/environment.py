@@ -20,7 +20,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 PYTHON = os.path.realpath(sys.executable)
-"""Tasks run under their own user IDs, and cannot follow a link through a home directory."""
+"""The interpreter without links, because the users of tasks cannot enter a home directory."""
 VENV = ROOT / ".venv"
 TOOLS = ROOT / ".tools"
 ML_VENV = (TOOLS / "ml").resolve()

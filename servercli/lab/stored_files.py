@@ -60,8 +60,10 @@ def _list_needed(source: BackupSource) -> Iterator[tuple[RelativeName, bool]]:
 def _list_blobs(root: Path) -> Iterator[RelativeName]:
     (root / OWNER_FILE).stat()  # An unmounted disk must not empty the mirror.
     yield OWNER_FILE
-    found = (str(path.relative_to(root)) for path in root.glob("projects/*/*/*"))
-    yield from filter(_BLOB.fullmatch, found)
+    for project in lookup.entries(root / "projects"):
+        for prefix in lookup.entries(project):
+            found = (str(path.relative_to(root)) for path in lookup.entries(prefix))
+            yield from filter(_BLOB.fullmatch, found)
 
 
 def _size(path: Path) -> int:

@@ -77,7 +77,7 @@ class RealCluster(Cluster):
         self.per_task_users = True
         """Whether each task gets its own user ID (needs root). Set it before `up`."""
         self.task_path: list[str] = []
-        """Directories that tasks search after the one with `python3`."""
+        """More directories for the PATH of tasks. Set it before `up`."""
         self.leases = LONG_LEASES
         self._user_ids = UserIdRanges()
         self.changes: dict[str, Tables] = {  # A console slows down each start.

@@ -8,7 +8,7 @@ PYTHON_VERSION = sysconfig.get_python_version()
 
 
 def add_python(root: Path, prefix: str) -> None:
-    """Install conda-forge's build at the absolute path `prefix` of the tree `root`."""
+    """Install conda-forge's Python into the image in `root`, where it appears at `prefix`."""
     command = (
         *("micromamba", "create", "--quiet", "--yes", "--always-copy"),
         *(f"--prefix={root.resolve()}{prefix}", f"--relocate-prefix={prefix}"),

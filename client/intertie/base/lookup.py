@@ -1,7 +1,8 @@
-"""Tests of a path that raise OSError if they cannot tell.
+"""Look up files without mistaking an error for a missing file.
 
-Since Python 3.14, `Path.exists` and its relatives answer False after any error. A file that cannot
-be reached would then be left out of a backup or an upload, or be replaced by a new one.
+Since Python 3.14, `Path.exists` and its relatives answer False after any error, and `Path.glob`
+skips what it cannot list. A file could then be left out of a backup, or be replaced by a new one.
+These functions raise the OSError instead.
 """
 
 import errno
@@ -29,6 +30,16 @@ def is_dir(path: Path) -> bool:
 def is_symlink(path: Path) -> bool:
     """Return whether `path` is a symbolic link."""
     return stat.S_ISLNK(_mode(path, follow_symlinks=False))
+
+
+def entries(directory: Path) -> list[Path]:
+    """Return the paths in a directory, or none if there is no such directory."""
+    try:
+        return list(directory.iterdir())
+    except OSError as exc:
+        if exc.errno in _ABSENT:
+            return []
+        raise
 
 
 def _mode(path: Path, *, follow_symlinks: bool = True) -> int:

@@ -391,7 +391,7 @@ def with_program(
     *,
     is_root: bool,
 ) -> ContainerCommand:
-    """Look for the program as the task's user, and return a command that can mean no other.
+    """Find the program as the task's user. If its name is ambiguous, put in its path.
 
     crun cannot report most exec errors. It also searches PATH before it becomes that user, and so
     would pass over a private directory to another program of the same name.

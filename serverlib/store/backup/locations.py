@@ -58,7 +58,7 @@ class BackupDirectory:
     def names(self) -> list[str]:
         """Return the names of the files, sorted."""
         if self.is_local:
-            return sorted(path.name for path in Path(self.url).glob("*"))
+            return sorted(path.name for path in lookup.entries(Path(self.url)))
         with self._s3_errors():
             listing = open_bucket(self._bucket, os.environ).list_with_delimiter(self._prefix)
         return sorted(meta["path"].rpartition("/")[2] for meta in listing["objects"])
