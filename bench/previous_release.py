@@ -38,10 +38,12 @@ def require_commit(commit: str, version: str, option: str) -> None:
 
 
 @contextmanager
-def release_tree(*modules: str, commit: str = RELEASE_COMMIT) -> Iterator[Path]:
-    """Unpack a release, and copy the named modules of today's `bench` into it."""
+def release_tree(*modules: str) -> Iterator[Path]:
+    """Unpack the release, and copy the named modules of today's `bench` into it."""
     with tempfile.TemporaryDirectory(prefix="intertie-bench-") as directory:
-        archive = _git("archive", commit, *_PACKAGES, "servercli", "bench", "tests", "tools")
+        archive = _git(
+            "archive", RELEASE_COMMIT, *_PACKAGES, "servercli", "bench", "tests", "tools"
+        )
         subprocess.run(["tar", "-x"], cwd=directory, input=archive, check=True)
         for module in (*modules, "previous_release"):
             shutil.copy(ROOT / "bench" / f"{module}.py", Path(directory, "bench"))

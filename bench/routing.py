@@ -4,7 +4,7 @@
   of offers. As in production, the waiting tasks of a scheduling class share a round. Resource
   requests come from the Alibaba openb 2023 trace if it is available.
 - cold: p99 latency of the first decision for a new scheduling class, in wall-clock and CPU time.
-- against 0.6: the rate of `routed` with 200 regions, relative to that of release 0.6.1, and the
+- release: the rate of `routed` with 200 regions, relative to that of release 0.7.0, and the
   same with one round for each task.
 - memory: size of the router's tables per region.
 
@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from bench import routing_rounds
 from bench.datasets import DATA, ROOT, describe_missing
 from bench.harness import Figure, Report, quantile
-from bench.previous_release import figures_of, release_tree, require_commit
+from bench.previous_release import figures_of, release_tree, require_release
 from federation.domain.membership.fleet import Fleet
 from federation.domain.offers.rounds import MAX_UNITS
 from federation.domain.timing import Timing
@@ -45,7 +45,6 @@ from intertie.model.spec import (
 from serverlib.model.federation_session import RegionHello
 from tests.support.routers import unrestricted_router
 
-_RELEASE_0_6 = "eca36288f203bd1a370880ef49c7a85b7251cc65"
 TRACE = "traces/alibaba_gpu2023_openb_pods_default.csv.gz"
 REGIONS, CLASSES = 1_000, 8
 TASKS, BATCH = 200_000, 5_000
@@ -224,17 +223,17 @@ def routed(out: Report, regions: int = REGIONS, tasks: int = TASKS) -> None:
 def against_release(out: Report) -> None:
     """Compare the best of three alternating runs, because other load only ever slows one."""
     cases = (
-        ("routed_200", BATCH, MAX_UNITS, "target >= 0.7"),
+        ("routed_200", BATCH, MAX_UNITS, "one round for equal tasks"),
         ("routed_200_singly", 250, 1, "one round for each task"),
     )
-    with release_tree("routing_rounds", commit=_RELEASE_0_6) as release:
+    with release_tree("routing_rounds") as release:
         for name, batch, max_units, note in cases:
             command = ["-c", _ROUTE_AMONG_200.format(batch=batch, max_units=max_units)]
             rates = [figures_of(tree, command)["routed_per_cpu_s"] for tree in (ROOT, release) * 3]
             ours = max(rates[::2])
             old = max(rates[1::2])
-            out.add(Figure(f"{name}_per_cpu_s", ours, "tasks/s of CPU", f"0.6: {old:,.0f}"))
-            out.add(Figure(f"{name}_vs_0_6", ours / old, "ratio", note))
+            out.add(Figure(f"{name}_per_cpu_s", ours, "tasks/s of CPU", f"0.7: {old:,.0f}"))
+            out.add(Figure(f"{name}_vs_0_7", ours / old, "ratio", note))
 
 
 def cold(out: Report, regions: int, metric: str, target: str, count: int = COLD) -> None:
@@ -281,7 +280,7 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=parts, default=parts)
     options = parser.parse_args()
     if "release" in options.only:
-        require_commit(_RELEASE_0_6, "0.6", "--only routed cold memory")
+        require_release("--only routed cold memory")
     out = Report("routing", options.output == "json")
     tune_for_service()  # Tune the garbage collector as the services do.
     if "routed" in options.only:

@@ -1,11 +1,10 @@
-"""The router's work in the offer rounds of `bench.routing`. It also runs on the code of 0.6."""
+"""The router's work in the offer rounds of `bench.routing`. It also runs on the last release."""
 
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
 from federation.domain.offers.rounds import MAX_UNITS
-from federation.domain.routing import ranking
 from intertie.model.spec import TaskSpec
 from serverlib.model.federation_session import Offer
 
@@ -16,7 +15,6 @@ def route(setup: Any, batch: Sequence[TaskSpec], max_units: int = MAX_UNITS) -> 
     A round is for up to `max_units` tasks of one class. Each region that it asks offers them all.
     """
     router, fleet = setup.router, setup.fleet
-    rank = _rank if hasattr(router, "scorer") else _rank_as_0_6
     routable = 0
     for scheduling_class, count in Counter(map(router.classes.of, batch)).items():
         for first in range(0, count, max_units):
@@ -31,22 +29,9 @@ def route(setup: Any, batch: Sequence[TaskSpec], max_units: int = MAX_UNITS) -> 
             )
             asked = router.sample(scheduling_class, setup.now).asked
             if asked:
-                best = rank(setup, scheduling_class, [(region, offer) for region in asked])[0]
+                scorer = router.scorer(scheduling_class, router.facts(setup.now))
+                best = scorer.rank([(region, offer) for region in asked])[0]
                 member = fleet.members[best.region]
                 fleet.update(member, inflight=member.inflight + units)
                 routable += units
     return routable
-
-
-def _rank(setup: Any, scheduling_class: Any, offers: list[tuple[str, Offer]]) -> Any:
-    return setup.router.scorer(scheduling_class, setup.router.facts(setup.now)).rank(offers)
-
-
-def _rank_as_0_6(setup: Any, scheduling_class: Any, offers: list[tuple[str, Offer]]) -> Any:
-    old: Any = ranking
-    parts = []
-    for region, offer in offers:
-        member = setup.fleet.members[region]
-        parts += setup.router.rate_offer(scheduling_class, member, offer, setup.now)
-    parts = old.drop_long_waits(parts, len(setup.fleet.members))
-    return old.rank(parts, scheduling_class.objective, scheduling_class.work.ms)
