@@ -67,7 +67,7 @@ class OfferPart(Value, frozen=True, kw_only=True):
     probability that a run does. `failure_probability` is the probability that all remaining
     attempts fail in this region. `cost_nanos` is the quote. `preempts` means that the region would
     stop other runs for these units. `carbon_g_per_kw` is the grid factor times the run's hours.
-    `rtt_ms` is the round trip from the task's origin. `patience_ms` limits the wait beside a free
+    `rtt_ms` is the round trip from the task's origin. `wait_limit_ms` limits the wait beside a free
     device that is equally fast, and is None if only the score does.
     """
 
@@ -93,7 +93,7 @@ class OfferPart(Value, frozen=True, kw_only=True):
     is_preferred: bool = False
     is_speed_guessed: bool = False
     has_checkpoint: bool = False
-    patience_ms: int | None = None
+    wait_limit_ms: int | None = None
 
 
 class Decision(Value, frozen=True, kw_only=True):

@@ -168,7 +168,7 @@ def _score_reason(best: OfferPart, rival: OfferPart) -> str:
         if rival.score.wait_ms > max_wait_ms(rival, best):
             delay = format_estimate(rival.score.wait_ms + rival.score.transfer_ms)
             why = "its length is unknown" if best.score.is_run_assumed else "it can move later"
-            why = why if rival.patience_ms else "`placement.spill_after` has passed"
+            why = why if rival.wait_limit_ms else "`placement.spill_after` has passed"
             return f"{why}, and a start in {rival.region} would take {delay}"
     is_sooner = best.score.delay_ms < rival.score.delay_ms - REROUTE_MS
     if is_equal(best, rival) and not (is_sooner and best.score.is_run_assumed):

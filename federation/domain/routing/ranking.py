@@ -18,7 +18,7 @@ REROUTE_MS = 10_000
 """About how long it takes to route a task again. A shorter wait is not worth a change of region."""
 MAX_SPARING_DELAY_MS = HOUR_MS
 """How much later a task may end because it spares the guests at its home."""
-PATIENCE_MS = 10 * MINUTE_MS
+WAIT_LIMIT_MS = 10 * MINUTE_MS
 """How long work of unknown length waits beside a free device that is equally fast."""
 
 MEASURES: Mapping[Objective, Callable[[OfferPart], float]] = {
@@ -108,15 +108,15 @@ def _outwaits_any(part: OfferPart, parts: Sequence[OfferPart]) -> bool:
 def max_wait_ms(part: OfferPart, free: OfferPart) -> float:
     """Return how long a task may wait for `part`, if `free` can start it. A copy counts as waiting.
 
-    That is its `patience_ms`, times how much slower `free` is.
+    That is its `wait_limit_ms`, times how much slower `free` is.
     """
-    if part.patience_ms is None or part is free or not (starts_soon(free) and is_believed(free)):
+    if part.wait_limit_ms is None or part is free or not (starts_soon(free) and is_believed(free)):
         return math.inf
     own, other = part.score, free.score
-    if part.patience_ms and not own.is_run_assumed and part.cost_nanos > free.cost_nanos:
+    if part.wait_limit_ms and not own.is_run_assumed and part.cost_nanos > free.cost_nanos:
         return math.inf  # It counts on moving later, but no move may raise its cost.
-    patience_ms = part.patience_ms * max(1.0, other.run_ms / max(1, own.run_ms))
-    return patience_ms + other.wait_ms + other.transfer_ms + other.destroyed_ms - own.transfer_ms
+    limit_ms = part.wait_limit_ms * max(1.0, other.run_ms / max(1, own.run_ms))
+    return limit_ms + other.wait_ms + other.transfer_ms + other.destroyed_ms - own.transfer_ms
 
 
 def lead_ms(waiting: OfferPart, other: OfferPart) -> int:

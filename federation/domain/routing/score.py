@@ -15,7 +15,7 @@ from federation.domain.routing.facts import RoutingInputs
 from federation.domain.routing.latency import round_trip
 from federation.domain.routing.lending import is_home
 from federation.domain.routing.quote import Quote, quote_class
-from federation.domain.routing.ranking import PATIENCE_MS, REROUTE_MS, SATURATED_SLOWDOWN, rank
+from federation.domain.routing.ranking import REROUTE_MS, SATURATED_SLOWDOWN, WAIT_LIMIT_MS, rank
 from federation.domain.routing.scheduling_class import SchedulingClass
 from federation.domain.routing.speeds import MAX_ESTIMATE_MS, on_model
 from federation.domain.routing.variants import estimate_variant
@@ -84,7 +84,9 @@ class Scorer:
             estimate = changed(estimate, transfer_ms=transfer_ms, resume_ms=0)
         price = quote_class(self._class, variant, member, self._facts, estimate.run_ms)
         (part,) = self._parts(run.region, assumed_offer(variant, wait_ms), 0, (estimate, price))
-        return changed(part, patience_ms=self._patience_in_queue(waited_ms)) if wait_ms else part
+        return (
+            changed(part, wait_limit_ms=self._wait_limit_in_queue(waited_ms)) if wait_ms else part
+        )
 
     def _by_free_units(self, region_offer: RegionOffer) -> tuple[float, str]:
         region, _ = region_offer
@@ -125,7 +127,7 @@ class Scorer:
             units=offer.units - units_now,
             wait_ms=offer.known_wait_ms or offer.expected_wait_ms or max(1, round(estimate.run_ms)),
             preempts=offer.preempts > 0,
-            patience_ms=self._patience_in_queue(waited_ms),
+            wait_limit_ms=self._wait_limit_in_queue(waited_ms),
             interval_ms=max(1, round(estimate.run_ms / max(1.0, slots))),
         )
         if queued.preempts:
@@ -134,10 +136,10 @@ class Scorer:
         else:
             yield self._scored(queued, estimate, max(queued.wait_ms, before_ms + waited_ms), 0)
 
-    def _patience_in_queue(self, waited_ms: int) -> int | None:
+    def _wait_limit_in_queue(self, waited_ms: int) -> int | None:
         if self._class.has_outwaited_preference(waited_ms + REROUTE_MS):
             return 0
-        return PATIENCE_MS if self._class.work.is_guess or self._can_move else None
+        return WAIT_LIMIT_MS if self._class.work.is_guess or self._can_move else None
 
     def _base_part(
         self, region: str, offer: Offer, estimate: TimeEstimate, price: Quote
@@ -167,7 +169,7 @@ class Scorer:
             is_home=is_home(scheduling_class, region, self._members[region].terms),
             is_preferred=is_preferred and not scheduling_class.has_left_twice(region),
             is_speed_guessed=estimate.is_speed_guessed and not self._can_move,
-            patience_ms=PATIENCE_MS if scheduling_class.work.is_guess else None,
+            wait_limit_ms=WAIT_LIMIT_MS if scheduling_class.work.is_guess else None,
             has_checkpoint=region == scheduling_class.checkpoint_region,
         )
 

@@ -538,7 +538,7 @@ class Candidate(_message.Message):
     def __init__(self, region: _Optional[str] = ..., weight: _Optional[float] = ..., incarnation: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class OfferPart(_message.Message):
-    __slots__ = ("region", "units", "wait", "expected", "success", "deadline_miss_probability", "cost_nanos", "over_budget_nanos", "assigned_units", "failure_probability", "preempts", "saturated", "carbon_g_per_kw", "saturation", "variant", "score", "interval_ms", "rtt_ms", "is_home", "is_preferred", "has_checkpoint", "is_speed_guessed", "patience_ms")
+    __slots__ = ("region", "units", "wait", "expected", "success", "deadline_miss_probability", "cost_nanos", "over_budget_nanos", "assigned_units", "failure_probability", "preempts", "saturated", "carbon_g_per_kw", "saturation", "variant", "score", "interval_ms", "rtt_ms", "is_home", "is_preferred", "has_checkpoint", "is_speed_guessed", "wait_limit_ms")
     REGION_FIELD_NUMBER: _ClassVar[int]
     UNITS_FIELD_NUMBER: _ClassVar[int]
     WAIT_FIELD_NUMBER: _ClassVar[int]
@@ -561,7 +561,7 @@ class OfferPart(_message.Message):
     IS_PREFERRED_FIELD_NUMBER: _ClassVar[int]
     HAS_CHECKPOINT_FIELD_NUMBER: _ClassVar[int]
     IS_SPEED_GUESSED_FIELD_NUMBER: _ClassVar[int]
-    PATIENCE_MS_FIELD_NUMBER: _ClassVar[int]
+    WAIT_LIMIT_MS_FIELD_NUMBER: _ClassVar[int]
     region: str
     units: int
     wait: _duration_pb2.Duration
@@ -584,8 +584,8 @@ class OfferPart(_message.Message):
     is_preferred: bool
     has_checkpoint: bool
     is_speed_guessed: bool
-    patience_ms: int
-    def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., deadline_miss_probability: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_budget_nanos: _Optional[int] = ..., assigned_units: _Optional[int] = ..., failure_probability: _Optional[float] = ..., preempts: _Optional[bool] = ..., saturated: _Optional[bool] = ..., carbon_g_per_kw: _Optional[float] = ..., saturation: _Optional[float] = ..., variant: _Optional[int] = ..., score: _Optional[_Union[Score, _Mapping]] = ..., interval_ms: _Optional[int] = ..., rtt_ms: _Optional[float] = ..., is_home: _Optional[bool] = ..., is_preferred: _Optional[bool] = ..., has_checkpoint: _Optional[bool] = ..., is_speed_guessed: _Optional[bool] = ..., patience_ms: _Optional[int] = ...) -> None: ...
+    wait_limit_ms: int
+    def __init__(self, region: _Optional[str] = ..., units: _Optional[int] = ..., wait: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., expected: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., success: _Optional[float] = ..., deadline_miss_probability: _Optional[float] = ..., cost_nanos: _Optional[int] = ..., over_budget_nanos: _Optional[int] = ..., assigned_units: _Optional[int] = ..., failure_probability: _Optional[float] = ..., preempts: _Optional[bool] = ..., saturated: _Optional[bool] = ..., carbon_g_per_kw: _Optional[float] = ..., saturation: _Optional[float] = ..., variant: _Optional[int] = ..., score: _Optional[_Union[Score, _Mapping]] = ..., interval_ms: _Optional[int] = ..., rtt_ms: _Optional[float] = ..., is_home: _Optional[bool] = ..., is_preferred: _Optional[bool] = ..., has_checkpoint: _Optional[bool] = ..., is_speed_guessed: _Optional[bool] = ..., wait_limit_ms: _Optional[int] = ...) -> None: ...
 
 class Verdict(_message.Message):
     __slots__ = ("region", "feasible", "checks", "weights", "expected_wait_ms", "rtt_p95_ms", "units_now", "variant", "reason", "assumed", "per_hour", "cost", "success", "position", "preempts", "saturated", "grid_g_per_kwh", "forecast", "staging_allowance_ms", "staging_ms", "grid_problem", "variants", "is_duration_assumed", "score", "reservation")
