@@ -2,6 +2,7 @@
 
 - regions: one federation replica on PostgreSQL (fsync on) with 200 regions.
 - agents: one region on SQLite with 2,000 agents, in a federation.
+- growth: the memory that finished tasks leave in each process (`bench.scale_growth`).
 - `--soak 30m` runs `bench.soak` instead.
 
 The servers are real processes with the default timeouts. The peers are those of
@@ -37,6 +38,7 @@ from bench.light_peers import (
     light_regions,
 )
 from bench.processes import DefaultTiming, descriptors, federation, usage
+from bench.scale_growth import growth
 from bench.soak import soak
 from devcluster.cluster import Cluster, StoreChoice
 from intertie.base import logs
@@ -215,22 +217,24 @@ def main() -> int:
     parser = argparse.ArgumentParser(add_help=False)
     parser.add_argument("--regions", type=int, default=200, help="0 skips this part")
     parser.add_argument("--agents", type=int, default=2_000, help="0 skips this part")
+    parser.add_argument("--tasks", type=int, default=20_000, help="for growth; 0 skips this part")
     parser.add_argument("--watch", type=millis, default="1m", help="how long CPU is measured")
     parser.add_argument("--soak", type=millis, default=0, help="how long to soak, such as 30m")
     if {"-h", "--help"} & set(sys.argv):
         parser.print_help()
     options, sys.argv[1:] = parser.parse_known_args()
     out = report("scale", __doc__ or "")
-    servers = ("etcd", "postgres") if options.regions else ("etcd",)
-    require(*(CLUSTER if options.soak else servers))
+    require(*CLUSTER, *(("postgres",) if options.regions and not options.soak else ()))
     if options.soak:
         return 0 if soak(out, options.soak / 1000) else 1
     logs.set_up(SystemClock(), service="peers", level="ERROR")
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     parts = ((many_regions, options.regions), (many_agents, options.agents))
-    # One loop for both parts, because gRPC delivers late events to the loop of the closed channels.
+    # One loop for all parts, because gRPC delivers late events to the loop of the closed channels.
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         results = [part(out, runner, count, options.watch / 1000) for part, count in parts if count]
+        if options.tasks:
+            results.append(growth(out, runner, options.tasks))
     return 0 if all(results) else 1
 
 

@@ -56,8 +56,12 @@ def shorten(module: str, keep_s: float) -> None:
 
 @contextmanager
 def short_certificates(seconds: float, roles: Iterable[Role]) -> Iterator[None]:
-    """Limit the lifetime of the certificates that this process issues for some roles."""
-    with patch.dict(LEAF_TTL_MS, dict.fromkeys(roles, int(seconds * 1000))):
+    """Limit the lifetime of the certificates that this process issues for some roles.
+
+    With 0 seconds, they keep their normal lifetimes.
+    """
+    lifetimes_ms = dict.fromkeys(roles, int(seconds * 1000)) if seconds else {}
+    with patch.dict(LEAF_TTL_MS, lifetimes_ms):
         yield
 
 
@@ -76,6 +80,6 @@ def _shorten_references(keep_ms: int) -> None:
 if __name__ == "__main__":
     seconds, certificate_seconds, service, *rest = sys.argv[1:]
     shorten(service, float(seconds))
-    short_lived = [Role.FEDERATION, Role.SCHEDULER, Role.NODE] if float(certificate_seconds) else []
+    short_lived = [Role.FEDERATION, Role.SCHEDULER, Role.NODE]
     with short_certificates(float(certificate_seconds), short_lived):
         exit_process(importlib.import_module(f"{service}.__main__").main(rest))

@@ -76,6 +76,8 @@ class ShortRetention(RealCluster):
     """A development federation that deletes finished work after `keep_s` seconds."""
 
     keep_s = 120.0
+    certificate_s = 0.0
+    """The lifetime of the certificates outside the first region, or 0 for the normal one."""
 
     @property
     def waves(self) -> list[list[str]]:
@@ -87,7 +89,7 @@ class ShortRetention(RealCluster):
         if name not in ("federation", *REGIONS):
             return argv
         self.processes.environment = {"PYTHONPATH": str(Path(__file__).parents[1])}
-        certificate_s = 0 if name == REGIONS[0] else self.keep_s
+        certificate_s = 0 if name == REGIONS[0] else self.certificate_s
         return [python, flag, "bench.short_retention", str(self.keep_s), str(certificate_s), *rest]
 
     def _config(self, name: str) -> dict[str, configs.Table]:
@@ -109,9 +111,9 @@ class ShortRetention(RealCluster):
         regions = [site | {"id": first}, site | {"id": second, "later": True}]
         self.describe(plan=ClusterPlan.model_validate({"federation": first, "region": regions}))
         self.simulate_gpus("H100:1")
-        with short_certificates(self.keep_s, [Role.FEDERATION]):
+        with short_certificates(self.certificate_s, [Role.FEDERATION]):
             self.up()
-        with short_certificates(self.keep_s, [Role.SCHEDULER]):
+        with short_certificates(self.certificate_s, [Role.SCHEDULER]):
             self.join_region(second)
             self.approve_region(second, "soak")
             assert self.join_region(second)
@@ -136,23 +138,29 @@ class Workload:
     cluster: Cluster
     client: Client
     trainings: Trainings
+    batch_size: int = 2
     tasks: int = 0
     errors: int = 0
 
     async def run(self, keep_s: float) -> None:
-        """Work until cancelled."""
-        mix = [self.short, self.files, self.short, self.failure]
-        mix += [self.checkpoint, self.short, self.cancellation, self.array]
-        slots = asyncio.Semaphore(MAX_IN_FLIGHT)
+        """Run the trainings, function calls and short tasks until cancelled."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._attempt(self.trainings.follow_resident))
             group.create_task(self._repeat(self.trainings.move, MOVE_EVERY_S))
-            for work in (self.function, self.billing):
-                group.create_task(self._repeat(work, keep_s))
+            group.create_task(self._repeat(self.function, keep_s))
+            await self.run_short_tasks(keep_s, START_EVERY_S)
+
+    async def run_short_tasks(self, keep_s: float, pause_s: float) -> None:
+        """Start short tasks until cancelled, and close the billing period every `keep_s`."""
+        mix = [self.short, self.files, self.short, self.failure]
+        mix += [self.checkpoint, self.short, self.cancellation, self.array, self.batch]
+        slots = asyncio.Semaphore(MAX_IN_FLIGHT)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._repeat(self.billing, keep_s))
             for work in itertools.cycle(mix):
                 await slots.acquire()
                 group.create_task(self._attempt(work)).add_done_callback(lambda _: slots.release())
-                await asyncio.sleep(START_EVERY_S)
+                await asyncio.sleep(pause_s)
 
     async def _repeat(self, work: Callable[[], Awaitable[None]], every_s: float) -> None:
         while True:
@@ -209,6 +217,15 @@ class Workload:
     async def array(self) -> None:
         await self._expect(await self._submit(changed(_spec("true"), array=5)))
 
+    async def batch(self) -> None:
+        """Run tasks that all differ, because only those fill a cache of specs or names."""
+        names = [f"task-{os.urandom(8).hex()}" for _ in range(self.batch_size)]
+        self.tasks += len(names)
+        specs = [changed(_spec(f": {name}"), name=name) for name in names]
+        created = [each.task for each in await self.client.create_tasks(specs)]
+        ended = await self.client.wait_all(created, timeout_s=TASK_TIMEOUT_S)
+        assert all(task.state is TaskState.SUCCEEDED for task in ended.values())
+
     async def function(self) -> None:
         await asyncio.to_thread(run_script, self.cluster, FUNCTION, timeout_s=TASK_TIMEOUT_S)
 
@@ -234,10 +251,9 @@ def _spec(script: str) -> TaskSpec:
 
 def sample(cluster: Cluster, processes: dict[str, int]) -> Sample:
     """Measure all processes. `kept` is what has no retention period; `log` is standard error."""
-    found: Sample = {("kept", "archive"): _size(cluster.layout.root / "archive")}
-    for name, pid in processes.items():
-        found["memory", name] = anonymous_bytes(pid)
-        found["descriptors", name] = descriptors(pid)
+    found = sample_processes(processes)
+    found["kept", "archive"] = _size(cluster.layout.root / "archive")
+    for name in processes:
         if name in cluster.names:
             directory, log = cluster.layout.process(name), cluster.layout.log(name)
             found["log", name] = log.stat().st_size
@@ -246,8 +262,6 @@ def sample(cluster: Cluster, processes: dict[str, int]) -> Sample:
             for path in set(directory.iterdir()) - {log, directory / "ballast"}:
                 found["data" if path.name in DATA_DIRECTORIES else "disk", name] += _size(path)
             found["files", name] = sum(len(names) for _, _, names in os.walk(directory))
-    for name in REGIONS:
-        found |= _sample_data_server(f"{name}/data-server", processes[name])
     for name in cluster.description.agents:
         directory = cluster.layout.process(name)
         journals = (directory / "journal", directory / "supervisor" / "journal.log")
@@ -261,6 +275,17 @@ def sample(cluster: Cluster, processes: dict[str, int]) -> Sample:
         found["disk", name] += sum(tables.values()) - kept - _size(file) - found["journal", name]
         if kept:
             found["kept", name] = kept
+    return found
+
+
+def sample_processes(processes: dict[str, int]) -> Sample:
+    """Measure the memory and the descriptors of processes, and of the regions' data servers."""
+    found: Sample = {}
+    for name, pid in processes.items():
+        found["memory", name] = anonymous_bytes(pid)
+        found["descriptors", name] = descriptors(pid)
+    for name in REGIONS:
+        found |= _sample_data_server(f"{name}/data-server", processes[name])
     return found
 
 
@@ -354,6 +379,7 @@ def soak(out: Report, seconds: float) -> bool:
     directory.chmod(0o711)
     cluster = ShortRetention(directory)
     cluster.keep_s = max(2 * MOVE_EVERY_S, seconds / RETENTIONS)
+    cluster.certificate_s = cluster.keep_s
     print(f"samples: {directory / 'samples.jsonl'}", file=sys.stderr)
     try:
         cluster.start_all()
