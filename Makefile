@@ -18,7 +18,7 @@ CHECK_PYTHON = $(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15))' \
     || { echo "Intertie needs Python 3.15 or newer: make PYTHON=python3.15 ..." >&2; exit 2; }
 
 .DEFAULT_GOAL := help
-.PHONY: help demo bundle test test-e2e test-all test-hosts test-rotation release-check test-parts record coverage explore chaos lint fmt stubs docs site figures baseline pins environment environment-test environment-slow clean
+.PHONY: help demo bundle test test-e2e test-all test-hosts test-benchmarks test-rotation release-check test-parts record coverage explore chaos lint fmt stubs docs site figures baseline pins environment environment-test environment-slow clean
 
 help:  ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
@@ -43,6 +43,9 @@ test-hosts: environment-test  ## Slurm, Kubernetes and Debian guests (needs root
 	@$(PYTHON) tools/environment.py hosts
 	@$(RUN_SUITE)
 
+test-benchmarks: environment-slow  ## run each benchmark at a small scale (needs root, micromamba and INTERTIE_DATA); RESUME=1 continues
+	@$(RUN_SUITE)
+
 test-rotation: environment-slow  ## the slow parts outside the release gate that have waited longest, for about MINUTES=120 (needs root and micromamba)
 	@$(RUN_SUITE) $(if $(PART),,$$($(VENV)/python -m tools.last_passed --due $(or $(MINUTES),120)))
 
@@ -50,7 +53,7 @@ release-check: environment-slow  ## all that a release must pass, on one commit 
 	@$(RUN_SUITE)
 
 test-parts: environment-test  ## list the parts of the suites; to run some: make test PART="unit mypy"
-	@for suite in test test-e2e test-all test-hosts; do echo "make $$suite"; $(VENV)/python -m tools.check --suite $$suite --list | sed 's/^/  /'; done
+	@for suite in test test-e2e test-all test-hosts test-benchmarks; do echo "make $$suite"; $(VENV)/python -m tools.check --suite $$suite --list | sed 's/^/  /'; done
 
 record: environment-test  ## record the commits and the times of the slow parts that have passed
 	@$(VENV)/python -m tools.durations
@@ -84,7 +87,7 @@ site: environment-test  ## build the documentation site into build/site
 	@NO_MKDOCS_2_WARNING=1 $(VENV)/python -m mkdocs build
 	@echo "To read it: $(PYTHON) -m http.server --bind 127.0.0.1 --directory build/site"
 
-figures: environment-figures  ## make the tables and plots of docs/figures/ (minutes; needs the traces in INTERTIE_DATA)
+figures: environment-figures  ## draw the plot of docs/figures/ (minutes; needs the traces in INTERTIE_DATA)
 	@$(VENV)/python -m bench.figures
 
 baseline: environment-test  ## accept the protocol as it is (needs an ADR, see CONTRIBUTING.md)

@@ -8,6 +8,8 @@ the store. Standard error has a line for each program.
 wrong_successes: programs that have succeeded with another result, or whose result is gone.
 needless_stops: correct programs that were refused, are held, have failed or do not end.
 interruptions: the runs that a fault has ended.
+
+The exit code is 1 unless the first two are 0.
 """
 
 import argparse
@@ -79,7 +81,8 @@ def wrong_result(calm: Observation, disturbed: Observation) -> str:
     return ""
 
 
-async def measure(out: Report, workloads: Sequence[Workload], seed: int) -> None:
+async def measure(out: Report, workloads: Sequence[Workload], seed: int) -> bool:
+    """Report the figures. Return whether each program has ended as it should."""
     undisturbed = await observe(workloads, FaultPlan())
     with_faults = await observe(workloads, FaultPlan.from_seed(seed))
     wrong_successes = 0
@@ -102,6 +105,7 @@ async def measure(out: Report, workloads: Sequence[Workload], seed: int) -> None
     out.add(Figure("interruptions", interruptions, "runs"))
     out.add(Figure("wrong_successes", wrong_successes, "programs", "at most 0"))
     out.add(Figure("needless_stops", needless_stops, "programs", "at most 0"))
+    return not (wrong_successes or needless_stops)
 
 
 def main() -> None:
@@ -127,7 +131,7 @@ def main() -> None:
             sys.exit(subprocess.run(command, cwd=tree, check=False).returncode)
     workloads = [each for each in WORKLOADS if each.name in options.only]
     out = Report("undisturbed", options.output == "json", digits=0)
-    asyncio.run(measure(out, workloads, options.seed))
+    sys.exit(0 if asyncio.run(measure(out, workloads, options.seed)) else 1)
 
 
 if __name__ == "__main__":

@@ -13,6 +13,7 @@ import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from tools.benchmarks import SMALL_RUNS
 from tools.environment import CONDA_PREFIX, ML_VENV, ROOT, TOOLS, VENV
 
 GATE = "release-check"
@@ -165,14 +166,24 @@ def _partner_seeds(name: str, count: int, first: int) -> Check:
     return Check(name, title, _module("tests.simulator", "fuzz", *arguments))
 
 
-def _commit_seeds(part: int) -> Check:
-    """Return one half of the 500 seeds that the commit's ID selects, so that nobody picks them."""
+def _commit_seed() -> int:
+    """Return the seed that the commit's ID selects, so that nobody picks it."""
     found = subprocess.run(
         ["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False
     )
-    first = 0 if found.returncode else int(found.stdout[:7], 16)
-    check = _seeds(f"commit-seeds-{part + 1}", 250, first + 250 * part)
+    return 0 if found.returncode else int(found.stdout[:7], 16)
+
+
+def _commit_seeds(part: int) -> Check:
+    """Return one half of the commit's 500 seeds."""
+    check = _seeds(f"commit-seeds-{part + 1}", 250, _commit_seed() + 250 * part)
     return replace(check, title="simulated federations under faults, from the commit's ID")
+
+
+def _benchmark(module: str, title: str, arguments: str) -> Check:
+    """Run a benchmark with nothing beside it, because most of them fill the machine."""
+    name = f"bench-{re.sub('[._]', '-', module)}"
+    return _slow(Check(name, title, _module(f"bench.{module}", *arguments.split()), alone=True))
 
 
 def _with_coverage(check: Check) -> Check:
@@ -332,12 +343,14 @@ _HEAVY_PARTS: Parts = {
         "backups of each release, PostgreSQL and expired certificates",
         ("tests/releases/",),
     ),
+    "heavy-install": (
+        "installation from the wheels and from a git URL",
+        _files("packaging", "offline_install wheel"),
+    ),
+    "heavy-software": ("images, packages and reruns", _files("e2e", "software")),
     "heavy-data": (
-        "inputs, outputs and software",
-        (
-            *_files("e2e", "data data_path files pipeline_s3 pipelines s3"),
-            *_files("e2e", "s3_blob_root software warm_inputs"),
-        ),
+        "inputs and outputs",
+        _files("e2e", "data data_path files pipeline_s3 pipelines s3 s3_blob_root warm_inputs"),
     ),
     "heavy-devices": (
         "simulated devices and pilots",
@@ -351,7 +364,7 @@ _HEAVY_PARTS: Parts = {
     "heavy-integration": ("all other tests of one real service", ("tests/integration/",)),
     "heavy-images": ("comparisons with podman", _files("differential", "builds images")),
     "heavy-differential": ("comparisons with pip, uv and others", ("tests/differential/",)),
-    "heavy-other": ("the wheels, and heavy unit, contract and simulation tests", ("tests/",)),
+    "heavy-other": ("all other heavy tests", ("tests/",)),
 }
 _HOST_PARTS: Parts = {
     "bundle": (
@@ -360,7 +373,8 @@ _HOST_PARTS: Parts = {
     ),
     "lab": ("one lab, and three that share", _files("sites", "lab three_labs")),
     "lab-operations": ("backups, restores and upgrades of a lab", _files("sites", "run_a_lab")),
-    "lab-upgrade": ("two labs skip a release", _files("sites", "upgrade")),
+    "lab-upgrade": ("two labs upgrade one after the other", _files("sites", "rolling_upgrade")),
+    "lab-skip-release": ("two labs skip a release", _files("sites", "upgrade")),
     "slurm": ("pilots on Slurm", _files("e2e", "slurm slurm_bundle")),
     "clusters": ("Kubernetes, and the contract of providers", ("tests/",)),
     "guest-units": ("limits in systemd units", _files("guest", "units")),
@@ -438,10 +452,23 @@ _FAST = (
 _END_TO_END = tuple(check for check in _TESTS if check.group not in _FAST_GROUPS)
 _ALL = (*map(_slow, _HEAVY), _SITE)
 _HOSTS = tuple(replace(_slow(each), alone=True) for each in _divide(_HOST_PARTS, "hosts"))
+_TRIALS = (
+    _benchmark("undisturbed", "interrupted programs have their undisturbed results", "--seed 1"),
+    _benchmark(
+        "consortium", "three labs under faults, from the commit's ID", f"--seed {_commit_seed()}"
+    ),
+)
+_BENCHMARKS = (
+    *_TRIALS,
+    *(_benchmark(name, "it runs to its end", arguments) for name, arguments in SMALL_RUNS.items()),
+)
+_SLOW = (*_ALL, *_HOSTS, *_BENCHMARKS)
 _GATE_PARTS = (
     *("heavy-demo", "heavy-clients", "heavy-gangs", "heavy-replicas", "heavy-chaos"),
+    *("heavy-releases", "heavy-install", "heavy-software"),
     *("partner-seeds", "mutants", "site"),
-    *("lab", "lab-upgrade", "slurm", "guest"),
+    *("lab", "lab-operations", "lab-upgrade", "lab-skip-release", "slurm", "guest"),
+    *(check.name for check in _TRIALS),
 )
 """The slow parts of the release gate. All others run in rotation."""
 
@@ -451,13 +478,14 @@ SUITES: Mapping[str, tuple[Check, ...]] = {
     "test-e2e": _END_TO_END,
     "test-all": _ALL,
     "test-hosts": _HOSTS,
+    "test-benchmarks": _BENCHMARKS,
     GATE: (
         *_FAST,
         *_END_TO_END,
         *map(_commit_seeds, range(2)),
-        *(check for check in (*_ALL, *_HOSTS) if check.name in _GATE_PARTS),
+        *(check for check in _SLOW if check.name in _GATE_PARTS),
     ),
-    "test-rotation": tuple(check for check in (*_ALL, *_HOSTS) if check.name not in _GATE_PARTS),
+    "test-rotation": tuple(check for check in _SLOW if check.name not in _GATE_PARTS),
     "coverage": (*map(_with_coverage, _TESTS), _FLOORS),
     "explore": (_PROPERTIES, _seeds("seeds", 100, first=secrets.randbelow(10**9))),
 }

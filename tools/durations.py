@@ -15,7 +15,7 @@ from tools.environment import ROOT, TOOLS
 from tools.results import RecordedTest, read_results
 
 RECORD = ROOT / "tests" / "durations.json"
-SLOW_SUITES = ("test-all", "test-hosts")
+SLOW_SUITES = ("test-all", "test-hosts", "test-benchmarks")
 MAX_PART_MINUTES = 20
 
 

@@ -15,7 +15,7 @@ from tools.checklist import GATE, SUITES, Check
 from tools.environment import ROOT, TOOLS
 
 RECORD = ROOT / "tests" / "last_passed.json"
-RECORDED_SUITES = (GATE, "test-all", "test-hosts", "test-rotation")
+RECORDED_SUITES = (GATE, "test-all", "test-hosts", "test-benchmarks", "test-rotation")
 _UNKNOWN_MINUTES = 20.0
 """The time that is assumed for a part that has no recorded duration."""
 

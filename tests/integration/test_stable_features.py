@@ -50,7 +50,7 @@ def test_the_gate_runs_the_test_of_each_stable_feature() -> None:
 
 
 def test_a_slow_test_is_in_the_gate_only_if_its_part_is() -> None:
-    assert is_in_gate("tests/e2e/test_software.py", [])
-    assert not is_in_gate("tests/e2e/test_software.py", ["heavy"])
+    assert is_in_gate("tests/e2e/test_data.py", [])
+    assert not is_in_gate("tests/e2e/test_data.py", ["heavy"])
     assert is_in_gate("tests/sites/test_lab.py", ["hosts"])
-    assert not is_in_gate("tests/sites/test_run_a_lab.py", ["hosts"])
+    assert not is_in_gate("tests/guest/test_units.py", ["hosts"])

@@ -110,6 +110,7 @@ def test_three_commands_install_units_that_recover_and_keep_tasks_running(host: 
     host.run("rm", "-r", "eu", f"/etc/systemd/system/{units[1]}.service")
     host.cli("server backup restore eu.tar --dir eu-restored --systemd")
     assert host.run("systemctl", "is-enabled", units[1]) == "enabled"
+    host.cli("admin confirm-restore --yes")
     host.cli("auth context use ann")
     host.cli(f"task cancel {task}")
 

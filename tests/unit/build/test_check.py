@@ -292,5 +292,11 @@ def test_no_test_that_the_guarantees_cite_is_repeated() -> None:
 
 def test_each_slow_part_is_in_the_gate_or_in_the_rotation() -> None:
     gate, rotation = ({check.name for check in SUITES[name]} for name in (GATE, "test-rotation"))
-    every = ("test", "test-e2e", "test-all", "test-hosts")
+    every = ("test", "test-e2e", "test-all", "test-hosts", "test-benchmarks")
     assert {check.name for name in every for check in SUITES[name]} <= gate ^ rotation
+
+
+def test_each_benchmark_is_a_part() -> None:
+    listed = re.findall(r"^\| `(.*?)` ", (ROOT / "bench/README.md").read_text(), re.MULTILINE)
+    modules = [check.command[2] for check in SUITES["test-benchmarks"]]
+    assert sorted(modules) == sorted(f"bench.{name}" for name in listed)
