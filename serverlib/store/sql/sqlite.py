@@ -19,7 +19,6 @@ from serverlib.store.sql.statements import Statements
 
 _BUSY_TIMEOUT_S = 5.0
 _CACHED_STATEMENTS = 256
-_WRITER_CACHE_KIB = 64 * 1024
 _WAL_PAGES = 4000  # checkpoint every 16 MiB, so that hot pages are written back less often
 _WAL_KEPT_BYTES = 64 << 20
 _TRUNCATE_WAIT_MS = 250
@@ -88,11 +87,12 @@ class SqliteDatabase:
         return self._connect("ro", "query_only=ON")
 
     def _connect_read_write(self, setup: str = "") -> sqlite3.Connection:
+        # The page cache keeps SQLite's default of 2 MiB. A larger one fills with finished work, and
+        # saves no time, because the kernel caches the file too.
         return self._connect(
             "rw",
             "journal_mode=WAL",
             "synchronous=FULL",
-            f"cache_size=-{_WRITER_CACHE_KIB}",
             f"wal_autocheckpoint={_WAL_PAGES}",
             f"journal_size_limit={_WAL_KEPT_BYTES}",
             "temp_store=MEMORY",
