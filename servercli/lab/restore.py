@@ -88,7 +88,7 @@ def restore_lab(
 
 def move_into_place(directory: Path) -> None:
     """Move the files of a committed restore to their places."""
-    for path in list((directory / _COMMITTED).glob("*")):
+    for path in lookup.entries(directory / _COMMITTED):
         path.rename(directory / path.name)
         sync_directory(directory)
 

@@ -186,7 +186,7 @@ def find_directory(given: Path | None) -> Path:
 
 def is_unused(directory: Path) -> bool:
     """Return whether a lab can be created in a directory. It may be a mount point."""
-    return {path.name for path in directory.glob("[!.]*")} <= {LOCK_NAME, "lost+found"}
+    return lookup.visible_names(directory) <= {LOCK_NAME, "lost+found"}
 
 
 def load_lab(directory: Path, other_remedy: str = "") -> LabSettings:

@@ -7,6 +7,7 @@ These functions raise the OSError instead.
 
 import errno
 import stat
+from collections.abc import Iterator
 from pathlib import Path
 
 _ABSENT = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
@@ -40,6 +41,19 @@ def entries(directory: Path) -> list[Path]:
         if exc.errno in _ABSENT:
             return []
         raise
+
+
+def visible_names(directory: Path) -> set[str]:
+    """Return the names in a directory that do not start with a dot."""
+    return {path.name for path in entries(directory) if not path.name.startswith(".")}
+
+
+def descendants(directory: Path) -> Iterator[Path]:
+    """Yield all paths below a directory, without following links."""
+    for path in entries(directory):
+        yield path
+        if stat.S_ISDIR(_mode(path, follow_symlinks=False)):
+            yield from descendants(path)
 
 
 def _mode(path: Path, *, follow_symlinks: bool = True) -> int:

@@ -134,5 +134,5 @@ class PartnerDirectory:
 
 def directory_names(state_dir: Path) -> set[str]:
     """Return the names of the partners that have a directory."""
-    names = (path.name for path in (state_dir / PARTNERS).glob("*/"))
+    names = (path.name for path in lookup.entries(state_dir / PARTNERS) if lookup.is_dir(path))
     return set(filter(PARTNER_NAME.fullmatch, names))

@@ -197,7 +197,7 @@ def collect(source: BackupSource, root: Path, now_ms: int) -> BackupManifest:
 def describe_files(root: Path) -> tuple[File, ...]:
     """Return the manifest's entry for each file below `root`."""
     files = []
-    for path in sorted(each for each in root.rglob("*") if lookup.is_file(each)):
+    for path in sorted(filter(lookup.is_file, lookup.descendants(root))):
         with path.open("rb") as file:
             files.append(File(path.relative_to(root).as_posix(), PRIVATE, *digest(file)))
     return tuple(files)

@@ -46,7 +46,7 @@ def snapshot_store(source: BackupSource, target: Path) -> tuple[int, tuple[Shard
                 copy.execute("PRAGMA synchronous=OFF")  # Only the finished backup must be durable.
                 live.backup(copy)  # one step reads one snapshot and does not block the writer
         if not lookup.exists(target):
-            if not any(source.paths[STATE].glob("[!.]*")):
+            if not lookup.visible_names(source.paths[STATE]):
                 return 0, ()
             problem = f"{database} does not exist" if database else "is an empty database"
             raise error(

@@ -87,12 +87,7 @@ class LogDirectory:
         if lookup.exists(checkpoint):
             if not read_file(checkpoint).startswith(f"{self.origin}\n".encode()):
                 raise self._conflict_error(f"{checkpoint} belongs to something else")
-        elif {child.name for child in self.path.glob("[!.]*")} - {
-            "entries",
-            "hidden",
-            CURSOR,
-            GRANTED,
-        }:
+        elif lookup.visible_names(self.path) - {"entries", "hidden", CURSOR, GRANTED}:
             raise self._conflict_error(f"{self.path} contains other files")
 
     def _conflict_error(self, why: str) -> IntertieError:
@@ -201,9 +196,16 @@ def list_logs(directory: Path) -> list[LogDirectory]:
     """Return all pulled logs in a directory, sorted by origin.
 
     Raises:
-        IntertieError: NOT_FOUND if there is none.
+        IntertieError: NOT_FOUND if there is none, or if a part of the directory cannot be read.
     """
-    checkpoints = sorted(directory.rglob(CHECKPOINT)) if lookup.is_dir(directory) else []
+    try:
+        checkpoints = sorted(p for p in lookup.descendants(directory) if p.name == CHECKPOINT)
+    except OSError as exc:
+        raise error(
+            Reason.NOT_FOUND,
+            f"{exc.filename} may hold a log, but cannot be read: {exc.strerror}.",
+            remedy="Make it readable, or keep the logs in a directory of their own.",
+        ) from exc
     if not checkpoints:
         raise error(
             Reason.NOT_FOUND,
