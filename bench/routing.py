@@ -191,7 +191,7 @@ class Setup:
 
     def route(self, batch: list[TaskSpec]) -> int:
         """Route each spec of a batch. Return how many had an eligible region."""
-        return routing_rounds.route(self, batch)
+        return routing_rounds.route(self, batch, MAX_UNITS)
 
 
 def routed(out: Report, regions: int = REGIONS, tasks: int = TASKS) -> None:

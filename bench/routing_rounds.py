@@ -4,12 +4,11 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-from federation.domain.offers.rounds import MAX_UNITS
 from intertie.model.spec import TaskSpec
 from serverlib.model.federation_session import Offer
 
 
-def route(setup: Any, batch: Sequence[TaskSpec], max_units: int = MAX_UNITS) -> int:
+def route(setup: Any, batch: Sequence[TaskSpec], max_units: int) -> int:
     """Route a batch with a `bench.routing.Setup`. Return how many tasks had an eligible region.
 
     A round is for up to `max_units` tasks of one class. Each region that it asks offers them all.
