@@ -449,35 +449,6 @@ def figures(scenario: Scenario, parts: Sequence[str]) -> Iterator[Figure]:
         yield from _unreliable(scenario)
 
 
-def overview(jobs: Sequence[LabJob], load: float) -> dict[str, dict[str, float]]:
-    """Return the plot's figures for each set-up.
-
-    `delay_h` is the mean completion time beyond a job's own work. Unlike `wait_h`, it includes
-    repeated work, saves and restores. `lost_percent` is their part of the held GPU time.
-    """
-    scenario = Scenario(jobs=jobs, load=load, has_checkpoints=False)
-
-    def with_backfill(setup: Scenario) -> dict[str, float]:
-        wait_h = backfill_wait_h(setup)
-        return {"wait_h": wait_h, "delay_h": wait_h, "lost_percent": 0.0}
-
-    def with_intertie(setup: Scenario) -> dict[str, float]:
-        results = simulate(setup)
-        return {
-            "wait_h": _wait_h(results),
-            "delay_h": _delay_h(results),
-            "lost_percent": 100 * _lost_gpu_h(results) / _held_gpu_h(results),
-        }
-
-    return {
-        "alone_backfill": with_backfill(scenario),
-        "alone": with_intertie(replace(scenario, lenders=())),
-        "sharing": with_intertie(scenario),
-        "sharing_checkpoints": with_intertie(replace(scenario, has_checkpoints=True)),
-        "merged_backfill": with_backfill(replace(scenario, is_merged=True)),
-    }
-
-
 def main() -> int:
     """Run the study."""
     parts = (
