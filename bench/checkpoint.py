@@ -15,7 +15,7 @@ interval. The same measure over an equal time without a snapshot shows the machi
 file that is overwritten in place. The agent lengthens the interval to that by itself.
 
 `checkpoint_store.py` has the parts `retention` and `collection`, which ignore `--size`.
-So does `shared`, in `checkpoint_shared.py`.
+So do `shared` and `shared-release`, in `checkpoint_shared.py`. The latter runs only if it is named.
 """
 
 import argparse
@@ -38,7 +38,7 @@ from unittest.mock import patch
 
 import grpc
 
-from bench.checkpoint_shared import shared_save
+from bench.checkpoint_shared import shared_against_release, shared_save
 from bench.checkpoint_store import collection, retention
 from bench.harness import CLUSTER, TEST_BED, Figure, Report, require
 from bench.processes import federation, peak_mib, pids, usage
@@ -404,6 +404,7 @@ def main() -> None:
         "single": single_node,
         "gang": gang,
         "shared": shared_save,
+        "shared-release": shared_against_release,
         "s3": with_s3,
         "pause": pauses,
         "retention": retention,
@@ -416,10 +417,12 @@ def main() -> None:
     parser.add_argument("--size", type=parse_bytes, default="4GiB", help="size of the checkpoint")
     parser.add_argument("--only", choices=parts, help="measure only this part")
     options = parser.parse_args()
-    chosen = [options.only] if options.only else list(parts)
+    chosen = [options.only] if options.only else [p for p in parts if p != "shared-release"]
+    gang_needs = (*TEST_BED, "sshfs", "/usr/lib/openssh/sftp-server", ML_VENV / "bin/torchrun")
     needs = {
         "single": (*CLUSTER, "openssl"),
-        "shared": (*TEST_BED, "sshfs", "/usr/lib/openssh/sftp-server", ML_VENV / "bin/torchrun"),
+        "shared": gang_needs,
+        "shared-release": gang_needs,
         "s3": (*CLUSTER, "weed"),
         "collection": (),
     }

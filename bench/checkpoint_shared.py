@@ -63,24 +63,32 @@ def _measure_release() -> tuple[Seconds, Seconds]:
 
 
 def shared_save(out: Report, _size: int) -> None:
-    """Measure this version and 0.7.0."""
+    """Measure saves and locks against plain TCP, and the time of the other parts."""
     if reason := why_unavailable():
         print(f"Shared directories are not measured: {reason}.", file=sys.stderr)
         return
-    require_commit(RELEASE_0_7, "0.7", "another part")
-    free_before, before = _measure_release()
     free, now = measure("write_shards", "copy", "locks", "round_trips", *COMPARED)
-    others = f"plain TCP: {SAVE_MIB / free['copy']:.0f}; 0.7.0: "
-    others += f"{SAVE_MIB / free_before['write_shards']:.0f}"
-    out.add(Figure("shared_save_rate", SAVE_MIB / free["write_shards"], "MiB/s", others))
-    for metric, ours_s, other_s, target in (
-        ("save_vs_copy", now["write_shards"], now["copy"], 1.15),
-        ("lock_vs_rtt", now["locks"], now["round_trips"], 5),
-        ("small_writes_vs_0_7", now["small_writes"], before["small_writes"], 2),
-        *((f"{name}_vs_0_7", now[name], before[name], 0) for name in COMPARED[1:]),
-    ):
-        note = f"{ours_s:.2f} s and {other_s:.2f} s" + (f"; at most {target}" if target else "")
-        out.add(Figure(f"shared_{metric}", ours_s / other_s, "x", note))
+    note = f"plain TCP: {SAVE_MIB / free['copy']:.0f}"
+    out.add(Figure("shared_save_rate", SAVE_MIB / free["write_shards"], "MiB/s", note))
+    out.add(_ratio("save_vs_copy", now["write_shards"], now["copy"], 1.15))
+    out.add(_ratio("lock_vs_rtt", now["locks"], now["round_trips"], 5))
+    for name in COMPARED:
+        out.add(Figure(f"shared_{name}", now[name], "s"))
+
+
+def shared_against_release(out: Report, _size: int) -> None:
+    """Compare with 0.7.0. Its small writes often stall, so this can run into its time limit."""
+    require_commit(RELEASE_0_7, "0.7", "another part")
+    _, before = _measure_release()
+    _, now = measure(*COMPARED)
+    for name in COMPARED:
+        target = 2 if name == "small_writes" else 0
+        out.add(_ratio(f"{name}_vs_0_7", now[name], before[name], target))
+
+
+def _ratio(metric: str, ours_s: float, other_s: float, target: float) -> Figure:
+    note = f"{ours_s:.2f} s and {other_s:.2f} s" + (f"; at most {target}" if target else "")
+    return Figure(f"shared_{metric}", ours_s / other_s, "x", note)
 
 
 if __name__ == "__main__":
