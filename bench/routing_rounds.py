@@ -4,8 +4,11 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
+from federation.domain.routing import score
 from intertie.model.spec import TaskSpec
-from serverlib.model.federation_session import Offer
+
+Offer: Any = vars(score)["Offer"]
+"""The two versions define it in different modules, and both import it there."""
 
 
 def route(setup: Any, batch: Sequence[TaskSpec], max_units: int) -> int:
