@@ -14,6 +14,9 @@ from edge_agent.sharing.packets import FileStatus, Operation, split_string, with
 
 _HIDDEN = b".fuse_hidden"
 _IDS = 1 << 32
+_MAX_UNCONFIRMED_WRITES = 128
+"""sftp-server reads 16 KiB for each request that it answers. So many small writes would fill its
+buffer with what follows them, and it copies that buffer whenever it grows."""
 
 
 class MountedSession:
@@ -58,8 +61,8 @@ class MountedSession:
 
     @property
     def is_congested(self) -> bool:
-        """Whether the connection takes no more at the moment."""
-        return self._requests.is_sending
+        """Whether the connection or sftp-server takes no more at the moment."""
+        return self._requests.is_sending or len(self._writes) >= _MAX_UNCONFIRMED_WRITES
 
     def write(self, file: MountedFile, offset: int, data: memoryview) -> None:
         """Send a write to sftp-server. The way through sshfs would take twice the time."""

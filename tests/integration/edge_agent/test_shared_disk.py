@@ -10,7 +10,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -150,6 +150,19 @@ def test_a_stalled_link_loses_no_update(mounts: SharedMounts, name: str) -> None
         os.kill(mounts.helpers[0], signal.SIGCONT)
         counting.result()
     assert int(count.read_text()) == ROUNDS * len(PROCESSES)
+
+
+def test_small_writes_do_not_pile_up_at_rank_0(mounts: SharedMounts) -> None:
+    lines = [b"%d\n" % number for number in range(1_000)]
+    with (mounts.ranks[1] / "a").open("wb", buffering=0) as file, ThreadPoolExecutor(1) as thread:
+        file.write(b"start\n")
+        os.kill(mounts.helpers[0], signal.SIGSTOP)
+        writing = thread.submit(file.writelines, lines)
+        has_waited = not wait([writing], timeout=2).done
+        os.kill(mounts.helpers[0], signal.SIGCONT)
+        writing.result()
+    assert has_waited
+    assert (mounts.ranks[0] / "a").read_bytes() == b"".join([b"start\n", *lines])
 
 
 def test_only_a_file_that_is_open_read_only_can_be_mapped(mounts: SharedMounts) -> None:
