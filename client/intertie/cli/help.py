@@ -11,7 +11,7 @@ from intertie.cli.suggestions import suggest_option
 
 _FLAGS_BY_METAVAR = {
     "DIR": "--dir --state",
-    "DURATION": "--deadline --for --max-age --since --time --ttl",
+    "DURATION": "--deadline --for --max-age --time --ttl",
     "FILE": "--from-file --guests --html --out --policy --regions --task",
     "HOST:PORT": "--join-endpoint",
     "N": "--agents --count --cpu --devices --exit-code --jobs --limit --low-balance-percent --max "
@@ -19,7 +19,7 @@ _FLAGS_BY_METAVAR = {
     "AMOUNT": "--hardware-cost --monthly-budget --monthly-cost",
     "SIZE": "--memory",
     "TEXT": "--action --actor --address --attest --reason --subject",
-    "TIME": "--expires --until",
+    "TIME": "--expires --since --until",
     "YYYY-MM": "--month",
 }
 METAVARS = {flag: name for name, flags in _FLAGS_BY_METAVAR.items() for flag in flags.split()}

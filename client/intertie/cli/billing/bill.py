@@ -67,7 +67,7 @@ def statement(
         str, typer.Option("--until", help="End, in the form of --since. Exclusive.")
     ] = "",
     service: Annotated[str, typer.Option(help="Only the replicas of this service.")] = "",
-    task: Annotated[str, typer.Option(help="Only this task or array.")] = "",
+    task: Annotated[str, typer.Option(metavar="ID", help="Only this task or array.")] = "",
     output: Output = Format.TABLE,
 ) -> None:
     """Show the charges so far, whether or not they are invoiced.

@@ -82,7 +82,7 @@ def submit_native(
     request_id: RequestId = None,
     output: Output = Format.TABLE,
 ) -> None:
-    """Submit a task directly to your region. The federation neither sees nor bills it.
+    """Submit a task directly to your region, without a bill. The federation sees only its usage.
 
     Files are uploaded only to the region. With --wait, the exit code is 0 (succeeded), 10 (failed),
     11 (cancelled or evicted) or 13 (timed out). Ctrl-C leaves the task running.

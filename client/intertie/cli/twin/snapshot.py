@@ -17,7 +17,9 @@ from intertie.sdk.current_context import select_context
 def snapshot_command(
     ctx: typer.Context,
     file: Annotated[Path, typer.Argument(help="The file to write. `.gz` compresses it.")],
-    since: Annotated[str, typer.Option(help="Include the arrivals of this period.")] = "24h",
+    since: Annotated[
+        str, typer.Option(metavar="DURATION", help="Include the arrivals of this period.")
+    ] = "24h",
     replay: Annotated[bool, typer.Option(help="Start from the state before the period.")] = False,
     pool: Annotated[bool, typer.Option(help="Capture your region. Default for operators.")] = False,
     output: Output = Format.TABLE,

@@ -274,7 +274,7 @@ class PoolServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CreateNativeTask(self, request, context):
-        """Submits a native task, which the federation neither sees nor bills.
+        """Submits a native task. The federation sees only its usage, and does not bill it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
