@@ -182,7 +182,7 @@ def labs(module_bed: Bed, consortium: Consortium) -> Consortium:
 def upgrade_lab(head: Host) -> None:
     archive = built_bundle("x86_64")
     shutil.copy(archive, head.path(archive.name))
-    (commands,) = code_blocks("operate/upgrade.md", "Upgrade a consortium")
+    (commands,) = code_blocks("operate/upgrade.md", "Upgrade labs that share")
     head.run(commands, INSTALL_S)
 
 
