@@ -321,7 +321,8 @@ def with_s3(out: Report, size: int) -> None:
 
 def pause_between(log: bytes, start_s: float, end_s: float) -> float:
     """Return the longest gap in a period, or the sum of the long ones: a freeze may be repeated."""
-    lines = (map(float, line.split()) for line in log.splitlines())
+    whole_lines, _, _ = log.rpartition(b"\n")  # The job may be within its last line.
+    lines = (map(float, line.split()) for line in whole_lines.splitlines())
     gaps = [gap_s for at_s, gap_s in lines if start_s < at_s <= end_s]
     return max([*gaps, sum(gap_s for gap_s in gaps if gap_s > LONG_GAP_S)])
 
