@@ -230,7 +230,6 @@ nav:
       - How servers keep and delete data: internals/storage.md
       - What is tested: internals/testing.md
       - Performance: internals/performance.md
-      - Older measurements: internals/performance-history.md
       - Data for the benchmarks: internals/benchmark-data.md
       - Design decisions: internals/adr/README.md
       - Contributing: source/CONTRIBUTING.md
