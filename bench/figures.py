@@ -35,7 +35,7 @@ def write_table(rows: Rows) -> None:
         out = csv.writer(file, lineterminator="\n")
         out.writerow(["router", *LABELS])
         for router, row in rows.items():
-            out.writerow([router, *(f"{row[metric]:.4g}" for metric in LABELS)])
+            out.writerow([router, *(f"{row[metric]:.5g}" for metric in LABELS)])
 
 
 def write_plot(rows: Rows) -> None:

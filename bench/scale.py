@@ -38,7 +38,7 @@ from bench.light_peers import (
     light_regions,
 )
 from bench.processes import DefaultTiming, descriptors, federation, usage
-from bench.scale_growth import growth
+from bench.scale_growth import MIN_TASKS, growth
 from bench.soak import soak
 from devcluster.cluster import Cluster, StoreChoice
 from intertie.base import logs
@@ -223,6 +223,8 @@ def main() -> int:
     if {"-h", "--help"} & set(sys.argv):
         parser.print_help()
     options, sys.argv[1:] = parser.parse_known_args()
+    if 0 < options.tasks < MIN_TASKS:
+        parser.error(f"--tasks must be 0 or at least {MIN_TASKS}")
     out = report("scale", __doc__ or "")
     require(*CLUSTER, *(("postgres",) if options.regions and not options.soak else ()))
     if options.soak:

@@ -22,9 +22,11 @@ from tests.support.fakes.peer import cancel
 
 KEEP_S = 30.0
 BATCH_SIZE = 100
-"""Most tasks are empty. The other kinds cost several times as much CPU, so a run would be long."""
+"""Empty tasks in each batch. The other kinds of task cost several times as much CPU."""
 SAMPLE_EVERY_S = 1.0
-MAX_BYTES_PER_TASK = 100
+MIN_TASKS = 3_000
+"""With fewer, the second half can begin before any task is deleted."""
+TARGET_BYTES_PER_TASK = 100
 
 
 def growth(out: Report, runner: asyncio.Runner, tasks: int) -> bool:
@@ -65,7 +67,7 @@ async def _measure(out: Report, cluster: ShortRetention, tasks: int) -> bool:
 
 def _figure(process: str, counts: Sequence[int], memory: Sequence[float]) -> Figure:
     slope = statistics.linear_regression(counts, memory).slope
-    if process not in ("federation", "etcd"):
+    if process.startswith(REGIONS):
         slope *= len(REGIONS)  # The regions are equal, so the router gives each its share.
-    note = f"<= {MAX_BYTES_PER_TASK}; at {statistics.median(memory) / 2**20:.0f} MiB"
+    note = f"<= {TARGET_BYTES_PER_TASK}; at {statistics.median(memory) / 2**20:.0f} MiB"
     return Figure(f"growth_bytes_per_task.{process}", slope, "bytes", note)

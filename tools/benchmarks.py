@@ -1,4 +1,4 @@
-"""The smallest run of each benchmark that still reaches all of its parts.
+"""A run of each benchmark that reaches its end, at a small scale if it has an option for that.
 
 These runs are checks, and their figures mean nothing. They notice a benchmark that no longer works
 before someone needs its figures.
@@ -30,7 +30,7 @@ SMALL_RUNS: Mapping[str, str] = {
     "roundtrip": "",
     "routing": "",
     "savings": "",
-    "scale": "--regions 10 --agents 20 --watch 5s --tasks 600",
+    "scale": "--regions 10 --agents 20 --watch 5s --tasks 3000",
     "scaling": "",
     "sharing": "--weeks 3 --jobs default",
     "spillover": "--max-rate 300",

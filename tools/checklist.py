@@ -5,6 +5,7 @@ tests, and starts each shared federation once. Long parts come first, so that al
 """
 
 import bisect
+import functools
 import os
 import re
 import secrets
@@ -166,6 +167,7 @@ def _partner_seeds(name: str, count: int, first: int) -> Check:
     return Check(name, title, _module("tests.simulator", "fuzz", *arguments))
 
 
+@functools.cache
 def _commit_seed() -> int:
     """Return the seed that the commit's ID selects, so that nobody picks it."""
     found = subprocess.run(

@@ -15,8 +15,8 @@ from edge_agent.sharing.packets import FileStatus, Operation, split_string, with
 _HIDDEN = b".fuse_hidden"
 _IDS = 1 << 32
 _MAX_UNCONFIRMED_WRITES = 128
-"""sftp-server reads 16 KiB for each request that it answers. So many small writes would fill its
-buffer with what follows them, and it copies that buffer whenever it grows."""
+"""sftp-server reads 16 KiB for each request that it answers. Without a limit, small writes
+fill its buffer with what follows them, and it copies that buffer whenever it grows."""
 
 
 class MountedSession:
