@@ -12,7 +12,7 @@ from intertie.model.states import RegionState
 from intertie.model.stored_items import ItemKind, LocationState, StoredItem
 from intertie.model.task import TaskEvent
 from intertie.rules.residency.paths import check_path_bounds
-from tests.simulator.checkers.data.items import DataChecker, ListedItem
+from tests.simulator.checkers.data.items import DataChecker, ListedItem, replaceable_checkpoint
 from tests.simulator.checkers.data.places import may_have
 from tests.simulator.engine.history import ClusterHealed, Committed, FaultEvent
 
@@ -81,8 +81,10 @@ class CopyChecker(DataChecker):
         for item in items:
             if problem := self._problem_of(item):
                 yield problem
+        # A copy of a live run's checkpoint is the only one while the run's region is unreachable.
+        kept = [*items, *filter(None, map(replaceable_checkpoint, self._listing.tasks))]
         for region, reason in self._listing.handovers.items():
-            own = (item for item in items if region in self._stored_in(item) | _outdated(item))
+            own = (item for item in kept if region in self._stored_in(item) | _outdated(item))
             can_finish = all(self._destinations(item) - self._full for item in own)
             can_finish &= not any(region in self._damaged_in(item) for item in items)
             if region in self._healthy and (can_finish or not reason):

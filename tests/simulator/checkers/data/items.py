@@ -64,8 +64,7 @@ def listed_items(task: Task) -> Iterator[ListedItem]:
     """
     assert task.spec is not None, "the task has its spec"
     copies = (task.spec.checkpoint or CheckpointSpec()).copies or DEFAULT_COPIES
-    live = task.live_run
-    if task.checkpoint and (live is None or live.token.epoch != task.checkpoint.token.epoch):
+    if task.checkpoint and replaceable_checkpoint(task) is None:
         yield _snapshot(task, ItemKind.CHECKPOINT, 0, copies)
     has_final_outputs = task.is_final and not task.is_workspace
     copied_runs = result_runs(task) if has_final_outputs else []
@@ -87,6 +86,14 @@ def listed_items(task: Task) -> Iterator[ListedItem]:
     if (payload := task.payload) is not None and not task.group:
         name = payload_item(payload.sha256)
         yield ListedItem(task, ItemKind.PAYLOAD, 0, name, 1, payload.regions)
+
+
+def replaceable_checkpoint(task: Task) -> ListedItem | None:
+    """Return the checkpoint that the task's live run has written, if there is one."""
+    live = task.live_run
+    if task.checkpoint is None or live is None or live.token.epoch != task.checkpoint.token.epoch:
+        return None
+    return _snapshot(task, ItemKind.CHECKPOINT, 0, 1)
 
 
 def _snapshot(task: Task, kind: ItemKind, run: int, copies: int) -> ListedItem:
