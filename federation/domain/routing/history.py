@@ -28,6 +28,9 @@ CACHE_MS = 60_000
 """How long candidate sets keep a reliability. This is tiny compared with the half-life."""
 MAX_RECORDS = 100_000
 """The maximum number of records. The least recently updated one is evicted first."""
+MAX_SINGLE_RUNS = 1_000
+"""How many names that have run only once a project keeps. Generated names never return, and would
+evict all other records."""
 MAX_DOWNLOADS = 5
 """How many downloads from one source into one region count."""
 DOWNLOAD_TTL_MS = 30 * 24 * 3_600_000
@@ -116,6 +119,8 @@ class RunHistory:
         self._times: dict[str, tuple[tuple[int, int], LearnedTimes | None]] = {}
         self._fetchers: dict[str, set[str]] = {}
         """The projects that have a `fetches/` record, by REGION/SOURCE."""
+        self._single_runs: dict[str, set[str]] = {}
+        """The keys of the `takes/` records that have only one run, by project."""
         self.revision = 0
 
     def load(self, record: HistoryRecord) -> None:
@@ -125,6 +130,8 @@ class RunHistory:
         if record.rates:
             _, project, route = record.key.split("/", 2)
             self._fetchers.setdefault(route, set()).add(project)
+        if len(record.runs) == 1:
+            self._single_runs.setdefault(_project_of(record.key), set()).add(record.key)
 
     def take_changed(self) -> dict[str, HistoryRecord | None]:
         """Return the records that have changed since the last call. An evicted one is None."""
@@ -155,6 +162,12 @@ class RunHistory:
         key = f"takes/{kind}/{name}"
         earlier = self._records[key].runs if key in self._records else ()
         self._put(HistoryRecord(key=key, at_ms=now_ms, runs=(*earlier, run)[-MAX_RUNS:]))
+        single_runs = self._single_runs.get(_project_of(key), ())
+        if len(single_runs) > MAX_SINGLE_RUNS:
+            # A tenth goes at once, so that the sorting is rare.
+            by_age = sorted(single_runs, key=lambda each: (self._records[each].at_ms, each))
+            for old in by_age[: -MAX_SINGLE_RUNS * 9 // 10]:
+                self._remove(old)
 
     def record_fetch(
         self, project: str, source: str, region: str, rate: int, now_ms: int, *, alone: bool = False
@@ -177,21 +190,23 @@ class RunHistory:
         )
 
     def _put(self, record: HistoryRecord) -> None:
-        key = record.key
-        self._records.pop(key, None)
-        self._times.pop(key, None)
-        if len(self._records) >= MAX_RECORDS:
-            oldest = next(iter(self._records))
-            if self._records.pop(oldest).rates:
-                _, project, route = oldest.split("/", 2)
-                self._fetchers[route].remove(project)
-                if not self._fetchers[route]:
-                    del self._fetchers[route]
-            self._changed.add(oldest)
-            self._times.pop(oldest, None)
+        if record.key in self._records:
+            self._remove(record.key)
+        elif len(self._records) >= MAX_RECORDS:
+            self._remove(next(iter(self._records)))
         self.load(record)
-        self._changed.add(key)
+        self._changed.add(record.key)
         self.revision += 1
+
+    def _remove(self, key: str) -> None:
+        record = self._records.pop(key)
+        self._times.pop(key, None)
+        self._changed.add(key)
+        if record.rates:
+            _, project, route = key.split("/", 2)
+            _discard(self._fetchers, route, project)
+        if len(record.runs) == 1:
+            _discard(self._single_runs, _project_of(key), key)
 
     # --- estimates ---
 
@@ -240,6 +255,16 @@ class RunHistory:
         projects = self._fetchers.get(f"{region}/{source}", ())
         rates = (self.fetch_rate(each, source, region, now_ms) for each in projects)
         return [rate for rate in rates if rate]
+
+
+def _project_of(takes_key: str) -> str:
+    return takes_key.split("/", 3)[2]
+
+
+def _discard(sets: dict[str, set[str]], key: str, member: str) -> None:
+    sets[key].remove(member)
+    if not sets[key]:
+        del sets[key]
 
 
 def counts_against(run: Run) -> bool:

@@ -9,6 +9,7 @@ from federation.domain.effects import FederationAlarm, SendAssignment
 from federation.domain.events import PlanTask
 from federation.domain.routing import history
 from federation.domain.routing.router import Router
+from federation.domain.routing.run_times import FinishedRun
 from federation.domain.routing.scheduling_class import SchedulingClasses
 from intertie.base.values import changed
 from intertie.billing.pricing.prices import PriceList
@@ -18,6 +19,7 @@ from intertie.model.spec import (
     Budget,
     DataItem,
     Estimate,
+    Kind,
     Placement,
     Resources,
     Tolerance,
@@ -106,6 +108,18 @@ def test_evicted_history_leaves_the_store(monkeypatch: pytest.MonkeyPatch) -> No
         harness.end(harness.run_task(make_spec(name=f"trial-{n}")), useful_ms=1_000)
         harness.advance(11)
     assert sum(kind == "history" for kind, _ in harness.rows) == 4
+
+
+def test_generated_names_evict_only_their_projects_oldest_single_runs() -> None:
+    known = history.RunHistory()
+    run = FinishedRun(region="east", ms=1_000)
+    kept = ["vision/nightly", "vision/nightly", "speech/once"]
+    generated = [f"vision/trial-{n}" for n in range(5 * history.MAX_SINGLE_RUNS)]
+    for now_ms, name in enumerate([*kept, *generated]):
+        known.record_time(Kind.TRAINING, name, run, now_ms)
+    assert all(known.has_run_times(Kind.TRAINING, name) for name in [*kept, *generated[-900:]])
+    assert not any(known.has_run_times(Kind.TRAINING, name) for name in generated[:-1_000])
+    assert sum(record is not None for record in known.take_changed().values()) <= 1_002
 
 
 @pytest.mark.parametrize("reason", ["INTERNAL", "PAYLOAD_INVALID", "NOT_LENT", "ANYTHING_ELSE"])
