@@ -32,6 +32,10 @@ class CheckpointChecker(Checker):
         """The tasks that have had a checkpoint at the federation, and have not given it up."""
         self._must_resume: dict[tuple[str, Epoch], bool] = {}
         self._saved_in_region: dict[tuple[str, str, Epoch], Token] = {}
+        self._ordered: set[tuple[str, str, Token]] = set()
+        """The starts that a region has ordered before it had a checkpoint of the run."""
+        self._forgotten: set[tuple[str, str, Token]] = set()
+        """Those before a restore of the region, which may then accept a late, older checkpoint."""
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:
@@ -39,14 +43,20 @@ class CheckpointChecker(Checker):
             Committed: self._on_commit,
             StoreRestored: self._on_restore,
             ProcessEvent: self._on_process,
-            StartRun: self._on_last_upload,
-            PreparationRequest: self._on_last_upload,
+            StartRun: self._on_start_order,
+            PreparationRequest: self._on_preparation,
         }
 
-    def _on_last_upload(self, entry: MessageSent) -> None:
-        if isinstance(entry.message, StartRun) and entry.message.pinned_token:
+    def _on_start_order(self, entry: MessageSent) -> None:
+        start = entry.message
+        assert isinstance(start, StartRun)
+        if start.pinned_token:
             self.occurrences["resume during an upload"] += 1
-        elif isinstance(entry.message, PreparationRequest) and entry.message.snapshot:
+        elif (entry.source, start.task, start.token.epoch) not in self._saved_in_region:
+            self._ordered.add((entry.source, start.task, start.token))
+
+    def _on_preparation(self, entry: MessageSent) -> None:
+        if isinstance(entry.message, PreparationRequest) and entry.message.snapshot:
             self.occurrences["preparation during an upload"] += 1
 
     def _on_restore(self, entry: StoreRestored) -> None:
@@ -56,6 +66,7 @@ class CheckpointChecker(Checker):
             self._saved -= {str(task.name) for task in entry.tasks if task.checkpoint is None}
         for key in [key for key in self._saved_in_region if key[0] == entry.host]:
             del self._saved_in_region[key]
+        self._forgotten |= {order for order in self._ordered if order[0] == entry.host}
 
     def _on_commit(self, entry: Committed) -> None:
         self._specs |= {key: row for _, key, row in entry.rows if isinstance(row, TaskSpec)}
@@ -93,6 +104,8 @@ class CheckpointChecker(Checker):
             return
         epoch = entry.token.epoch
         writer = self._saved_in_region.get((entry.region, entry.task, epoch))
+        if (entry.region, entry.task, entry.token) in self._forgotten:
+            writer = None
         if self._must_resume.get((entry.task, epoch)) or (writer and writer < entry.token):
             text = f"{entry.node} started {entry.task}@{entry.token} without its checkpoint"
             self.fail("I16", entry.at_ms, text)
