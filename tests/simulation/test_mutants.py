@@ -64,5 +64,6 @@ def test_every_mutant_has_a_detection_and_a_seed_below_500() -> None:
     names = {mutant.name for mutant in MUTANTS}
     assert len(names) >= 20
     assert names == DETECTIONS.keys() == SEEDS.keys()
-    # Random plans rarely reach this one. Its scenario detects it in every run of the tests.
-    assert {name for name, seed in SEEDS.items() if seed >= 500} <= {"start_fenced_run_at_home"}
+    # Random plans rarely reach these. Their scenarios detect them in every run of the tests.
+    rare = {"assign_before_resync", "start_fenced_run_at_home"}
+    assert {name for name, seed in SEEDS.items() if seed >= 500} <= rare

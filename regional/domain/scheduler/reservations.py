@@ -199,17 +199,14 @@ class Reservations:
         nodes = self._state.nodes
         if all(self._may_backfill(job, each) for each in self.by_node[node_id]):
             return True
-        fits_now = nodes.has_space(nodes.nodes[node_id], request, job.project)
-        shadow = self.shadow(node_id) if fits_now else None
-        if shadow is None:
+        claim = nodes.claim_on(nodes.nodes[node_id], request, job.project)
+        if claim is None:
             return False
-        if nodes.has_space(shadow, request, job.project):
+        shadow = self.shadow(node_id)
+        if shadow is not None and nodes.has_space(shadow, request, job.project):
             return True
-        if request.devices:
-            return False
-        # A node keeps CPU and memory for its free devices. The waiter may use them, but this job
-        # may not. So also check the order in which this job starts first.
-        claim = Claim(request, job.project)
+        # A node keeps CPU and memory for its free devices, so it matters who starts first. The
+        # waiter may use what this job may not, and less is kept once this job has its devices.
         return self.after(node_id, self.by_node[node_id], claim) is not None
 
     def _may_backfill(self, job: Job, reservation: Reservation) -> bool:

@@ -45,6 +45,7 @@ def test_same_seed_produces_the_same_history() -> None:
         7000485,
         134000138,
         134000236,
+        134000243,
     ],
 )
 def test_seed_that_once_failed_keeps_the_guarantees(seed: int) -> None:
