@@ -5,7 +5,8 @@
 The configuration refuses retention periods below 8 days, because a retried request must still find
 its task. This launcher sets the clock of the cleanup jobs ahead, so that a period of `MINIMUM` ends
 after SECONDS, limits references to SECONDS, and runs the hourly jobs more often. All other code has
-the real clock. With CERTIFICATE_SECONDS of 0, it issues certificates with normal lifetimes.
+the real clock. A scheduler also remembers only `TOMBSTONES` closed runs, so that this limit too is
+reached early. With CERTIFICATE_SECONDS of 0, it issues certificates with normal lifetimes.
 """
 
 import importlib
@@ -24,6 +25,7 @@ from serverlib.blobs.references import Reference, References
 from serverlib.config import millis
 
 MINIMUM = "8d"
+TOMBSTONES = 1_000
 
 
 def shorten(module: str, keep_s: float) -> None:
@@ -46,6 +48,8 @@ def shorten(module: str, keep_s: float) -> None:
         return
     plane: Any = importlib.import_module("regional.data_plane")
     logs: Any = importlib.import_module("regional.metering.membership_log")
+    assignments: Any = importlib.import_module("regional.domain.admission.assignments")
+    assignments.MAX_TOMBSTONES = TOMBSTONES
     requests, prune_log = app.Retention, logs.prune_log
     runs, data = plane.RunRetention, plane.TaskData
     app.Retention = lambda store, _, kind: requests(store, ahead, kind)

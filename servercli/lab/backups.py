@@ -347,14 +347,21 @@ def _collect(
         manifest = collect(replace(source, paths=paths), root / part, now_ms)
         included = (ROOT_CA_NOTE, BLOBS_NOTE) if part in mirrored else (ROOT_CA_NOTE,)
         left_out += [each for each in manifest.left_out if not each.startswith(included)]
-    for pattern in _OWN_FILES:
-        for path in lab.directory.glob(pattern):
-            target = root / path.relative_to(lab.directory)
-            if lookup.is_dir(path):
-                with ServerUser(path) as user:
-                    copy_keys(user, path, target)
-            else:
-                shutil.copyfile(path, target)
+    for path in _own_files(lab.directory):
+        target = root / path.relative_to(lab.directory)
+        if lookup.is_dir(path):
+            with ServerUser(path) as user:
+                copy_keys(user, path, target)
+        else:
+            shutil.copyfile(path, target)
     if lookup.exists(lab.config("node")):
         left_out.append("the head's own worker, which --worker adds again")
     return replace(manifest, settings=settings, left_out=tuple(left_out))
+
+
+def _own_files(directory: Path) -> list[Path]:
+    """Find `_OWN_FILES`. `glob` would leave those of an unreadable directory out of the backup."""
+    patterns = [directory / pattern for pattern in _OWN_FILES]
+    return [
+        path for each in patterns for path in lookup.entries(each.parent) if path.match(each.name)
+    ]
