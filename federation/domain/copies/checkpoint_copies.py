@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from federation.domain.copies.attempts import CopyAttempts
 from federation.domain.copies.catalog import DataCatalog
 from federation.domain.copies.departures import Departures
-from federation.domain.copies.items import find_item, first_regions, with_item
+from federation.domain.copies.items import find_item, first_regions, with_item, with_writer_listed
 from federation.domain.copies.losses import without_lost_snapshots
 from federation.domain.copies.queues import DAY_MS
 from federation.domain.copies.regions import CopyRegions
@@ -250,6 +250,8 @@ class CheckpointCopies:
         is_current = source.origin == primary and source.checkpoint == task.checkpoint
         if task.is_final and transfer.is_handover and is_current:
             after = with_primary(after, SnapshotLocation(copy.origin, stored))
+            if source.region in self.regions.leaving:
+                after = with_writer_listed(task, after)
         if after.items and (item := find_item(after, ItemKind.CHECKPOINT)):
             item = item.with_location(destination, LocationState.COPY)  # It replaces a loss there.
             if all(each.has_data for each in item.locations):

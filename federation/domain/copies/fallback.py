@@ -8,7 +8,7 @@ chooses the copy.
 
 from itertools import takewhile
 
-from federation.domain.copies.items import find_item, first_regions, with_checkpoint_location
+from federation.domain.copies.items import with_writer_listed
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import (
     SnapshotLocation,
@@ -29,7 +29,6 @@ from intertie.base.values import changed
 from intertie.errors import Reason, error
 from intertie.model.codes import EventReason
 from intertie.model.states import FailureClass, Outcome, TaskState
-from intertie.model.stored_items import ItemKind, LocationState
 from intertie.model.task import CheckpointCopy, CheckpointRef, Task
 from intertie.model.units import format_millis
 
@@ -198,26 +197,21 @@ class CopyFallback:
         self._switch(task, without, best, f"a run could not get the snapshot from {origin.region}")
         return True
 
-    def _absent_writer(self, task: Task) -> str:
-        """Return the primary region if it wrote the intact checkpoint, and is only unreachable."""
-        origin, item = task.checkpoint_origin, find_item(task, ItemKind.CHECKPOINT)
-        if origin is None or item is None or origin.task != str(task.name):
-            return ""
-        region = origin.region
-        is_writer = region in first_regions(task, item)
-        is_away = not (self._regions.is_connected(region) or self._regions.is_gone(region))
-        return region if is_writer and is_away and region in item.intact_regions else ""
+    def _is_away_or_leaving(self, region: str) -> bool:
+        regions = self._regions
+        is_absent = region in regions.leaving or not regions.is_connected(region)
+        return is_absent and not regions.is_gone(region)
 
     def _switch(self, task: Task, base: Task, location: SnapshotLocation, why: str) -> None:
         ref = task.checkpoint
         assert ref is not None, "only a task with a checkpoint has locations"
         after = changed(with_primary(base, location), backoff=0, version=task.version + 1)
-        if location.position == (ref.token, ref.step) and (away := self._absent_writer(task)):
-            # It still has the snapshot, and may return when the copy's region is unavailable.
-            after = with_checkpoint_location(after, away, LocationState.ORIGINAL)
+        origin, is_current = task.checkpoint_origin, location.position == (ref.token, ref.step)
+        if is_current and origin is not None and self._is_away_or_leaving(origin.region):
+            after = with_writer_listed(task, after)
         message = f"{why}; the task uses the copy of snapshot {location.checkpoint.step}"
         message += f" in {location.region}"
-        if location.position != (ref.token, ref.step):
+        if not is_current:
             message += f", which is {describe_age(location.checkpoint, ref)}"
         self._tasks.update(task, after, EventReason.COPIES_CHANGED)
         self._tasks.record_event(task, after, EventReason.CHECKPOINT_COPY_USED, message)

@@ -69,6 +69,19 @@ def with_checkpoint_location(task: Task, region: str, state: LocationState) -> T
     return task if item is None else with_item(task, item.with_location(region, state))
 
 
+def with_writer_listed(before: Task, after: Task) -> Task:
+    """Keep listing the region that wrote an intact checkpoint, after a copy became the primary.
+
+    It still has the snapshot, and is needed if the copy's region becomes unavailable.
+    """
+    origin, item = before.checkpoint_origin, find_item(before, ItemKind.CHECKPOINT)
+    if origin is None or item is None or origin.task != str(before.name):
+        return after
+    if origin.region in first_regions(before, item) and origin.region in item.intact_regions:
+        return with_checkpoint_location(after, origin.region, LocationState.ORIGINAL)
+    return after
+
+
 def first_regions(task: Task, item: StoredItem) -> tuple[str, ...]:
     """Return where an item was written or uploaded, if the task still lists that."""
     if item.kind is ItemKind.PAYLOAD:

@@ -64,7 +64,7 @@ def locations_of(task: Task) -> list[SnapshotLocation]:
 
 
 def replaced_writer(task: Task) -> SnapshotLocation | None:
-    """Return the location that wrote the checkpoint, if a copy replaced it only for an outage.
+    """Return the location that wrote the checkpoint, if a copy replaced it while it is intact.
 
     The checkpoint's item records it as an intact original behind the primary location.
     """

@@ -231,6 +231,25 @@ def test_region_does_not_leave_if_its_successor_fails_during_the_drain() -> None
     assert scene.shown.runs[0].stored_at == "third"
 
 
+def test_a_leaving_region_hands_a_checkpoint_over_again_if_its_successor_fails() -> None:
+    scene = Scene(checkpoint=CheckpointSpec(copies=1))
+    running = scene.harness.run_task()
+    scene.harness.connect("us")
+    scene.save(1)
+    scene.end(Outcome.SUCCEEDED)
+    scene.leave()
+    scene.hand_over()
+    scene.harness.disconnect("us")
+    scene.harness.end(running)
+    scene.harness.handle(DeleteTasks(tasks=(scene.harness.read(running.id),)))
+    scene.harness.advance(100)
+    assert not scene.has_left()
+    scene.harness.connect("third")
+    scene.hand_over()
+    assert scene.has_left()
+    assert present(scene.shown.checkpoint_origin).region == "third"
+
+
 def catalog_rows(scene: Scene) -> list[str]:
     listing = scene.harness.listing.items()
     return [key for (kind, key), (scope, _) in listing if kind == CATALOG or scope[:1] == "/"]
