@@ -5,14 +5,13 @@ reported again on every new session until the federation answers with `RunClosed
 """
 
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from intertie.base.interfaces import NS_PER_MS
 from intertie.base.values import Value
 from intertie.model.pool import Summary
 from intertie.model.report_limits import within_limits
-from intertie.model.run_update import RunUpdate
 from intertie.model.states import Outcome
 from intertie.model.token import Epoch
 from regional.domain.effects import Alarm, CloseFederationSession, EffectBuffer, ToFederation
@@ -287,32 +286,19 @@ class FederationSession:
 
     # --- runs ------------------------------------------------------------------------------------
 
-    def report(self, run: RegionRank) -> None:
+    def report(self, run: RegionRank, *, is_given_up: bool = False) -> None:
         """Send the full state of a guest run.
 
         After a restore the run may be alive on another node, so any end other than success is
-        withheld until the run is no longer held.
+        withheld until the run is no longer held, or the federation has given it up.
         """
         if run.native:
             return
         ranks = self.runs.ranks(run)
         update = within_limits(redacted_update(ranks))
-        if not self._is_withheld(ranks, update):
-            self.send(update)
-
-    def report_withheld_end(self, run: RegionRank) -> None:
-        """Send the end of a run that the federation has given up, because it names the last saves.
-
-        The federation closes such a run as soon as an inventory lists it as ended.
-        """
-        ranks = self.runs.ranks(run)
-        update = within_limits(redacted_update(ranks))
-        if self._is_withheld(ranks, update):
-            self.send(update)
-
-    def _is_withheld(self, ranks: Sequence[RegionRank], update: RunUpdate) -> bool:
         may_be_alive = any(map(self.restore.is_unconfirmed, ranks))
-        return may_be_alive and update.outcome not in (None, Outcome.SUCCEEDED)
+        if is_given_up or not may_be_alive or update.outcome in (None, Outcome.SUCCEEDED):
+            self.send(update)
 
     def send_inventory(self, request_id: int) -> None:
         """List all guest runs for the federation, in pages."""

@@ -106,4 +106,4 @@ class FederationResync:
         message = "assigned after the restored backup was taken"
         self._tasks.update(task, after, EventReason.RESYNCED, message, actor=region)
         if (old := task.live_run) is not None:
-            self._runs.stop_stale_run(old.region, str(task.name), old.token, old.state)
+            self._runs.stop_stale_run(old.region, str(task.name), old.token)

@@ -144,7 +144,7 @@ class InventoryReconciler:
                     self._evict_if_unable_to_start(task, run)
                 continue
             if entry is not None:
-                self._runs.stop_stale_run(region, entry.task, entry.token, entry.state)
+                self._runs.stop_stale_run(region, entry.task, entry.token)
             if run.state is RunState.ASSIGNED and self._resync.blocks(task):
                 continue  # This region may have rejected it, and another may have run it since.
             absent += 1
@@ -153,7 +153,7 @@ class InventoryReconciler:
             else:
                 self._on_unlisted(task, run, missing_before)
         for entry in entries.values():
-            self._runs.stop_stale_run(region, entry.task, entry.token, entry.state)
+            self._runs.stop_stale_run(region, entry.task, entry.token)
         return absent
 
     def _on_listed(self, task: Task, run: Run, entry: InventoryEntry) -> None:

@@ -135,7 +135,10 @@ class RunTracker:
         if current is None:
             self.settle(region, update, is_current=False)
             self._keep_node_exclusions(region, update)
-            self.stop_stale_run(region, update.task, update.token, update.state)
+            if update.state is not RunState.ENDED:
+                self.stop_stale_run(region, update.task, update.token)
+            elif not self._resync.may_adopt(region, update.task, update.token.epoch):
+                self._effects.send(region, RunClosed(task=update.task, token=update.token))
             return
         task, run = current
         if self._is_out_of_order(region, task.id, update):
@@ -205,12 +208,12 @@ class RunTracker:
         message = f"its checkpoint was ignored, because it has a wrong token; {update.message}"
         return changed(update, checkpoint=None, message=message.removesuffix("; "))
 
-    def stop_stale_run(self, region: str, name: str, token: Token, state: RunState) -> None:
-        """Stop a run that was replaced or whose task is final. Close it if it has ended."""
+    def stop_stale_run(self, region: str, name: str, token: Token) -> None:
+        """Stop a run that was replaced or whose task is final.
+
+        The region answers with the run's end, which names its last saves. Only that closes the run.
+        """
         if self._resync.may_adopt(region, name, token.epoch):
-            return
-        if state is RunState.ENDED:
-            self._effects.send(region, RunClosed(task=name, token=token))
             return
         reason = "superseded by another run of its task"
         cancel = CancelRun(task=name, epoch=token.epoch, reason=reason, superseded=True)

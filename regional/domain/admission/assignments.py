@@ -178,7 +178,7 @@ class Assignments:
                 self._ack(cancel, "CANCELLED", "the region had not accepted it")
             return
         if not self.runs.has_live_rank(run):
-            self.sessions.report(run)
+            self.sessions.of(run).report(run, is_given_up=cancel.superseded)
             return
         if cancel.is_withdrawn:
             self.stops.withdraw_eviction(run)
@@ -224,7 +224,6 @@ class Assignments:
         """Close a run, because the federation has committed its end."""
         run = self.runs.get(key_of(closed.task, closed.token.epoch))
         if run is not None and not self.runs.has_live_rank(run):
-            self.sessions.of(run).report_withheld_end(run)
             self.runs.close(run)
             self._add_tombstone(run.key)
 

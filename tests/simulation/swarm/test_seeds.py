@@ -46,6 +46,8 @@ def test_same_seed_produces_the_same_history() -> None:
         134000138,
         134000236,
         134000243,
+        134000580,
+        134000586,
     ],
 )
 def test_seed_that_once_failed_keeps_the_guarantees(seed: int) -> None:

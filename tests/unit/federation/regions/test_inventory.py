@@ -126,12 +126,14 @@ def test_live_run_of_final_task_is_stopped(harness: CoreHarness) -> None:
     assert stop.superseded
 
 
-def test_ended_run_of_final_task_is_closed(harness: CoreHarness) -> None:
+def test_ended_run_of_final_task_is_closed_only_after_its_report(harness: CoreHarness) -> None:
+    """An inventory does not name the run's last saves."""
     task = harness.run_task()
     harness.end(task)
     effects = harness.send_inventory(harness.connect(), [entry_of(task, RunState.ENDED)])
-    assert len(messages(effects, RunClosed)) == 1
+    assert (len(messages(effects, CancelRun)), messages(effects, RunClosed)) == (1, [])
     assert not all_of(effects, Write)
+    assert len(messages(harness.end(task), RunClosed)) == 1
 
 
 def test_run_of_unknown_task_is_stopped(harness: CoreHarness) -> None:

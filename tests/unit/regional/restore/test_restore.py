@@ -14,7 +14,7 @@ from regional.domain.rows import RESTORED, SINGLETON_KEY
 from regional.domain.runs.restore_status import RestoreMarker
 from serverlib.model.agent_session import AckRun, AckUsage, StartRun, StopRun
 from serverlib.model.evidence import Evidence
-from serverlib.model.federation_session import CancelRun, RunClosed
+from serverlib.model.federation_session import CancelRun
 from tests.support.regional import (
     Backup,
     Region,
@@ -327,7 +327,7 @@ def test_lost_placement_is_cancelled_only_after_it_is_killed(
     assert [update.outcome for update in sent(out, RunUpdate)] == expected
 
 
-def test_withheld_end_is_reported_before_its_run_is_closed(
+def test_withheld_end_is_reported_once_its_run_is_given_up(
     waiting: tuple[Region, str, Backup],
 ) -> None:
     """The report names the run's last saves, which have replaced those that the task knows."""
@@ -339,5 +339,5 @@ def test_withheld_end_is_reported_before_its_run_is_closed(
     cancel = CancelRun(task=task, epoch=token.epoch, reason="superseded", superseded=True)
     assert not sent(region.from_federation(cancel), RunUpdate)
 
-    (update,) = sent(region.from_federation(RunClosed(task=task, token=token)), RunUpdate)
+    (update,) = sent(region.from_federation(cancel), RunUpdate)
     assert (update.task, update.state) == (task, RunState.ENDED)
