@@ -223,10 +223,10 @@ class CheckpointWaits:
             return CheckpointWait(_wait(task, detail, next_step, next_ms), route_ns=due_ns)
         failed = takewhile(lambda r: r.failure_class is FailureClass.CHECKPOINT, task.runs[::-1])
         delay_ms = _FIRST_RETRY_MS << (min(len(list(failed)), task.backoff) - 1)
-        due_ms = run.assigned_ms + min(delay_ms, _MAX_FETCH_RETRY_MS)
-        if run.placements:
-            due_ms = task.updated_ms + min(delay_ms, _MAX_RESTORE_RETRY_MS)
-        left_ms = min(max(0, due_ms - now.utc_ms), _MAX_RESTORE_RETRY_MS)
+        delay_ms = min(delay_ms, _MAX_RESTORE_RETRY_MS if run.placements else _MAX_FETCH_RETRY_MS)
+        since_ms = task.updated_ms if run.placements else run.assigned_ms
+        # The clock may have been set back since.
+        left_ms = min(max(0, since_ms + delay_ms - now.utc_ms), delay_ms)
         wait = _wait(task, run.message, f"tries again; {_from_start(task)}", now.utc_ms + left_ms)
         return CheckpointWait(wait, route_ns=now.boot_ns + left_ms * NS_PER_MS)
 
