@@ -19,6 +19,7 @@ from federation.domain.tasks.assignment import store_grant
 from intertie.billing.metering.grant import grant_sha256, parse_grant
 from intertie.model.codes import EventReason
 from intertie.model.names import TaskName
+from intertie.model.run_update import RunUpdate
 from intertie.model.states import Outcome
 from intertie.model.task import Run, Task
 from intertie.model.token import Token
@@ -30,6 +31,7 @@ class FederationResync:
     """Applies resync pages. `request_next` asks a region for its next page or its inventory.
 
     `recover_member` creates the array member with a given ID, if the backup predates it.
+    `check_saves` compares the saves of a run that its task does not have now with the stored items.
     """
 
     def __init__(
@@ -43,6 +45,7 @@ class FederationResync:
         tracker: ResyncTracker,
         request_next: Callable[[str], None],
         recover_member: Callable[[str], None],
+        check_saves: Callable[[str, RunUpdate], None],
     ) -> None:
         self._effects = effects
         self._registry = registry
@@ -53,6 +56,7 @@ class FederationResync:
         self._tracker = tracker
         self._request_next = request_next
         self._recover_member = recover_member
+        self._check_saves = check_saves
 
     def on_page(self, region: str, page: ResyncPage) -> None:
         """Recover the runs of a page that predate the restore, and request what comes next."""
@@ -76,12 +80,15 @@ class FederationResync:
             grant = parse_grant(reported.grant)
             prices = self._router.prices.of(region, unpaid.price_epoch if unpaid else None)
             self._ledger.resync(unpaid, grant, epoch, prices, self._effects.now)
+        if task is not None and reported.grant and epoch > task.epoch:
+            self._adopt(task, region, reported)
+        is_current = self._runs.is_current(region, update)
         if task is None:
             self._runs.settle(region, update, is_current=False)
-            return
-        if reported.grant and epoch > task.epoch:
-            self._adopt(task, region, reported)
-        self._runs.on_update(region, update)
+        else:
+            self._runs.on_update(region, update)
+        if not is_current and (update.checkpoint or update.last_disk):
+            self._check_saves(region, update)  # They may have replaced those of the backup.
 
     def _adopt(self, task: Task, region: str, reported: ResyncRun) -> None:
         """Make a reported run the task's run, and stop the runs that it replaced."""
