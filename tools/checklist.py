@@ -467,9 +467,9 @@ _BENCHMARKS = (
 _SLOW = (*_ALL, *_HOSTS, *_BENCHMARKS)
 _GATE_PARTS = (
     *("heavy-demo", "heavy-clients", "heavy-gangs", "heavy-replicas", "heavy-chaos"),
-    *("heavy-releases", "heavy-install", "heavy-software"),
+    *("heavy-install", "heavy-software"),
     *("partner-seeds", "mutants", "site"),
-    *("lab", "lab-operations", "lab-upgrade", "lab-skip-release", "slurm", "guest"),
+    *("lab", "lab-operations", "lab-upgrade", "slurm", "guest"),
     *(check.name for check in _TRIALS),
 )
 """The slow parts of the release gate. All others run in rotation."""
