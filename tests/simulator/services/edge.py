@@ -1,10 +1,13 @@
 """Passes the messages of a simulated session through the production edge of a region."""
 
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Any
 
 from intertie.model.partners import OWN_FEDERATION
+from regional.adapters.edge.rules import NodeNames
 from regional.adapters.edge.translator import Translator
+from regional.domain.core import RegionCore
 from serverlib.model.federation_session import Assign, FromRegion
 from serverlib.wire.federation_session import (
     federation_message_from_pb,
@@ -12,14 +15,19 @@ from serverlib.wire.federation_session import (
     region_message_from_pb,
     region_message_to_pb,
 )
+from tests.simulator.engine.host import Host
 from tests.simulator.services.messages import VerifiedAssignment
 
 
 class SimulatedEdge:
     """Translates the names of one federation. Raises IntertieError for a refused message."""
 
-    def __init__(self, federation: str) -> None:
-        self._translator = Translator(federation)
+    def __init__(self, federation: str, host: Host) -> None:
+        def node_ids() -> Collection[str]:
+            core = host.runtime.core
+            return core.pool.allocations.keys() if isinstance(core, RegionCore) else ()
+
+        self._translator = Translator(federation, NodeNames(host.name, node_ids))
         self._is_own = federation == OWN_FEDERATION
 
     def incoming(self, message: Any) -> object:

@@ -135,7 +135,7 @@ class Cluster:
         self._add_membership(region, self.plan.borrowed, PARTNER).start()
         lender._behaviours[PARTNER] = self._behaviours[OWN_FEDERATION]
         for federation, membership in region.memberships.items():
-            membership.edge = SimulatedEdge(federation)
+            membership.edge = SimulatedEdge(federation, region.host)
 
     def _rng(self, stream: str) -> random.Random:
         return random.Random(f"{self.plan.seed}/{stream}")
