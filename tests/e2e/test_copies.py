@@ -480,6 +480,10 @@ async def test_retry_warns_that_it_resumes_from_an_older_copy() -> None:
             assert await user.logs(task) == b"old\n"
 
 
+def reading(task: Task) -> tuple[DataItem]:
+    return (DataItem(name="model", uri=f"task:{task.id}/model", path="model"),)
+
+
 @pytest.mark.heavy
 @pytest.mark.timeout(900)
 async def test_readers_of_a_lost_region_use_the_copy_or_wait_without_a_run(tmp_path: Path) -> None:
@@ -489,19 +493,6 @@ async def test_readers_of_a_lost_region_use_the_copy_or_wait_without_a_run(tmp_p
         sweep = await user.submit(write, "member", placement=IN_WEST, array=1)
         uncopied = await user.submit(write, "other", placement=Placement(never=("east",)))
         await user.wait_all([source, sweep, uncopied], 300)
-
-        def reading(task: Task) -> tuple[DataItem]:
-            return (DataItem(name="model", uri=f"task:{task.id}/model", path="model"),)
-
-        in_east = {"placement": Placement(only=("east",)), "large": True}
-        blocker = await user.submit("sleep 900", **in_east)
-        await user.wait_running(blocker)
-        for _ in range(MAX_PER_PROJECT):  # Otherwise the next input would be fetched in advance.
-            ahead = await user.submit("true", data=reading(sweep), **in_east)
-            await wait_for_event(cluster, ahead, "PREPARING")
-            await user.client.cancel_task(str(ahead.name), "it has used a preparation")
-        queued = await user.submit("cat model", data=reading(uncopied), **in_east)
-        await user.wait_until(queued, lambda t: t.state is TaskState.ASSIGNED, "a queued run")
         await cli(cluster, "region", "cordon", "west", "--reason", "as if it were busy")
         await lend_east(cluster, user, takes_runs=False)
         serve = "grep weights model && exec /usr/bin/python3 -m http.server $PORT"
@@ -513,7 +504,6 @@ async def test_readers_of_a_lost_region_use_the_copy_or_wait_without_a_run(tmp_p
 
         await asyncio.to_thread(destroy, cluster, "west")
         await lend_east(cluster, user, takes_runs=True)
-        await user.client.cancel_task(str(blocker.name), "done")
         stuck = await user.submit("cat model", data=reading(uncopied))
         assert (await user.wait_all([reader], 120))[0].state is TaskState.SUCCEEDED
         assert await user.logs(reader) == b"member\n"
@@ -522,7 +512,28 @@ async def test_readers_of_a_lost_region_use_the_copy_or_wait_without_a_run(tmp_p
         assert (tmp_path / "outputs/model").read_text() == "weights\n"
         assert "in west, which is unreachable" in await cli(cluster, "task", "show", stuck.id)
         assert (await user.client.get_task(str(stuck.name))).runs == ()
-        await user.client.delete_service("api")  # It may have taken the node that `queued` needs.
+
+
+@pytest.mark.heavy
+@pytest.mark.timeout(900)
+async def test_a_queued_reader_returns_without_an_attempt_if_its_input_is_lost() -> None:
+    async with federation(WEST, EAST) as (cluster, user):
+        write = "echo other > $INTERTIE_OUTPUT_DIR/model"
+        source = await user.submit(write, placement=IN_WEST)
+        uncopied = await user.submit(write, placement=Placement(never=("east",)))
+        await user.wait_all([source, uncopied], 300)
+        in_east = {"placement": Placement(only=("east",)), "large": True}
+        blocker = await user.submit("sleep 900", **in_east)
+        await user.wait_running(blocker)
+        for _ in range(MAX_PER_PROJECT):  # Otherwise the next input would be fetched in advance.
+            ahead = await user.submit("true", data=reading(source), **in_east)
+            await wait_for_event(cluster, ahead, "PREPARING")
+            await user.client.cancel_task(str(ahead.name), "it has used a preparation")
+        queued = await user.submit("cat model", data=reading(uncopied), **in_east)
+        await user.wait_until(queued, lambda t: t.state is TaskState.ASSIGNED, "a queued run")
+
+        await asyncio.to_thread(destroy, cluster, "west")
+        await user.client.cancel_task(str(blocker.name), "done")
         queued = await user.wait_until(queued, lambda t: t.state is TaskState.PENDING, "its return")
         assert (queued.attempts, [run.outcome for run in queued.runs]) == (0, [Outcome.EVICTED])
 
