@@ -217,7 +217,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(add_help=False)
     parser.add_argument("--regions", type=int, default=200, help="0 skips this part")
     parser.add_argument("--agents", type=int, default=2_000, help="0 skips this part")
-    parser.add_argument("--tasks", type=int, default=20_000, help="for growth; 0 skips this part")
+    parser.add_argument("--tasks", type=int, default=24_000, help="for growth; 0 skips this part")
     parser.add_argument("--watch", type=millis, default="1m", help="how long CPU is measured")
     parser.add_argument("--soak", type=millis, default=0, help="how long to soak, such as 30m")
     if {"-h", "--help"} & set(sys.argv):

@@ -61,6 +61,7 @@ async def charges(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[ChargeStore]:
     monkeypatch.setattr(tables, "SUMMED_ROWS", 7)
+    monkeypatch.setattr(tables, "LISTED_ROWS", 7)
     url = "memory:" if request.param == "sqlite" else request.getfixturevalue("postgres_url")
     await open_store(url).close()
     store = await open_charge_store(url)

@@ -40,6 +40,8 @@ from intertie.model.names import HOME_LABEL
 PAGE_ROWS = 2_000
 SUMMED_ROWS = 20_000
 """One query sums about this many rows, so that it does not hold up the connection for long."""
+LISTED_ROWS = 1_000
+"""The same if each task has its own sums, because a query's whole result is in memory."""
 DAY_AND_HOME_LABEL = "intertie:day/home"
 """Splits the totals of device time by `DAY_LABEL` and `HOME_LABEL`, as in `2026-11-01/north`."""
 SignedInvoice = tuple[Invoice, bytes]
@@ -130,11 +132,12 @@ class ChargeStore:
 
         Each page of tasks is summed by itself, so several sums can have the same key.
         """
+        rows = LISTED_ROWS if "task" in query.by else SUMMED_ROWS
         for period, payer in await self.payer_periods(query.period, query.payer):
             of_payer = changed(query, period=period, payer=payer)
             start, end = task_range(query.array)
             while start < end:
-                sql, values = page_end_sql(of_payer, start, end, SUMMED_ROWS)
+                sql, values = page_end_sql(of_payer, start, end, rows)
                 last = await self.database.fetch(sql, *values)
                 # A space sorts before all other characters of an ID, so the page includes the task.
                 page_end = min(end, f"{last[0][0]} ") if last else end
