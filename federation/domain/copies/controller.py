@@ -327,7 +327,9 @@ class CopyController:
             is_offered = source in self._attempts.state(task).offered.values()
             may_store = self.regions.may_store(task, destination, is_handed_back=is_offered)
             is_refused = is_copy and not may_store
-            if is_refused or not has_source or not self._attempts.is_safe(task, destination):
+            # A leaving region still confirms and releases its own copies.
+            has_destination = source == destination or self._attempts.is_safe(task, destination)
+            if is_refused or not has_source or not has_destination:
                 self._cancel(task, transfer)
             elif stall := self.transfers.advance(transfer):
                 self._cancel(task, transfer)

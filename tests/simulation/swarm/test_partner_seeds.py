@@ -21,6 +21,6 @@ def test_two_labs_keep_the_guarantees(seed: int, situation: str) -> None:
     assert result.occurrences[situation]
 
 
-@pytest.mark.parametrize("seed", [74, 642, 657, 765])
+@pytest.mark.parametrize("seed", [74, 197, 642, 657, 765])
 def test_seed_that_once_failed_keeps_the_guarantees(seed: int) -> None:
     assert not simulate(partner_plan_of(seed)).violations
