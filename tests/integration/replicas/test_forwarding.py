@@ -203,7 +203,7 @@ async def test_the_streams_of_one_project_do_not_block_a_standby(
                 streams.append(stub.WatchTasks(watch))
                 await streams[-1].initial_metadata()
         await replicas.tasks(standby).ListTasks(pb.ListTasksRequest(parent=PARENT), timeout=20)
-        assert not any(stream.done() for stream in streams)
+        assert {await stream.details() for stream in streams if stream.done()} == set()
     finally:
         for stream in streams:
             stream.cancel()
