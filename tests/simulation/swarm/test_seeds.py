@@ -50,6 +50,7 @@ def test_same_seed_produces_the_same_history() -> None:
         134000586,
         134000830,
         134001043,
+        134003016,
     ],
 )
 def test_seed_that_once_failed_keeps_the_guarantees(seed: int) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 
 from intertie.base.values import changed
 from intertie.model.reservations import NodeReservation
-from intertie.model.states import RunState
+from intertie.model.states import FailureClass, RunState
 from intertie.model.units import HOUR_MS
 from regional.domain.placement.resources import Hardware, NodeResources
 from regional.domain.runs.checkpoints import needs_import
@@ -20,6 +20,9 @@ from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.base import Checker
 from tests.simulator.checkers.pool.reservations import StoredReservations
 from tests.simulator.engine.history import Committed, NodeJoined, StoreRestored
+
+_UNLISTED_FAILURES = (FailureClass.CHECKPOINT, FailureClass.UPSTREAM)
+"""A node that cannot fetch these has not started the run, although the run lists no failure."""
 
 
 class PriorityChecker(Checker):
@@ -86,6 +89,8 @@ class PriorityChecker(Checker):
             if isinstance(run, RegionRank):
                 for failure in run.attempts.failures:
                     self._failures[run.project, failure.node].add((key, failure.placement))
+                if run.node and run.result.failure_class in _UNLISTED_FAILURES:
+                    self._failures[run.project, run.node].add((key, run.token.sub))
             if not isinstance(run, RegionRank) or run.resources.nodes > 1:
                 continue
             if run.state is RunState.QUEUED and not run.node and not run.restore.in_doubt:
