@@ -77,6 +77,12 @@ class PriorityChecker(Checker):
         is_closed = self._reservations.is_reserved_for_others(placed.node, queued.project)
         return is_closed or queued.request.needs_booking
 
+    def _note_failures(self, key: str, run: RegionRank) -> None:
+        for failure in run.attempts.failures:
+            self._failures[run.project, failure.node].add((key, failure.placement))
+        if run.node and run.result.failure_class in _UNLISTED_FAILURES:
+            self._failures[run.project, run.node].add((key, run.token.sub))
+
     def _on_commit(self, entry: Committed) -> None:
         self._reservations.update(entry)
         rows = [(key, run) for kind, key, run in entry.rows if kind == "run"]
@@ -87,10 +93,7 @@ class PriorityChecker(Checker):
         for key, run in rows:
             waiting.pop(key, None)
             if isinstance(run, RegionRank):
-                for failure in run.attempts.failures:
-                    self._failures[run.project, failure.node].add((key, failure.placement))
-                if run.node and run.result.failure_class in _UNLISTED_FAILURES:
-                    self._failures[run.project, run.node].add((key, run.token.sub))
+                self._note_failures(key, run)
             if not isinstance(run, RegionRank) or run.resources.nodes > 1:
                 continue
             if run.state is RunState.QUEUED and not run.node and not run.restore.in_doubt:
