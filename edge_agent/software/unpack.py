@@ -76,9 +76,13 @@ class _Stream:
         self._pipe = pipe
         self._position = 0
         self.last_read = b""
+        self.header_start: int | None = 0
+        """Where the headers of the next member begin, or None while content is read."""
 
     def read(self, size: int) -> bytes:
-        if not 0 <= size <= _MAX_HEADER_BYTES:
+        # tarfile reads a large header in pieces, and keeps all of them.
+        earlier = 0 if self.header_start is None else self._position - self.header_start
+        if not 0 <= size <= _MAX_HEADER_BYTES - earlier:
             raise ValueError("a header is larger than 1 MiB")
         self._position += size
         self.last_read = self._pipe.read(size)
@@ -107,12 +111,14 @@ def _content(archive: tarfile.TarFile, stream: _Stream, member: tarfile.TarInfo)
 def _extract(stream: _Stream, writer: LayerWriter) -> None:
     with tarfile.TarFile(fileobj=cast("IO[bytes]", stream)) as archive:
         while member := archive.next():
+            stream.header_start = None
             try:
                 writer.add(member, _content(archive, stream, member))
             except (OSError, ValueError) as exc:
                 exc.add_note(ascii(member.name[:200]))
                 raise
             stream.seek(archive.offset)
+            stream.header_start = archive.offset
             archive.members.clear()  # type: ignore[attr-defined]  # It would keep every header.
     if any(stream.last_read):  # tarfile takes an invalid header for the end.
         raise ValueError("the archive has an invalid header")
