@@ -65,6 +65,19 @@ def program_directories(directories: Iterable[str]) -> Iterator[str]:
             program = Path(os.path.normpath(program.parent / program.readlink()))
 
 
+def linked_own_python(path: str) -> list[str]:
+    """Return the directory of the agent's base Python, if a program in a PATH links to it.
+
+    Builds always see that Python, so an environment may be based on such a link.
+    """
+    own = Path(sys.executable).resolve()
+    programs = (each for part in path.split(":") for each in Path(part).glob("python3*"))
+    is_linked = any(
+        each.parent.resolve() != own.parent and each.resolve() == own for each in programs
+    )
+    return [str(own.parent)] if is_linked else []
+
+
 def program_files(path: str, *modules: str) -> list[str]:
     """Return a dynamically linked program, its libraries, and last its loader. Blocks.
 

@@ -152,7 +152,7 @@ class Sandbox:
         self._program = functools.cache(program)
         self._sysctl = {name: value for name, value in _SYSCTL.items() if _has_sysctl(name)}
         system, self._links = host.system_files()
-        system += host.program_directories(task_path)
+        system += host.program_directories([*task_path, *host.linked_own_python(SYSTEM_PATH)])
         if str(Path(sys.executable).parent) in task_path:
             # Tasks may import Intertie, and an editable installation is outside the environment.
             system.append(str(Path(intertie.__file__).parent))
