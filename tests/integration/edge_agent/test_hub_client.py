@@ -13,6 +13,7 @@ from pathlib import Path
 
 import huggingface_hub
 import pytest
+from huggingface_hub import constants
 
 from edge_agent.run_files.transfer.jobs import Download, Resolve
 from edge_agent.run_files.transfer.worker.sources import Sources
@@ -36,6 +37,8 @@ def servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[We
     ):
         hub.certificate.write_text(hub.certificate.read_text() + other.certificate.read_text())
         monkeypatch.setenv("SSL_CERT_FILE", str(hub.certificate))
+        for setting in ("HF_HUB_ETAG_TIMEOUT", "HF_HUB_DOWNLOAD_TIMEOUT"):
+            monkeypatch.setattr(constants, setting, 30)  # Not the environment's.
         huggingface_hub.close_session()
         yield [hub, other]
         huggingface_hub.close_session()

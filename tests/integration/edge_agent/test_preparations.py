@@ -167,7 +167,7 @@ async def test_preparations_are_limited_and_end(site: Site, agent: Agent) -> Non
 
 @pytest.mark.heavy
 async def test_preparations_neither_flush_nor_block_the_cache(site: Site, tmp_path: Path) -> None:
-    agent = site.agent(directory_cache=10_000_000, cache=1)
+    agent = site.agent(directory_cache=10_000_000, cache="1B")
     await agent.up()
     traffic = await use_store(site, str(tmp_path / "store"), tmp_path)
 

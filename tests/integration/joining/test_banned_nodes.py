@@ -68,11 +68,13 @@ def test_federation_ban_reaches_the_region_and_survives_a_restart(
         "admin", "identity", "revoke", f"spiffe://{TD}/project/demo/ann", "--reason", "left"
     )
     eventually_sync(lambda: len(region.nodes) == 1, what="the cut")
-    assert region.bans.ids == {f"spiffe://eu.{TD}/node/n1"}, "and nobody of other domains"
+    # Users reach the region's gateway, so it gets their bans too.
+    banned = {f"spiffe://eu.{TD}/node/n1", f"spiffe://{TD}/project/demo/ann"}
+    eventually_sync(lambda: region.bans.ids == banned, what="both bans")
     harness.stop_region(region)
     harness.background.run(harness.replica.stop())
     again = harness.serve_region(tmp_path / "eu")
-    assert again.bans.ids == {f"spiffe://eu.{TD}/node/n1"}
+    assert again.bans.ids == banned
 
 
 @pytest.mark.heavy
