@@ -253,6 +253,7 @@ async def test_a_project_uses_the_operators_index(
     node: SoftwareNode, tmp_path: Path, index: str
 ) -> None:
     project = '[project]\nname = "app"\nversion = "1"\ndependencies = ["alpha"]\n'
+    project += 'requires-python = ">=3.8"\n'  # Otherwise the lock is valid for one version.
     write_files(tmp_path, {"pyproject.toml": project, "alpha/README": ""})
     write_wheel(tmp_path / "alpha", "alpha", "1.0")
     lock = (uv.find_uv_bin(), "lock", "--no-config", "--no-cache", "--default-index", index)
