@@ -44,7 +44,7 @@ async def test_eight_shares_fit_in_a_limit_of_one_device(
             await user.wait_running(task)
         ninth = await user.create(spec)
         eventually_sync(lambda: "lent" in cli("task", "explain", ninth.id))
-        lending.write_text("share: 1")
+        lending.write_text("floor: {devices: 0}")
         cli("pool", "lend", lending, "--reason", "test")
         eventually_sync(lambda: "0.125" in cli("task", "explain", ninth.id))
         cli(*admin, "project", "update", "demo", "--max-devices", "1.125")

@@ -313,6 +313,8 @@ class History:
                     for r in self.region.records("usage")
                     if (r["task"], r["run"].partition(".")[0]) == name and r["meter"] == meter
                 )
+                if run.placement.usage.is_open:  # Its record is written when it is due.
+                    billed += run.placement.usage.quantities.get(meter, 0)
                 assert billed == run.billing.billed.get(meter, 0) <= cap
         for end in self.region.records("run_end"):
             rest_ms = end["lost_ms"] + end.get("staging_ms", 0)
