@@ -176,7 +176,8 @@ async def test_caches_shrink_and_a_saved_task_waits_for_space(nodes: SmallNodes)
             with (disk.path / "filler").open("wb") as filler:
                 os.posix_fallocate(filler.fileno(), 0, 200 * MIB)
             await nodes.wait(name, lambda node: 0 < node.free_disk < 64 * MIB)
-        await eventually(lambda: not any(used.path.glob("cache/*")))
+        # Of its five chunks, the cache keeps what fits in half of the space that is left.
+        await eventually(lambda: len(list(used.path.glob("cache/*"))) <= 2)
         await user.client.retry_task(str(task.name))
         await user.wait_until(task, lambda t: "disk" in str(t.wait), "the wait for space", 60)
         used.free()
