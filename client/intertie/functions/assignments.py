@@ -2,13 +2,17 @@
 
 import ast
 import functools
+import inspect
 import linecache
 import re
 import sys
+import traceback
 from collections.abc import Iterator, Mapping
-from types import ModuleType
+from contextlib import suppress
+from tokenize import TokenError
+from types import CodeType, ModuleType
 
-from intertie.functions.sources import constants
+from intertie.functions.sources import constants, is_local
 
 _ASSIGNMENT = re.compile(
     r"(?m)(?:^|[;:])[ \t]*([\w.]+)\.(\w+)(?:\[[^=\n]*\])?[ \t]*[-+*/|&%]{0,2}=(?!=)"
@@ -35,12 +39,12 @@ class ModuleAssignments:
             # After an edit of the file, the value that it had before is no assignment.
             if _differs(value, literal) and _differs(value, self._imported.get(name, literal)):
                 self._changed.add(name)
-        self._changed.update(_assigned_by_script(self.module))
+        self._changed.update(_assigned_by_caller(self.module))
         return {name: variables[name] for name in sorted(self._changed) if name in variables}
 
     def initialized_with(self, name: str) -> frozenset[str]:
         """Return the variables that a worker sets when it lazily initializes `name`, if it does."""
-        assigned = set(_assigned_by_script(self.module))
+        assigned = set(_assigned_by_caller(self.module))
         lazy = _lazy_variables(self.source, name)
         return frozenset() if name in assigned else lazy - assigned
 
@@ -72,14 +76,31 @@ def _lazy_variables(source: bytes, name: str) -> frozenset[str]:
     return frozenset(lazy)
 
 
-def _assigned_by_script(module: ModuleType) -> Iterator[str]:
-    """The file does not show what an import computes, so only the assignment reveals a change."""
+def _assigned_by_caller(module: ModuleType) -> Iterator[str]:
+    """The file does not show what an import computes, so only the assignment reveals a change.
+
+    The caller is the script, and the local functions that are making the call. Any other code
+    may be a module's own set-up, which each worker must do for itself.
+    """
     script = vars(sys.modules["__main__"])
     cells = script.get("_ih") or ["".join(linecache.getlines(script.get("__file__") or ""))]
     for cell in cells:  # IPython keeps its cells in `_ih`.
         for owner, name in _assignments(cell):
             if _resolve(owner, script) is module:
                 yield name
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        for owner, name in _assignments_in(frame.f_code, frame.f_code.co_filename):
+            if _resolve(owner, {**frame.f_globals, **frame.f_locals}) is module:
+                yield name
+
+
+@functools.lru_cache(maxsize=4_096)
+def _assignments_in(code: CodeType, filename: str) -> list[tuple[str, str]]:
+    """Code objects of different files can be equal, so the file is part of the key."""
+    if is_local(filename):
+        with suppress(OSError, SyntaxError, TokenError):  # The file has changed since.
+            return _assignments(inspect.getsource(code))
+    return []
 
 
 @functools.lru_cache(maxsize=4_096)

@@ -147,6 +147,14 @@ def test_a_computed_variable_is_sent_if_the_script_assigns_it(
     assert on_worker(Shipment().define(helper.values, "f")) == "(1, {'a': -1}, 2.0, [1])"
 
 
+def test_a_computed_variable_is_sent_if_a_calling_function_assigns_it(helper: Any) -> None:
+    def call() -> bytes:
+        return Shipment().define(helper.values, "f")
+
+    helper.SCALE = 6
+    assert on_worker(call()) == "(1, {'a': -1}, 6, [1])"
+
+
 def test_a_changed_variable_that_cannot_be_sent_is_refused(helper: Any) -> None:
     helper.RATE = threading.Lock()
     with pytest.raises(IntertieError, match=r"used_helper\.RATE"):
