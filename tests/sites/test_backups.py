@@ -44,8 +44,10 @@ def test_federation_and_region_are_restored_on_empty_hosts(bed: Bed) -> None:
     )
     visitor.run(f"intertie join {token.strip()} --endpoint fed.example.net:7444")
 
-    old.region.run("intertie server backup save eu.tar --config eu/config.toml --allow-unencrypted")
-    old.region.copy_to(region, "eu.tar")
+    save = "intertie server backup save eu.tar.age --config eu/config.toml"
+    old.region.run(f"{save} --recipient {public_key}")
+    old.region.copy_to(region, "eu.tar.age")
+    federation.copy_to(region, "backup.key")
     laptop.run("intertie submit hello.yaml --set name=after-backup --wait")
     old.region.power_off()
     bed.set_name("eu.example.net", region.address)
