@@ -65,7 +65,7 @@ class Training:
         self.hub, self.workers = laptop.run(
             "intertie submit flower/group.yaml -q --set run.python=null "
             "--set 'hub:placement.only=[campus]' "
-            f"--set 'hub:run.env.ROUNDS=\"{rounds}\"'"
+            f"--set hub:run.env.ROUNDS={rounds}"
         ).split()
         self._follower = laptop.start(f"intertie task logs {self.hub} --follow")
 

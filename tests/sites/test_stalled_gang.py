@@ -44,7 +44,10 @@ def stalled(host: Host, interface: str) -> Iterator[None]:
 def is_freezing(node: Host) -> bool:
     cgroups = node.path("/sys/fs/cgroup")
     files = [*cgroups.glob("freezer/**/freezer.self_freezing"), *cgroups.glob("**/cgroup.freeze")]
-    return any(file.read_text() == "1\n" for file in files)
+    try:
+        return any(file.read_text() == "1\n" for file in files)
+    except FileNotFoundError:  # A helper's cgroup has gone meanwhile.
+        return False
 
 
 def task_processes(node: Host) -> str:
