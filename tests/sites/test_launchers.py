@@ -48,7 +48,7 @@ def wheels() -> Path:
     """Download the packages of all recipes, because the hosts have no package index."""
     directory = TOOLS / "launcher-wheels"
     packages = re.findall(r"\w+==[\d.]+", "".join(RECIPES.values()))
-    pip = [sys.executable, "-m", "pip", "--python", str(SYSTEM_PYTHON), "wheel", "-q"]
+    pip = [sys.executable, "-m", "pip", "wheel", "-q"]
     sources = [f"--find-links={WHEELS}", f"--find-links={directory}", "-r", "requirements.txt"]
     command = [*pip, f"--wheel-dir={directory}", *sources, *packages]
     subprocess.run(command, check=True, cwd=EXAMPLES / "launchers")
@@ -73,6 +73,7 @@ def two_nodes(network: str, wheels: Path) -> Iterator[Submit]:
             yield lambda file: site.cluster.cli("submit", file, *OPTIONS, timeout_s=LONG_S)
         return
     settings = {"network.mirrors.packages": "none", "python.wheel_dir": str(wheels)}
+    settings["task_path"] = str(Path(sys.executable).resolve().parent)  # The wheels are for it.
     if network == "host_network":
         settings |= {"sandbox.network": "host"}
     with open_bed() as bed:
@@ -89,6 +90,7 @@ def follow(submit: Submit, directory: Path, recipe: str, exit_code: int = 0) -> 
     # The separate hosts lack the system's Python packages.
     if "name: mpi" in recipe and "  python: " not in recipe:
         shutil.copytree(DEBIAN_MPI4PY, directory / "mpi4py")
+        recipe = re.sub(r"\bpython(?=,? \w+\.py)", str(SYSTEM_PYTHON), recipe)
     timeout = "30s" if "name: mpi" in recipe else "10m"
     (directory / "task.yaml").write_text(recipe.replace("run:\n", f"run:\n  timeout: {timeout}\n"))
     done = submit(directory / "task.yaml")
