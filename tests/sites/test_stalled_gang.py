@@ -94,7 +94,9 @@ def test_a_stalled_link_outlasts_neither_a_freeze_nor_the_owners_deadline(bed: B
     assert end - start <= timedelta(seconds=DEADLINE_S)
 
     head.run(f"intertie pool give-back {reclaim['name']}")
-    laptop.run("intertie task wait gang")
+    # A rank was cut off during the last save, so only the user can tell that the result is right.
+    assert "a save may lack its part" in laptop.attempt("intertie task wait gang").stderr
+    laptop.run("intertie task retry gang --accept-outputs && intertie task wait gang")
     for rank in range(3):
         assert laptop.run(f"intertie task logs gang --rank {rank}") == "whole0\nwhole1\nwhole2\n"
     runs = laptop.json("intertie task show gang")["runs"]
