@@ -162,7 +162,9 @@ class CopyFallback:
         """Return how long the region of `ref` must be unreachable before a copy replaces it."""
         wait_ms = ref.committed_ms - copy.checkpoint.committed_ms
         if copy.checkpoint.snapshots[0] in ref.snapshots:
-            wait_ms = min(wait_ms, MAX_WAIT_MS)
+            # A snapshot that is known only as the previous one has the time of the newest.
+            is_age_unknown = not wait_ms and copy.position != (ref.token, ref.step)
+            wait_ms = MAX_WAIT_MS if is_age_unknown else min(wait_ms, MAX_WAIT_MS)
         return max(wait_ms, self._timing.unknown_after_ms) * NS_PER_MS
 
     def instead_of_restart(self, task: Task) -> bool:

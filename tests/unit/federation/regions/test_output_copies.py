@@ -229,3 +229,17 @@ def test_unconfirmed_last_snapshot_replaces_the_older_one_of_its_copy() -> None:
     lose_source_and_confirmation(scene, "restart")
     answer_checks(scene, step=2)
     assert scene.held == {"us": 2}
+
+
+def test_task_waits_the_longest_time_if_the_age_of_its_copy_is_unknown() -> None:
+    scene = Scene("us")
+    scene.save(1)
+    scene.save(6)
+    scene.end(Outcome.EVICTED)
+    lose_source_and_confirmation(scene, "restart")
+    answer_checks(scene, step=1)
+    assert scene.held == {"us": 1}
+    scene.harness.advance(240)
+    assert present(scene.current.checkpoint).step == 6
+    scene.harness.advance(400)
+    assert present(scene.current.checkpoint).step == 1
