@@ -51,6 +51,9 @@ def test_same_seed_produces_the_same_history() -> None:
         134000830,
         134001043,
         134003016,
+        134004413,
+        134004488,
+        134005169,
     ],
 )
 def test_seed_that_once_failed_keeps_the_guarantees(seed: int) -> None:

@@ -49,6 +49,13 @@ class IsolationChecker(Checker):
         """Check that every task of a bystander has succeeded."""
         for task in self._tasks.values():
             self.occurrences["task beside faulty parties"] += 1
-            if task.state is not TaskState.SUCCEEDED and task.members is None:
+            must_succeed = task.members is None and not _has_impossible_deadline(task)
+            if must_succeed and task.state is not TaskState.SUCCEEDED:
                 runs = [f"{r.node or r.region} {r.outcome or r.state}" for r in task.runs[-4:]]
                 self.fail("L6", at_ms, f"{task.id} is {task.state} after {runs}: {task.message}")
+
+
+def _has_impossible_deadline(task: Task) -> bool:
+    """A user's update can make the deadline shorter than the stated duration."""
+    spec = task.spec
+    return bool(spec and spec.estimate and 0 < spec.tolerance.deadline < spec.estimate.duration)

@@ -62,12 +62,16 @@ class ExclusionChecker(Checker):
             match event:
                 case TaskEvent(reason="RETRY", before=TaskState.PENDING):
                     self._clear_exclusions(event.task)
-        self._update_unschedulable(entry)
+        # One commit can release a node before a placement, or quarantine it afterwards.
+        for kind, key, value in entry.rows:
+            if value is None and kind in self._unschedulable:
+                self._unschedulable[kind].discard(key)
         for kind, key, value in entry.rows:
             if kind == "task" and isinstance(value, Task):
                 self._check_task(entry.at_ms, value)
             elif kind == "run" and isinstance(value, RegionRank):
                 self._check_run(entry.at_ms, entry.store, key, value)
+        self._update_unschedulable(entry)
 
     def _clear_exclusions(self, task: str) -> None:
         self._tasks.pop(task.rpartition("/")[2], None)

@@ -51,8 +51,8 @@ class BudgetChecker(Checker):
         self._is_restored = False
         self._has_wrong_clock = False
         self._leaders: set[str] = set()
-        self._unkillable: set[tuple[str, Epoch]] = set()
-        """These runs can outlive their settlement (assumption C3). That time is not billed."""
+        self._overdue: set[tuple[str, Epoch]] = set()
+        """Unkillable and suspended runs can outlive their settlement. That time is not billed."""
         self._faulty: set[object] = set()
         self._prices: dict[str, PriceList] = {}
         self._specs: dict[str, TaskSpec] = {}
@@ -77,8 +77,8 @@ class BudgetChecker(Checker):
         }
 
     def _on_process(self, entry: ProcessEvent) -> None:
-        if entry.kind == "unkillable":
-            self._unkillable.add((entry.task.rpartition("/")[2], entry.token.epoch))
+        if entry.kind in ("unkillable", "suspend"):
+            self._overdue.add((entry.task.rpartition("/")[2], entry.token.epoch))
 
     def _on_fault(self, entry: FaultEvent) -> None:
         if entry.kind == "utc_step" and entry.target.startswith(self._federation):
@@ -188,8 +188,8 @@ class BudgetChecker(Checker):
             granted_ms = reservation.granted_ms
             if reservation.cutoff_ms and granted_ms == reservation.max_ms:
                 continue  # Its cancel arrived too late, and the operator bears the rest.
-            is_unkillable = (reservation.task, reservation.epoch) in self._unkillable
-            if is_unkillable or (self._has_wrong_clock and len(self._leaders) > 1):
+            is_overdue = (reservation.task, reservation.epoch) in self._overdue
+            if is_overdue or (self._has_wrong_clock and len(self._leaders) > 1):
                 granted_ms = self._max_granted_ms[digest]
             granted = self._grants[digest].resources[_CPU] * granted_ms // 1_000
             if recorded[digest] > granted:
