@@ -2,22 +2,10 @@
 
 import ast
 import functools
-import inspect
-import linecache
-import re
-import sys
-import traceback
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
-from tokenize import TokenError
-from types import CodeType, ModuleType
+from types import ModuleType
 
-from intertie.functions.sources import constants, is_local
-
-_ASSIGNMENT = re.compile(
-    r"(?m)(?:^|[;:])[ \t]*([\w.]+)\.(\w+)(?:\[[^=\n]*\])?[ \t]*[-+*/|&%]{0,2}=(?!=)"
-)
-"""A statement such as `config.RATE = 2` or `config.SIZES["a"] += 1`."""
+from intertie.functions.caller import Assigned
+from intertie.functions.sources import constants
 
 
 class ModuleAssignments:
@@ -31,33 +19,39 @@ class ModuleAssignments:
         self._imported = constants(source)
         self._changed: set[str] = set()
 
-    def values(self) -> dict[str, object]:
+    def values(self, assigned: Assigned) -> dict[str, object]:
         """Return the changed variables. One stays among them, because workers keep its value."""
         variables = vars(self.module)
-        for name, literal in constants(self.source).items():
+        literals = constants(self.source)
+        for name, literal in literals.items():
             value = variables.get(name, literal)
             # After an edit of the file, the value that it had before is no assignment.
             if _differs(value, literal) and _differs(value, self._imported.get(name, literal)):
                 self._changed.add(name)
-        self._changed.update(_assigned_by_caller(self.module))
+        # The file does not show what an import computes, so only the assignment reveals a change.
+        self._changed |= assigned.from_outside
+        self._changed |= {
+            n for n in assigned.from_inside - literals.keys() if not n.startswith("_")
+        }
         return {name: variables[name] for name in sorted(self._changed) if name in variables}
 
-    def initialized_with(self, name: str) -> frozenset[str]:
+    def initialized_with(self, name: str, assigned: Assigned) -> frozenset[str]:
         """Return the variables that a worker sets when it lazily initializes `name`, if it does."""
-        assigned = set(_assigned_by_caller(self.module))
         lazy = _lazy_variables(self.source, name)
-        return frozenset() if name in assigned else lazy - assigned
+        return frozenset() if name in assigned.from_outside else lazy - assigned.from_outside
 
 
 @functools.lru_cache(maxsize=1_024)
 def _lazy_variables(source: bytes, name: str) -> frozenset[str]:
-    """Return the variables that start as None or False, and that a function sets along with `name`.
+    """Return the variables that a function sets along with `name`, and that start as no setting.
 
-    There are none if the module has a setter for `name`, because the caller may have chosen its
-    value. A setter is a function with parameters that assigns the variable without reading it.
+    A setting is a literal other than None or False. There are none if the module has a setter for
+    `name`, because the caller may have chosen its value. A setter is a function with parameters
+    that assigns the variable without reading it.
     """
-    unset = {key for key, value in constants(source).items() if value is None or value is False}
-    if name not in unset:
+    literals = constants(source).items()
+    settings = {key for key, value in literals if value is not None and value is not False}
+    if name in settings:
         return frozenset()
     lazy = set[str]()
     for function in ast.walk(ast.parse(source)):
@@ -72,48 +66,8 @@ def _lazy_variables(source: bytes, name: str) -> frozenset[str]:
         has_parameters = any(isinstance(node, ast.arg) for node in ast.walk(function.args))
         if has_parameters and not is_read:
             return frozenset()
-        lazy |= declared & unset
+        lazy |= declared - settings
     return frozenset(lazy)
-
-
-def _assigned_by_caller(module: ModuleType) -> Iterator[str]:
-    """The file does not show what an import computes, so only the assignment reveals a change.
-
-    The caller is the script, and the local functions that are making the call. Any other code
-    may be a module's own set-up, which each worker must do for itself.
-    """
-    script = vars(sys.modules["__main__"])
-    cells = script.get("_ih") or ["".join(linecache.getlines(script.get("__file__") or ""))]
-    for cell in cells:  # IPython keeps its cells in `_ih`.
-        for owner, name in _assignments(cell):
-            if _resolve(owner, script) is module:
-                yield name
-    for frame, _ in traceback.walk_stack(inspect.currentframe()):
-        for owner, name in _assignments_in(frame.f_code, frame.f_code.co_filename):
-            if _resolve(owner, {**frame.f_globals, **frame.f_locals}) is module:
-                yield name
-
-
-@functools.lru_cache(maxsize=4_096)
-def _assignments_in(code: CodeType, filename: str) -> list[tuple[str, str]]:
-    """Code objects of different files can be equal, so the file is part of the key."""
-    if is_local(filename):
-        with suppress(OSError, SyntaxError, TokenError):  # The file has changed since.
-            return _assignments(inspect.getsource(code))
-    return []
-
-
-@functools.lru_cache(maxsize=4_096)
-def _assignments(source: str) -> list[tuple[str, str]]:
-    return _ASSIGNMENT.findall(source)
-
-
-def _resolve(dotted_name: str, variables: Mapping[str, object]) -> object:
-    found = None
-    for part in dotted_name.split("."):
-        found = variables.get(part)
-        variables = vars(found) if type(found) is ModuleType else {}
-    return found
 
 
 def _differs(value: object, literal: object) -> bool:

@@ -22,6 +22,7 @@ import cloudpickle
 
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.functions.assignments import ModuleAssignments
+from intertie.functions.caller import Assigned, CallerAssignments
 from intertie.functions.exceptions import WorkerError, inert_subclass
 from intertie.functions.protocol import MAX_VALUE_BYTES
 from intertie.functions.script import in_work_directory, module_globals, set_variables, with_source
@@ -87,6 +88,7 @@ class Shipment:
         self._scanned: set[str] = set()
         self._specs: dict[str, object] = {}
         self._modules: dict[str, ModuleAssignments] = {}
+        self._caller = CallerAssignments()
         self._defined: Collection[str] = ()
         """The modules whose variables the last definition has."""
         self._lock = threading.Lock()
@@ -114,18 +116,21 @@ class Shipment:
 
     def _assigned(self, modules: Collection[str]) -> list["_OnWorker"]:
         """Return what repeats each `config.RATE = 2` on a worker, and add the files for that."""
+        if not modules:
+            return []
+        assigned = self._caller.read()
         calls = []
         for module in sorted(modules):
-            for name, value in self._variables_to_send(module).items():
+            for name, value in self._variables_to_send(module, assigned[module]).items():
                 calls.append(_OnWorker(functools.partial(set_variables, module), {name: value}))
         if calls:
             self._update_sources(check_files=False)
         return calls
 
-    def _variables_to_send(self, module: str) -> dict[str, object]:
+    def _variables_to_send(self, module: str, assigned: Assigned) -> dict[str, object]:
         """Omit what cannot be pickled if a worker creates its own, such as a lazy connection."""
         assignments = self._modules[module]
-        values = assignments.values()
+        values = assignments.values(assigned)
         omitted = set[str]()
         for name, value in values.items():
             what = f"{module}.{name}, which differs from the value in its file"
@@ -133,7 +138,7 @@ class Shipment:
             try:
                 self._pickle(value, what, remedy=f"Set it inside the function. {remedy}")
             except IntertieError:
-                lazy = assignments.initialized_with(name)
+                lazy = assignments.initialized_with(name, assigned)
                 if not lazy:
                     raise
                 omitted |= lazy

@@ -155,6 +155,64 @@ def test_a_computed_variable_is_sent_if_a_calling_function_assigns_it(helper: An
     assert on_worker(call()) == "(1, {'a': -1}, 6, [1])"
 
 
+SET_UP = """
+import functools, used_helper
+
+def assign(): used_helper.SCALE = 6
+def indirectly(): assign()
+def after_import():
+    from used_helper import set_scale as change
+    change(6)
+
+@functools.cache
+def once(): assign()
+
+class Settings:
+    def apply(self):
+        import used_helper as target
+        target.SCALE = 6
+
+settings = Settings()
+"""
+SCALE_SETTER = "def set_scale(value):\n    global SCALE\n    SCALE = value\n"
+
+
+@pytest.fixture
+def set_up(helper: Any) -> Iterator[None]:
+    Path("used_helper.py").write_text(HELPER + SCALE_SETTER)
+    Path("set_up.py").write_text(SET_UP)
+    importlib.invalidate_caches()
+    importlib.reload(helper)
+    yield
+    sys.modules.pop("set_up", None)
+
+
+@pytest.mark.usefixtures("set_up")
+@pytest.mark.parametrize(
+    "call",
+    [
+        *("assign()", "indirectly()", "after_import()", "once()"),
+        *("Settings().apply()", "settings.apply()", "used_helper.set_scale(6)"),
+    ],
+)
+def test_a_computed_variable_is_sent_if_a_function_has_assigned_it_and_returned(
+    helper: Any, monkeypatch: pytest.MonkeyPatch, call: str
+) -> None:
+    run_as_script(f"from set_up import *\n{call}\n", monkeypatch)
+    assert on_worker(Shipment().define(helper.values, "f")) == "(1, {'a': -1}, 6, [1])"
+
+
+@pytest.mark.usefixtures("set_up")
+def test_a_worker_keeps_what_its_own_import_sets_up(
+    helper: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = f"{HELPER}{SCALE_SETTER}import os\nset_scale(os.getpid() == {os.getpid()})\n"
+    Path("used_helper.py").write_text(source)
+    assert importlib.reload(helper).SCALE is True
+    run_as_script("import used_helper\ndef on_worker(): used_helper.set_scale(2)\n", monkeypatch)
+    assert on_worker(Shipment().define(helper.values, "f")) == "(1, {'a': -1}, False, [1])"
+
+
 def test_a_changed_variable_that_cannot_be_sent_is_refused(helper: Any) -> None:
     helper.RATE = threading.Lock()
     with pytest.raises(IntertieError, match=r"used_helper\.RATE"):
@@ -174,9 +232,11 @@ def values():
 SETTER = "def use(path):\n    global conn\n    conn = sqlite3.connect(path)\n"
 
 
-def test_a_worker_opens_its_own_lazy_connection(helper: Any) -> None:
-    Path("used_helper.py").write_text(LAZY_HELPER)
-    importlib.reload(helper).values()
+@pytest.mark.parametrize("start", ["conn = None", ""])
+def test_a_worker_opens_its_own_lazy_connection(helper: Any, start: str) -> None:
+    Path("used_helper.py").write_text(LAZY_HELPER.replace("conn = None", start))
+    importlib.reload(helper)
+    helper.values()
     with closing(helper.conn):
         assert on_worker(Shipment().define(helper.values, "f")) == "9"
 
