@@ -71,11 +71,23 @@ def linked_own_python(path: str) -> list[str]:
     Builds always see that Python, so an environment may be based on such a link.
     """
     own = Path(sys.executable).resolve()
-    programs = (each for part in path.split(":") for each in Path(part).glob("python3*"))
     is_linked = any(
-        each.parent.resolve() != own.parent and each.resolve() == own for each in programs
+        each.parent.resolve() != own.parent and each.resolve() == own for each in _pythons(path)
     )
     return [str(own.parent)] if is_linked else []
+
+
+def identify_pythons(path: str) -> str:
+    """Return a text that changes when a Python in a PATH is added, removed or replaced.
+
+    An environment links to its interpreter, and a build may choose any of them.
+    """
+    programs = dict.fromkeys(each.resolve() for each in _pythons(path) if each.exists())
+    return " ".join(f"{each} {each.stat().st_mtime_ns}" for each in programs)
+
+
+def _pythons(path: str) -> list[Path]:
+    return [each for part in path.split(":") for each in sorted(Path(part).glob("python3*"))]
 
 
 def program_files(path: str, *modules: str) -> list[str]:

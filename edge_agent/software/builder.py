@@ -120,7 +120,7 @@ class BuildReport(Value, frozen=True, kw_only=True):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PythonBuild:
-    """What to build. `platform` identifies the image or the host's Python."""
+    """What to build. `platform` identifies the image or the host's Pythons."""
 
     run: StagingContext
     request: PlanRequest

@@ -8,7 +8,6 @@ files. A change of the code therefore builds only that layer.
 import asyncio
 import os
 import re
-import shutil
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -18,6 +17,7 @@ from edge_agent.domain.settings import PythonSettings
 from edge_agent.node_disk.directories import INSIDE
 from edge_agent.node_disk.directory_cache import DirectoryCache
 from edge_agent.node_disk.steps import Image, Mount, Prepared, StagingContext
+from edge_agent.sandbox.host import identify_pythons
 from edge_agent.sandbox.image import resolve
 from edge_agent.sandbox.package_metadata import environment_packages
 from edge_agent.sandbox.runtime import Sandbox
@@ -211,7 +211,7 @@ class PythonStep:
             plan=plan,
             code_digest=result.code_digest,
             image=image,
-            platform=image.digest if image else self._host_python(),
+            platform=image.digest if image else identify_pythons(self._host_path),
             variables={name: known[name] for name in sorted(names) if name in known},
         )
         wheels = self._settings.wheel_dir
@@ -229,11 +229,6 @@ class PythonStep:
         if pin:
             identity.append(pin)
         return build, identity
-
-    def _host_python(self) -> str:
-        """An environment links to its interpreter, so it is invalid when that is replaced."""
-        path = shutil.which("python3", path=self._host_path)
-        return f"{Path(path).resolve()} {Path(path).stat().st_mtime_ns}" if path else ""
 
 
 @dataclass(frozen=True, slots=True)

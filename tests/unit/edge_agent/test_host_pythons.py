@@ -1,0 +1,27 @@
+"""The part of an environment's cache key that stands for the node's own Pythons."""
+
+import os
+
+import pytest
+
+from edge_agent.sandbox.host import identify_pythons
+
+
+@pytest.mark.parametrize("change", ["replace", "remove", "add"])
+def test_any_python_in_the_path_counts(tmp_path, change):
+    for name in ("local/python3.15", "system/python3"):
+        (tmp_path / name).parent.mkdir()
+        (tmp_path / name).touch()
+    (tmp_path / "local/python3.9").symlink_to("gone")
+    path = f"{tmp_path}/missing:{tmp_path}/local:{tmp_path}/system"
+    before = identify_pythons(path)
+    assert identify_pythons(path) == before
+
+    if change == "replace":
+        os.utime(tmp_path / "local/python3.15", (1, 1))
+    elif change == "remove":
+        (tmp_path / "local/python3.15").unlink()
+    else:
+        (tmp_path / "local/python3.16").touch()
+
+    assert identify_pythons(path) != before
