@@ -453,7 +453,12 @@ _FAST = (
 )
 _END_TO_END = tuple(check for check in _TESTS if check.group not in _FAST_GROUPS)
 _ALL = (*map(_slow, _HEAVY), _SITE)
-_HOSTS = tuple(replace(_slow(each), alone=True) for each in _divide(_HOST_PARTS, "hosts"))
+_SHARING_HOSTS = ("lab", "lab-operations", "lab-upgrade", "lab-skip-release", "slurm")
+"""These mostly wait. Emulated guests and Kubernetes fill the machine."""
+_HOSTS = tuple(
+    replace(_slow(each), alone=each.name not in _SHARING_HOSTS)
+    for each in _divide(_HOST_PARTS, "hosts")
+)
 _TRIALS = (
     _benchmark("undisturbed", "interrupted programs have their undisturbed results", "--seed 1"),
     _benchmark(
@@ -483,9 +488,9 @@ SUITES: Mapping[str, tuple[Check, ...]] = {
     "test-benchmarks": _BENCHMARKS,
     GATE: (
         *_FAST,
-        *_END_TO_END,
+        *(check for check in (*_HOSTS, *_ALL, *_TRIALS) if check.name in _GATE_PARTS),
         *map(_commit_seeds, range(2)),
-        *(check for check in _SLOW if check.name in _GATE_PARTS),
+        *_END_TO_END,
     ),
     "test-rotation": tuple(check for check in _SLOW if check.name not in _GATE_PARTS),
     "coverage": (*map(_with_coverage, _TESTS), _FLOORS),
