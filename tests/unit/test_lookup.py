@@ -9,6 +9,7 @@ import pytest
 from intertie.base import lookup
 from intertie.errors import IntertieError
 from intertie.sdk.metering.directory import CHECKPOINT, list_logs
+from servercli.lab.backups import _own_files
 from servercli.lab.steps import is_unused
 from servercli.lab.stored_files import _list_blobs
 from serverlib.store.ownership import OWNER_FILE
@@ -43,6 +44,16 @@ def test_a_directory_that_cannot_be_listed_fails_the_backup_of_a_lab(
     break_directory(monkeypatch, blob.parent)
     with pytest.raises(OSError, match="the disk has failed"):
         list(_list_blobs(tmp_path))
+
+
+def test_a_backup_does_not_leave_out_settings_that_cannot_be_listed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "lab.toml").touch()
+    assert _own_files(tmp_path) == [tmp_path / "lab.toml"]
+    break_directory(monkeypatch, tmp_path)
+    with pytest.raises(OSError, match="the disk has failed"):
+        _own_files(tmp_path)
 
 
 def test_a_log_that_cannot_be_listed_is_not_left_out_of_a_verification(
