@@ -139,6 +139,7 @@ def test_a_repeated_command_keeps_keys_and_processes(lab: Lab) -> None:
 
 def test_bad_downloads_and_tokens_get_a_remedy(lab: Lab) -> None:
     host = lab.head.site.add_host("w3", bare=True)
+    installed = host.run("ls -A /opt")  # It can have the Python of the tests.
     for pattern in ("*.sh", "*.tar.gz"):
         file = f"{STATE}/region/installers/*/{pattern}"
         lab.head.run(f"printf '\\ntouch /opt/x' >> {file}")
@@ -146,7 +147,7 @@ def test_bad_downloads_and_tokens_get_a_remedy(lab: Lab) -> None:
             assert "was altered" in refusal(host, lab.worker_line)
         finally:
             lab.head.run(f"truncate --size=-13 {file}")
-        assert not host.run("ls -A /opt")
+        assert host.run("ls -A /opt") == installed
     assert "--archive" in refusal(host, f"setarch i686 bash <<'END'\n{lab.worker_line}\nEND")
     token = lab.head.run("intertie admin token create --role node --ttl 1ms -o name").strip()
     expired = refusal(lab.workers[0], f"intertie join {token} --check")
