@@ -390,7 +390,7 @@ class FederationCore:
             resync,
             inventory.request,
             self._recover_member,
-            lambda region, update: self.copies.on_stale_update(region, update),
+            lambda region, update, run: self.copies.on_stale_update(region, update, run),
         )
         destinations = MoveDestinations(fleet, registry, self.router)
         breaker = new_breaker(timing)

@@ -22,6 +22,7 @@ from federation.domain.copies.losses import (
     record_loss,
     record_replaced_checkpoint,
     record_replaced_disk,
+    record_unlisted_writer,
 )
 from federation.domain.copies.queues import DAY_MS, CopyQueues
 from federation.domain.copies.regions import CopyRegions
@@ -42,7 +43,7 @@ from intertie.model.names import SHARDS, TaskName
 from intertie.model.pool import Summary
 from intertie.model.run_update import RunUpdate
 from intertie.model.states import FailureClass, RunState
-from intertie.model.task import Task
+from intertie.model.task import Run, Task
 from serverlib.model.copies import CopyRequest, CopyStatus
 from serverlib.runtime.timers import earliest
 
@@ -217,8 +218,11 @@ class CopyController:
         if (task := self.catalog.get(TaskName.parse(update.task).id)) is not None:
             record_forgotten_checkpoint(self.catalog, self.regions, task, region, update)
 
-    def on_stale_update(self, region: str, update: RunUpdate) -> None:
-        """Check which snapshots a region still has of a run that its task has given up."""
+    def on_stale_update(self, region: str, update: RunUpdate, granted: Run | None = None) -> None:
+        """Check which snapshots a region still has of a run that its task has given up.
+
+        `granted` is that run, if a region has reported it with its grant after a restore.
+        """
         name = TaskName.parse(update.task)
         newest = update.checkpoint
         if newest is not None and newest.token.epoch != update.token.epoch:
@@ -228,6 +232,8 @@ class CopyController:
             return
 
         def check(_: CatalogRead | None = None) -> None:
+            if granted is not None and (task := self.catalog.get(name.id)) is not None:
+                record_unlisted_writer(self.catalog, task, granted, update)
             if (task := self.catalog.get(name.id)) is not None:
                 record_late_saves(self.catalog, task, region, update, self._effects.now.utc_ms)
             if newest is not None and (task := self.catalog.get(name.id)) is not None:

@@ -9,7 +9,12 @@ from federation.domain.copies.queues import DAY_MS
 from federation.domain.copies.regions import CopyRegions
 from federation.domain.copies.snapshots import copy_at, locations_of, with_copy, with_primary
 from federation.domain.events import DataLost, DataOffered
-from federation.domain.task_state.lifecycle import accept_late_checkpoint, with_possible_durations
+from federation.domain.task_state.lifecycle import (
+    accept_late_checkpoint,
+    add_earlier_run,
+    spec_of,
+    with_possible_durations,
+)
 from intertie.base.values import changed
 from intertie.model.codes import EventReason
 from intertie.model.report_limits import within_limits
@@ -18,6 +23,7 @@ from intertie.model.snapshot_choice import written_by
 from intertie.model.stored_items import PRIMARY_STATES, ItemKind, LocationState, StoredItem
 from intertie.model.task import CheckpointCopy, CheckpointRef, Run, Task
 from intertie.model.token import Epoch
+from intertie.model.validate import resource_requests
 
 
 def record_loss(
@@ -70,6 +76,16 @@ def with_locations(task: Task, item: StoredItem, regions: CopyRegions) -> Task:
     """Record the changed locations of an item."""
     after = with_item(task, item)
     return without_lost_snapshots(after, regions) if item.kind is ItemKind.CHECKPOINT else after
+
+
+def record_unlisted_writer(catalog: DataCatalog, task: Task, run: Run, update: RunUpdate) -> None:
+    """After a restore, list a run that has saved, in whichever order the regions resync."""
+    saved = within_limits(update).checkpoint
+    is_valid_variant = -1 <= run.variant < len(resource_requests(spec_of(task)))
+    if saved is None or saved.token.epoch != run.token.epoch or not is_valid_variant:
+        return
+    if (after := add_earlier_run(task, changed(run, checkpoint=saved))) is not task:
+        catalog.save(task, after)
 
 
 def record_late_saves(

@@ -32,6 +32,7 @@ class FederationResync:
 
     `recover_member` creates the array member with a given ID, if the backup predates it.
     `check_saves` compares the saves of a run that its task does not have now with the stored items.
+    It also gets the run that the grant proves, in case the task does not list it.
     """
 
     def __init__(
@@ -45,7 +46,7 @@ class FederationResync:
         tracker: ResyncTracker,
         request_next: Callable[[str], None],
         recover_member: Callable[[str], None],
-        check_saves: Callable[[str, RunUpdate], None],
+        check_saves: Callable[[str, RunUpdate, Run | None], None],
     ) -> None:
         self._effects = effects
         self._registry = registry
@@ -88,16 +89,26 @@ class FederationResync:
         else:
             self._runs.on_update(region, update)
         if not is_current and (update.checkpoint or update.last_disk):
-            self._check_saves(region, update)  # They may have replaced those of the backup.
+            run = self._run_of(region, reported) if reported.grant else None
+            self._check_saves(region, update, run)  # They may have replaced those of the backup.
 
     def _adopt(self, task: Task, region: str, reported: ResyncRun) -> None:
         """Make a reported run the task's run, and stop the runs that it replaced."""
-        epoch, grant = reported.update.token.epoch, parse_grant(reported.grant)
+        grant = parse_grant(reported.grant)
         assert (grant.task, grant.region) == (task.id, region), "the server checks the grant"
         is_valid_variant = -1 <= reported.variant < len(resource_requests(lifecycle.spec_of(task)))
         if reported.update.outcome is Outcome.SUPERSEDED or not is_valid_variant:
             return
-        run = Run(
+        run = self._run_of(region, reported)
+        after = lifecycle.adopt_run(task, run, self._effects.now.utc_ms)
+        message = "assigned after the restored backup was taken"
+        self._tasks.update(task, after, EventReason.RESYNCED, message, actor=region)
+        if (old := task.live_run) is not None:
+            self._runs.stop_stale_run(old.region, str(task.name), old.token)
+
+    def _run_of(self, region: str, reported: ResyncRun) -> Run:
+        epoch, grant = reported.update.token.epoch, parse_grant(reported.grant)
+        return Run(
             n=epoch.n,
             token=Token(epoch, 0),
             region=region,
@@ -109,8 +120,3 @@ class FederationResync:
             assigned_ms=grant.assigned_ms,
             grant_sha256=grant_sha256(reported.grant),
         )
-        after = lifecycle.adopt_run(task, run, self._effects.now.utc_ms)
-        message = "assigned after the restored backup was taken"
-        self._tasks.update(task, after, EventReason.RESYNCED, message, actor=region)
-        if (old := task.live_run) is not None:
-            self._runs.stop_stale_run(old.region, str(task.name), old.token)

@@ -167,17 +167,7 @@ def adopt_run(task: Task, run: Run, now_ms: int) -> Task:
         task = retry(task, now_ms)
     writers = {*task.writers, task.region} if task.region else task.writers
     run = changed(run, inherited_writers=tuple(sorted(writers)))
-    superseded = {
-        "state": RunState.ENDED,
-        "outcome": Outcome.SUPERSEDED,
-        "ended_ms": run.assigned_ms,
-        "cause": Party.FEDERATION,
-        "message": f"run {run.n} replaced it after the restored backup was taken",
-        "wait": None,
-        "conditions": (),
-        "progress": None,
-    }
-    runs = [r if r.state is RunState.ENDED else changed(r, **superseded) for r in task.runs]
+    runs = [r if r.state is RunState.ENDED else _replaced_by(run, r) for r in task.runs]
     return transition(
         task,
         task.state if task.state is TaskState.CANCELLING else TaskState.ASSIGNED,
@@ -188,6 +178,36 @@ def adopt_run(task: Task, run: Run, now_ms: int) -> Task:
         runs=(*_kept_runs(task, tuple(runs)), run),
         # A superseded run may have been preempted, which uses no attempt.
         attempts=task.attempts if task.region else task.attempts + 1,
+    )
+
+
+def add_earlier_run(task: Task, run: Run) -> Task:
+    """List a run that the restored backup lacks, and that was reported after its successor.
+
+    It says where its snapshots are. Return `task` itself if nothing changes.
+    """
+    earlier = tuple(each for each in task.runs if each.n < run.n)
+    later = task.runs[len(earlier) :]
+    if not later or later[0].n == run.n or len(task.runs) >= MAX_RUNS:
+        return task
+    if task.checkpoint is not None and task.checkpoint.token.epoch == run.token.epoch:
+        run = changed(run, checkpoint=task.checkpoint)  # A newer one has replaced it, if any.
+    writers = {w for each in earlier for w in (each.region, *each.inherited_writers)}
+    run = changed(run, inherited_writers=tuple(sorted({*writers, *task.inherited_writers})))
+    return changed(task, runs=(*earlier, _replaced_by(later[0], run), *later))
+
+
+def _replaced_by(successor: Run, run: Run) -> Run:
+    return changed(
+        run,
+        state=RunState.ENDED,
+        outcome=Outcome.SUPERSEDED,
+        ended_ms=successor.assigned_ms,
+        cause=Party.FEDERATION,
+        message=f"run {successor.n} replaced it after the restored backup was taken",
+        wait=None,
+        conditions=(),
+        progress=None,
     )
 
 

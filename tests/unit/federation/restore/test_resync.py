@@ -15,6 +15,7 @@ from intertie.billing.metering.grant import grant_sha256, sign_grants
 from intertie.model.run_update import RunUpdate
 from intertie.model.spec import RunSpec, TaskSpec, Tolerance
 from intertie.model.states import OnDisconnect, Outcome, Party, RegionState, RunState, TaskState
+from intertie.model.task import CheckpointRef
 from intertie.model.token import Token
 from serverlib.model.federation_session import (
     CancelRun,
@@ -266,3 +267,30 @@ def test_run_that_was_replaced_after_the_backup_uses_no_attempt(harness: CoreHar
     harness.receive(ResyncPage(runs=(_run(second),)), "us")
     harness.receive(_run(second, Outcome.PREEMPTED).update, "us")
     assert harness.state(task) is TaskState.PENDING
+
+
+@pytest.mark.parametrize("order", [("eu", "us"), ("us", "eu")])
+@pytest.mark.parametrize("outcome", [None, Outcome.SUCCEEDED])
+def test_checkpoint_is_found_in_whichever_order_the_regions_resync(
+    harness: CoreHarness, order: tuple[str, str], outcome: Outcome | None
+) -> None:
+    harness.open_session("us")
+    harness.connect()
+    task = harness.submit()
+    backup = dict(harness.rows)
+    (first,) = harness.place()
+    token = Token(first.task.epoch, 1)
+    saved = CheckpointRef(step=3, manifest="a" * 64, size=1, token=token, committed_ms=1)
+    writer = _run(first, Outcome.RECLAIMED, checkpoint=saved)
+    harness.receive(writer.update)
+    (second,) = harness.place_after_backoff("us")
+    runs = {"eu": writer, "us": _run(second, outcome, checkpoint=saved)}
+
+    _restore(harness, backup)
+    for region in order:
+        harness.connect(region)
+        harness.receive(ResyncPage(runs=(runs[region],)), region)
+
+    restored = harness.task(task)
+    assert [run.region for run in restored.runs] == ["eu", "us"]
+    assert present(restored.checkpoint_origin).region == "eu"
