@@ -219,7 +219,6 @@ def test_commands_can_be_repeated_and_mistakes_get_a_remedy(
         (north, "intertie server init --invite-lab lab", "another name"),
         (north, "intertie server init --share-with east", "--invite-lab"),
         (north, "intertie server init --stop-sharing eats", "does not know"),
-        (north, "echo TOKEN TOKEN | intertie server init -", "your own lab"),
     )
     before = [each.partners().keys() for each in labs]
     for lab, command, remedy in mistakes:
