@@ -2,6 +2,7 @@
 
 import contextvars
 import pickle
+import re
 import reprlib
 from collections.abc import Sequence
 from concurrent.futures import Future
@@ -130,9 +131,9 @@ def decode(shipment: Shipment, results: str, kind: int, body: bytes) -> object:
         raise WorkerError(problem) from None
     if raised.__cause__:
         raised.__cause__.args = (shipment.with_source_lines(str(raised.__cause__)),)
-    if isinstance(raised, ModuleNotFoundError) and "'intertie'" in str(raised):
+    if isinstance(raised, ModuleNotFoundError) and re.search(r"'intertie[.']", str(raised)):
         raised.add_note(
-            "Workers do not have `intertie`. If an argument is a spawned call, pass its result()."
+            "Workers lack the SDK. If an argument is a spawned call, pass its result()."
         )
         raise raised
     if isinstance(raised, ImportError):
