@@ -37,7 +37,7 @@ def cluster() -> Iterator[RealCluster]:
     cluster.changes.clear()
     find = [uv.find_uv_bin(), "python", "find", "--system", "--no-project", "3.14"]
     found = subprocess.run(find, capture_output=True, text=True, check=False)
-    if found.returncode == 0:  # Ray needs it. Otherwise the nodes download it.
+    if found.returncode == 0:  # Ray and ONNX Runtime need it. Otherwise the nodes download it.
         cluster.task_path.append(str(Path(found.stdout.strip()).resolve().parent))
     try:
         cluster.up(plan=ClusterPlan.model_validate(plan))
@@ -51,7 +51,9 @@ async def test_embeddings_from_two_regions_are_on_a_verified_bill(
 ) -> None:
     loaded: set[str] = set()
     script = EXAMPLES / "embeddings" / "embed.py"
-    with start_script(cluster, script, "-", "Which pet chases mice?") as process:
+    packages = (f"--with={EXAMPLES.parent / 'client'}", "--with=numpy")
+    python = (uv.find_uv_bin(), "run", "--no-project", "--python=3.14", *packages, "python")
+    with start_script(cluster, script, "-", "Which pet chases mice?", python=python) as process:
 
         def feed() -> None:
             """Supply sentences until workers in both regions have made calls."""

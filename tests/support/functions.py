@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 import textwrap
+from collections.abc import Sequence
 from pathlib import Path
 
 from devcluster.cluster import Cluster
@@ -11,12 +12,14 @@ from devcluster.cluster import Cluster
 SCRIPTS = Path(__file__).parents[1] / "data" / "functions"
 
 
-def start_script(cluster: Cluster, script: Path | str, *arguments: str) -> subprocess.Popen[str]:
+def start_script(
+    cluster: Cluster, script: Path | str, *arguments: str, python: Sequence[str] = (sys.executable,)
+) -> subprocess.Popen[str]:
     """Start a file, or source text that can use `intertie`. Its standard streams are pipes."""
     source = f"import intertie\n{textwrap.dedent(str(script))}"
     program = [str(script)] if isinstance(script, Path) else ["-c", source]
     return subprocess.Popen(
-        [sys.executable, "-u", *program, *arguments],
+        [*python, "-u", *program, *arguments],
         env={**os.environ, "INTERTIE_CONFIG": str(cluster.layout.context_file)},
         cwd=SCRIPTS,
         stdin=subprocess.PIPE,
