@@ -55,6 +55,21 @@ class _SkippedError(Exception):
     """A message describes something that this version does not know."""
 
 
+_WRITTEN_DEFAULTS = frozenset(
+    {
+        "kind",
+        "objective",
+        "priority",
+        "isolation",
+        "if_unavailable",
+        "restore",
+        "protocol",
+        "affinity",
+    }
+)
+"""The enum fields of a spec that have a value even at their default. Programs read them in JSON."""
+
+
 class EnumTable(dict[int, Any]):
     """The members of a field's enum by number. `intertie.wire.strictness` rules the others."""
 
@@ -293,6 +308,11 @@ def _write_source(
     yield "    except (TypeError, ValueError) as error: raise FieldError(str(error), f) from None"
 
 
+def _omits_default(match: Match) -> bool:
+    """An older reader would take the default of a new field for a setting that it does not know."""
+    return match.fallback is not NODEFAULT and match.name not in _WRITTEN_DEFAULTS
+
+
 def _write(match: Match, *, zero_is_unset: bool) -> Sequence[str]:  # noqa: C901 - a table
     """Return the statements that write one field from the variable `v`.
 
@@ -305,6 +325,8 @@ def _write(match: Match, *, zero_is_unset: bool) -> Sequence[str]:  # noqa: C901
             return (f"if v != d_{name}: {target} = v",)
         case FieldKind.SCALAR:
             return (f"{given or 'if v: '}{target} = v",)
+        case FieldKind.ENUM if zero_is_unset and _omits_default(match):
+            return (f"if v != d_{name}: {target} = n_{name}[v]",)
         case FieldKind.ENUM:
             return (f"{given}{target} = n_{name}[v]",)
         case FieldKind.MESSAGE if zero_is_unset and match.fallback is not NODEFAULT:
