@@ -12,6 +12,8 @@ from intertie.model.states import RegionState
 from intertie.model.stored_items import ItemKind, LocationState, StoredItem
 from intertie.model.task import TaskEvent
 from intertie.rules.residency.paths import check_path_bounds
+from regional.domain.rows import PREPARATION
+from regional.domain.runs.run import RegionRank
 from tests.simulator.checkers.data.items import DataChecker, ListedItem, replaceable_checkpoint
 from tests.simulator.checkers.data.places import may_have
 from tests.simulator.engine.history import ClusterHealed, Committed, FaultEvent
@@ -30,6 +32,8 @@ class CopyChecker(DataChecker):
         self._has_clock_step = False
         self._forgotten: set[tuple[str, str]] = set()
         """Tasks, each with a region whose backup was older than the task's snapshot."""
+        self._prepared: set[tuple[str, str]] = set()
+        """Tasks, each with a region that has fetched a snapshot to prepare a move."""
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Any], None]]:
@@ -47,6 +51,9 @@ class CopyChecker(DataChecker):
 
     def _on_commit(self, entry: Committed) -> None:
         super()._on_commit(entry)
+        for kind, _, row in entry.rows:
+            if kind == PREPARATION and isinstance(row, RegionRank):
+                self._prepared.add((row.task, entry.store))
         for event in entry.events:
             match event:
                 case TaskEvent(reason="COPY_FAILED"):
@@ -114,6 +121,8 @@ class CopyChecker(DataChecker):
         if item.kind is ItemKind.CHECKPOINT:  # It is no longer listed once a copy has replaced it.
             name = str(item.task.name)
             sources -= {region for task, region in self._forgotten if task == name} - counted
+            listed = {location.region for location in shown.locations}
+            sources -= {region for task, region in self._prepared if task == name} - listed
         destinations = self._destinations(item) - counted - self._full
         if item.copies > 1 and sources and destinations and not self._may_postpone(item, shown):
             return f"{item} is only in {sorted(counted)}, but {sorted(destinations)} can take it"
