@@ -56,7 +56,7 @@ async def test_a_home_needs_both_sides_and_survives_a_policy_file(tmp_path: Path
         file = tmp_path / "lending.yaml"
         lend = ("pool", "lend", str(file), "--reason", "test")
         file.write_text("protect_guests: true")
-        policy = json.loads(await printed(*lend, "-o", "json"))
+        policy = json.loads((await asyncio.to_thread(cluster.cli, *lend, "-o", "json")).stdout)
         assert (policy["home_projects"], policy["protect_guests"]) == ([project], True)
 
         shown = await printed(*update, "--home", "none")

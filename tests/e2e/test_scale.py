@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.heavy, pytest.mark.timeout(300)]
 
 
 def test_light_peers_survive_a_restart_of_their_server() -> None:
-    sizes = ("--regions", "4", "--agents", "8", "--watch", "3s")
+    sizes = ("--regions", "4", "--agents", "8", "--watch", "3s", "--tasks", "0")
     result = subprocess.run(
         [sys.executable, "-m", "bench.scale", *sizes, "-o", "json"],
         cwd=Path(__file__).parents[2],
