@@ -308,6 +308,7 @@ _HEAVY_PARTS: Parts = {
         "real gangs, and shared directories",
         _files("e2e", "gang_programs gang_sizes shared_directories"),
     ),
+    "heavy-frameworks": ("gangs of more training frameworks", _files("e2e", "gang_frameworks")),
     "heavy-launchers": ("launchers on separate hosts", _files("sites", "gangs launchers")),
     "heavy-training": (
         "trainings and workspaces that change their site",
@@ -374,7 +375,8 @@ _HOST_PARTS: Parts = {
         (*_files("guest", "bundle bundle_upgrade"), *_files("sites", "large_model")),
     ),
     "lab": ("one lab, and three that share", _files("sites", "lab three_labs")),
-    "lab-operations": ("backups, restores and upgrades of a lab", _files("sites", "run_a_lab")),
+    "lab-operations": ("an upgrade, backups and restores of a lab", _files("sites", "run_a_lab")),
+    "lab-aging": ("failing upgrades and long outages of a lab", _files("sites", "aging_lab")),
     "lab-upgrade": ("two labs upgrade one after the other", _files("sites", "rolling_upgrade")),
     "lab-skip-release": ("two labs skip a release", _files("sites", "upgrade")),
     "slurm": ("pilots on Slurm", _files("e2e", "slurm slurm_bundle")),
@@ -453,8 +455,8 @@ _FAST = (
 )
 _END_TO_END = tuple(check for check in _TESTS if check.group not in _FAST_GROUPS)
 _ALL = (*map(_slow, _HEAVY), _SITE)
-_SHARING_HOSTS = ("lab", "lab-operations", "lab-upgrade", "lab-skip-release", "slurm")
-"""These mostly wait. Emulated guests and Kubernetes fill the machine."""
+_SHARING_HOSTS = ("lab", "lab-operations", "lab-aging", "lab-upgrade", "lab-skip-release", "slurm")
+"""The parts on hosts that may run beside others. Emulated guests and Kubernetes run alone."""
 _HOSTS = tuple(
     replace(_slow(each), alone=each.name not in _SHARING_HOSTS)
     for each in _divide(_HOST_PARTS, "hosts")

@@ -39,13 +39,13 @@ def undisturbed_weights(name: str) -> str:
 
 
 @pytest.mark.skipif(not ML_PYTHON, reason="INTERTIE_TEST_ML_PYTHON is not set")
-@pytest.mark.parametrize(
-    "name",
-    ["trainer", "accelerate", "lightning", "dcp_best", "dcp_async", "zero_safetensors", "fabric"],
-)
 async def test_a_training_has_the_same_weights_after_an_eviction_and_a_killed_node(
-    cluster: RealCluster, user: User, name: str
+    cluster: RealCluster, user: User
 ) -> None:
+    await check_interrupted_training(cluster, user, "trainer")
+
+
+async def check_interrupted_training(cluster: RealCluster, user: User, name: str) -> None:
     expected = await asyncio.to_thread(undisturbed_weights, name)
     command = (TORCHRUN, "nfs_jobs.py", name, "${INTERTIE_CHECKPOINT_DIR}")
     spec = user.spec("", command=command, env=ENV | {"PAUSES": "1"}, gang=Gang(nodes=2), attempts=5)

@@ -1,4 +1,4 @@
-"""A worker repeats an upgrade that has failed. tests/sites/test_run_a_lab.py installs real ones."""
+"""A worker repeats an upgrade that has failed. tests/sites/test_aging_lab.py installs real ones."""
 
 import errno
 import hashlib
