@@ -1,5 +1,6 @@
 """The hosts of `bench.consortium`, and a view of its processes from outside."""
 
+import ctypes
 import logging
 import os
 import re
@@ -47,6 +48,7 @@ DISK_BYTES = 320 << 20
 VOLUME = f"{HOME}/models"
 FEDERATION_UNIT = f"intertie-federation-{REPLICA}"
 FEDERATION_PORTS = (7443, 7444)
+_SYS_PIDFD_OPEN = 434
 TINY = "--cpu 0.2 --memory 64MiB --disk 64MiB --workdir '' --wait --timeout 2m"
 START_TIMEOUT_S = 300
 
@@ -229,7 +231,7 @@ class Consortium:
 
     def _record_exit(self, program: SeenProgram) -> None:
         """Wait for a process to exit, and record how long it ran. Polling is too imprecise."""
-        with suppress(ProcessLookupError), os.fdopen(os.pidfd_open(int(program.pid))) as process:
+        with suppress(ProcessLookupError), os.fdopen(_open_process(int(program.pid))) as process:
             poller = select.poll()
             poller.register(process, select.POLLIN)
             poller.poll()
@@ -256,3 +258,11 @@ class Consortium:
                         yield SeenProgram(
                             process.name, parent, task, rank, node, checkpoints, started_s, is_guest
                         )
+
+
+def _open_process(pid: int) -> int:
+    """Call pidfd_open(2), which the portable builds of Python lack."""
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(_SYS_PIDFD_OPEN, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor

@@ -49,7 +49,8 @@ def test_the_search_finds_attributes_and_imports() -> None:
 
 
 def test_no_module_uses_a_name_that_a_build_may_lack() -> None:
-    paths = [*product_modules().values(), *ROOT.glob("examples/**/*.py")]
+    others = (*ROOT.glob("examples/**/*.py"), *ROOT.glob("bench/**/*.py"))
+    paths = [*product_modules().values(), *others]
     found = {path: names for path in paths if (names := unportable_names(path.read_text()))}
     assert not found, f"call the C library instead, as {linux.__name__} does"
 
