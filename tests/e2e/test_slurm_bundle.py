@@ -33,7 +33,7 @@ from tests.support.pilot_cluster import FAST, list_pilots, pilot_cluster
 from tests.support.registry import busybox_layer, python_layer, running_registry
 from tests.support.slurm import Slurm, running_slurm
 from tests.support.waiting import eventually
-from tools.environment import ROOT
+from tools.environment import PYTHON, ROOT
 
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1_800)]
 
@@ -119,9 +119,9 @@ async def test_the_large_model_example_outlasts_its_pilots(slurm: Slurm, home: P
     volumes = {"models": {"path": str(home / "models"), "projects": ["*"]}}
     variables = {
         "INTERTIE_AGENT_VOLUMES": json.dumps(volumes),
-        # The CPU build of PyTorch is much smaller than PyPI's. It is for the system's Python.
+        # The CPU build of PyTorch is much smaller than PyPI's. It is for the tests' Python.
         "INTERTIE_AGENT_PYTHON__WHEEL_DIR": str(home / "wheels"),
-        "INTERTIE_AGENT_TASK_PATH": "/usr/bin",
+        "INTERTIE_AGENT_TASK_PATH": str(Path(PYTHON).parent),
     }
     own_index = sandbox.settings((), ())
     for key in ("allow_egress", "host_paths", "env"):
