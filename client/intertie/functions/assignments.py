@@ -4,7 +4,7 @@ import ast
 import functools
 from types import ModuleType
 
-from intertie.functions.caller import Assigned
+from intertie.functions.caller import AssignedVariables
 from intertie.functions.sources import constants
 
 
@@ -19,7 +19,7 @@ class ModuleAssignments:
         self._imported = constants(source)
         self._changed: set[str] = set()
 
-    def values(self, assigned: Assigned) -> dict[str, object]:
+    def values(self, assigned: AssignedVariables) -> dict[str, object]:
         """Return the changed variables. One stays among them, because workers keep its value."""
         variables = vars(self.module)
         literals = constants(self.source)
@@ -35,7 +35,7 @@ class ModuleAssignments:
         }
         return {name: variables[name] for name in sorted(self._changed) if name in variables}
 
-    def initialized_with(self, name: str, assigned: Assigned) -> frozenset[str]:
+    def initialized_with(self, name: str, assigned: AssignedVariables) -> frozenset[str]:
         """Return the variables that a worker sets when it lazily initializes `name`, if it does."""
         lazy = _lazy_variables(self.source, name)
         return frozenset() if name in assigned.from_outside else lazy - assigned.from_outside

@@ -34,7 +34,7 @@ _CACHED_FUNCTION = type(functools.cache(len))
 
 
 @dataclass(frozen=True, slots=True)
-class Assigned:
+class AssignedVariables:
     """The variables of one module that the caller assigns.
 
     Attributes:
@@ -64,12 +64,12 @@ class CallerAssignments:
     """Collects the assignments over all calls. Several threads may use it."""
 
     def __init__(self) -> None:
-        self._found = defaultdict[str, Assigned](Assigned)
+        self._found = defaultdict[str, AssignedVariables](AssignedVariables)
         self._followed = WeakSet[FunctionType]()
         self._loaded = (0, 0)
         self._lock = threading.Lock()
 
-    def read(self) -> defaultdict[str, Assigned]:
+    def read(self) -> defaultdict[str, AssignedVariables]:
         """Return the assignments by the name of their module."""
         script = vars(sys.modules["__main__"])
         # IPython keeps its cells in `_ih`.
@@ -105,7 +105,7 @@ class CallerAssignments:
 
     def _add(self, module: str, outside: Iterable[str] = (), inside: Iterable[str] = ()) -> None:
         old = self._found[module]
-        self._found[module] = Assigned(
+        self._found[module] = AssignedVariables(
             old.from_outside.union(outside), old.from_inside.union(inside)
         )
 

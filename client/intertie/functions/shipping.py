@@ -22,7 +22,7 @@ import cloudpickle
 
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.functions.assignments import ModuleAssignments
-from intertie.functions.caller import Assigned, CallerAssignments
+from intertie.functions.caller import AssignedVariables, CallerAssignments
 from intertie.functions.exceptions import WorkerError, inert_subclass
 from intertie.functions.protocol import MAX_VALUE_BYTES
 from intertie.functions.script import in_work_directory, module_globals, set_variables, with_source
@@ -127,7 +127,7 @@ class Shipment:
             self._update_sources(check_files=False)
         return calls
 
-    def _variables_to_send(self, module: str, assigned: Assigned) -> dict[str, object]:
+    def _variables_to_send(self, module: str, assigned: AssignedVariables) -> dict[str, object]:
         """Omit what cannot be pickled if a worker creates its own, such as a lazy connection."""
         assignments = self._modules[module]
         values = assignments.values(assigned)
