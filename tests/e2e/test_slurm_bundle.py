@@ -18,7 +18,6 @@ from typing import Any
 
 import pytest
 
-from devcluster import sandbox
 from intertie.base.values import changed
 from intertie.formats.specfile import load_spec
 from intertie.model.spec import Accelerators
@@ -33,11 +32,12 @@ from tests.support.pilot_cluster import FAST, list_pilots, pilot_cluster
 from tests.support.registry import busybox_layer, python_layer, running_registry
 from tests.support.slurm import Slurm, running_slurm
 from tests.support.waiting import eventually
-from tools.environment import PYTHON, ROOT
+from tools.environment import ML_VENV, ROOT
 
 pytestmark = [pytest.mark.hosts, pytest.mark.timeout(1_800)]
 
 EXAMPLE = EXAMPLES / "large-model"
+PYTORCH = ML_VENV.resolve()
 BROKEN = "echo the driver is missing; exit 1"
 
 
@@ -70,7 +70,10 @@ def slurm(home: Path) -> Iterator[Slurm]:
         "mount -t tmpfs tmpfs /dev/net && mknod -m 666 /dev/net/tun c 10 200",
         "mknod -m 666 /dev/net/fuse c 10 229 && mount --bind /dev/net/fuse /dev/fuse",
         f"mount --bind -o ro {home}/intertie {home}/intertie",
+        # The nodes see nothing of this checkout but its PyTorch.
+        f"mkdir -p {home}/pytorch; test ! -d {PYTORCH} || mount --bind {PYTORCH} {home}/pytorch",
         f"mount -t tmpfs tmpfs {ROOT}",
+        f"mkdir -p {PYTORCH} && mount --bind -o ro {home}/pytorch {PYTORCH}",
         *(f"mount --bind /dev/null {tool}" for tool in tools),
     )
     with running_slurm(3, counts_memory=False, setup=setup) as running:
@@ -115,22 +118,17 @@ def send(number: signal.Signals, pids: list[int]) -> None:
 async def test_the_large_model_example_outlasts_its_pilots(slurm: Slurm, home: Path) -> None:
     write_tiny_model(home / "models/tiny")
     subprocess.run(["chmod", "-R", "a+rX", home / "models"], check=True)  # noqa: ASYNC221 - setup
-    shutil.copytree(ROOT / ".tools/wheels", home / "wheels", ignore=lambda *_: ["notebooks"])
     volumes = {"models": {"path": str(home / "models"), "projects": ["*"]}}
     variables = {
         "INTERTIE_AGENT_VOLUMES": json.dumps(volumes),
-        # The CPU build of PyTorch is much smaller than PyPI's. It is for the tests' Python.
-        "INTERTIE_AGENT_PYTHON__WHEEL_DIR": str(home / "wheels"),
-        "INTERTIE_AGENT_TASK_PATH": str(Path(PYTHON).parent),
+        # Each pilot would spend most of its wall time on installing PyTorch.
+        "INTERTIE_AGENT_TASK_PATH": str(PYTORCH / "bin"),
     }
-    own_index = sandbox.settings((), ())
-    for key in ("allow_egress", "host_paths", "env"):
-        variables[f"INTERTIE_AGENT_SANDBOX__{key.upper()}"] = json.dumps(own_index[key])
     spec = load_spec(EXAMPLE / "task.yaml")
     spec = changed(
         spec,
         # It saves only on SIGTERM, so only that save can explain a resume.
-        run=changed(spec.run, env={"STEPS": "400", "SAVE_EVERY": "400"}),
+        run=changed(spec.run, python=None, env={"STEPS": "400", "SAVE_EVERY": "400"}),
         model_weights=(changed(spec.model_weights[0], uri="volume:models/tiny"),),
     )
     table = provider(slurm, home, variables, wall_time="6m", memory="6GiB", disk="8GiB")
