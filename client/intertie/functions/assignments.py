@@ -5,6 +5,7 @@ import functools
 from types import ModuleType
 
 from intertie.functions.caller import AssignedVariables
+from intertie.functions.comparison import digests
 from intertie.functions.sources import constants
 
 
@@ -34,6 +35,13 @@ class ModuleAssignments:
             n for n in assigned.from_inside - literals.keys() if not n.startswith("_")
         }
         return {name: variables[name] for name in sorted(self._changed) if name in variables}
+
+    def uncertain(self, assigned: AssignedVariables) -> dict[str, str]:
+        """Return the digests of the computed variables that the caller may have changed too."""
+        if not assigned.has_unnamed:
+            return {}
+        known = self._changed | constants(self.source).keys()
+        return digests({n: value for n, value in vars(self.module).items() if n not in known})
 
     def initialized_with(self, name: str, assigned: AssignedVariables) -> frozenset[str]:
         """Return the variables that a worker sets when it lazily initializes `name`, if it does."""

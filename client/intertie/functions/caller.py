@@ -23,12 +23,18 @@ from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 from weakref import WeakSet
 
-from intertie.functions.sources import is_local
+from intertie.functions.sources import MUTATORS, is_local
 
 _ASSIGNMENT = re.compile(
     r"(?m)(?:^|[;:])[ \t]*([\w.]+)\.(\w+)(?:\[[^=\n]*\])?[ \t]*[-+*/|&%]{0,2}=(?!=)"
 )
 """A statement such as `config.RATE = 2` or `config.SIZES["a"] += 1`."""
+_WRITE_WITHOUT_NAME = re.compile(
+    r"\bsetattr\(\s*([\w.]+)\s*,"
+    r"|(?:\bvars\(([\w.]+)\)|([\w.]+)\.__dict__|\b(globals)\(\))"
+    r"(?:\.update\(|\[[^=\n]*\][ \t]*[-+*/|&%]{0,2}=(?!=))"
+)
+"""Such as `setattr(config, name, 2)`, `vars(config).update(...)` or `globals()[name] = 2`."""
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _CACHED_FUNCTION = type(functools.cache(len))
 
@@ -40,10 +46,12 @@ class AssignedVariables:
     Attributes:
         from_outside: As in `config.RATE = 2`.
         from_inside: By calling a function of the module that has `global RATE`.
+        has_unnamed: Whether it also assigns variables that its code does not name.
     """
 
     from_outside: frozenset[str] = frozenset()
     from_inside: frozenset[str] = frozenset()
+    has_unnamed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +59,7 @@ class _Body:
     """What a function, a file or a notebook's cell does with names."""
 
     assignments: list[tuple[str, str]]
+    changed_namespaces: set[str]
     rebound_globals: set[str]
     calls: set[str]
     imports: list[ast.Import | ast.ImportFrom]
@@ -96,17 +105,40 @@ class CallerAssignments:
         for owner, name in body.assignments:
             if type(module := _resolve(owner, variables)) is ModuleType:
                 self._add(module.__name__, outside={name})
+        for owner in body.changed_namespaces:
+            if owner == "globals":
+                self._add(variables.get("__name__", ""), unnamed=True)
+            elif type(module := _resolve(owner, variables)) is ModuleType:
+                self._add(module.__name__, unnamed=True)
         for call in body.calls:
+            self._add_changed_container(call, variables)
             for function in _functions_of(_resolve(call, variables)):
                 if function not in self._followed:
                     self._followed.add(function)
                     if called := _body_of(function.__code__, function.__globals__):
                         yield called, function.__globals__
 
-    def _add(self, module: str, outside: Iterable[str] = (), inside: Iterable[str] = ()) -> None:
+    def _add_changed_container(self, call: str, variables: Mapping[str, Any]) -> None:
+        """Record a call such as `config.SIZES.append`."""
+        container, _, method = call.rpartition(".")
+        if method in MUTATORS and isinstance(_resolve(container, variables), list | dict | set):
+            owner, _, name = container.rpartition(".")
+            if type(module := _resolve(owner, variables)) is ModuleType:
+                self._add(module.__name__, outside={name})
+
+    def _add(
+        self,
+        module: str,
+        outside: Iterable[str] = (),
+        inside: Iterable[str] = (),
+        *,
+        unnamed: bool = False,
+    ) -> None:
         old = self._found[module]
         self._found[module] = AssignedVariables(
-            old.from_outside.union(outside), old.from_inside.union(inside)
+            old.from_outside.union(outside),
+            old.from_inside.union(inside),
+            old.has_unnamed or unnamed,
         )
 
 
@@ -150,8 +182,13 @@ def _parse(source: str, *, is_function: bool) -> _Body:
     stored = {n.id for n in nodes if isinstance(n, ast.Name) and isinstance(n.ctx, ast.Store)}
     calls = {ast.unparse(node.func) for node in nodes if isinstance(node, ast.Call)}
     imports = [node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
+    namespaces = {"".join(groups) for groups in _WRITE_WITHOUT_NAME.findall(source)}
     return _Body(
-        _ASSIGNMENT.findall(source), declared & stored, calls, imports if is_function else []
+        _ASSIGNMENT.findall(source),
+        namespaces,
+        declared & stored,
+        calls,
+        imports if is_function else [],
     )
 
 

@@ -23,10 +23,12 @@ import cloudpickle
 from intertie.errors import IntertieError, Reason, error, invalid
 from intertie.functions.assignments import ModuleAssignments
 from intertie.functions.caller import AssignedVariables, CallerAssignments
+from intertie.functions.comparison import check_variables
 from intertie.functions.exceptions import WorkerError, inert_subclass
 from intertie.functions.protocol import MAX_VALUE_BYTES
 from intertie.functions.script import in_work_directory, module_globals, set_variables, with_source
 from intertie.functions.sources import (
+    OUTSIDE,
     SourceSnapshot,
     imports,
     is_local,
@@ -39,7 +41,7 @@ PYTHON_VERSION = "{}.{}".format(*sys.version_info)
 RUNTIME = ["__init__", "errors", "terminal", "functions/__init__", "functions/codec"]
 RUNTIME += ["functions/codec_arrow", "functions/codec_pandas", "functions/codec_pillow"]
 RUNTIME += ["functions/exceptions", "functions/protocol", "functions/worker"]
-RUNTIME += ["functions/child", "functions/script"]
+RUNTIME += ["functions/child", "functions/comparison", "functions/script"]
 """The modules of this library that a worker gets."""
 _MAIN = f"""\
 import sys
@@ -119,9 +121,15 @@ class Shipment:
         if not modules:
             return []
         assigned = self._caller.read()
+        places = ((OUTSIDE, ""), (".", str(self.base)))
         calls = []
         for module in sorted(modules):
-            for name, value in self._variables_to_send(module, assigned[module]).items():
+            values = self._variables_to_send(module, assigned[module])
+            if expected := self._modules[module].uncertain(assigned[module]):
+                calls.append(
+                    _OnWorker(functools.partial(check_variables, module, places), expected)
+                )
+            for name, value in values.items():
                 calls.append(_OnWorker(functools.partial(set_variables, module), {name: value}))
         if calls:
             self._update_sources(check_files=False)

@@ -26,7 +26,7 @@ from intertie.errors import Reason, error, invalid
 from intertie.functions.protocol import MAX_VALUE_BYTES
 from intertie.sdk.ignore import IGNORE_FILE, IgnoreRules
 
-_OUTSIDE = ".intertie-outside"
+OUTSIDE = ".intertie-outside"
 """The worker's directory for files that are not below the caller's current directory."""
 _CODE_SUFFIXES = (".py", *EXTENSION_SUFFIXES)
 _PROVIDED = {"__main__", "intertie", "cloudpickle"}
@@ -35,7 +35,7 @@ _TIMESTAMP_RESOLUTION_MS = 2_000
 _MAX_OMITTED = 100
 """How many data files of one directory to consider for the warning. It may have millions."""
 _ENTRY_BYTES = 64
-_MUTATORS = {"add", "append", "extend", "insert", "pop", "remove", "setdefault", "sort", "update"}
+MUTATORS = {"add", "append", "extend", "insert", "pop", "remove", "setdefault", "sort", "update"}
 _CLOCK = SystemClock()
 
 log = logging.getLogger("intertie.functions")
@@ -223,7 +223,7 @@ def _absolute(path: str | Path) -> Path:
 def worker_path(path: str | Path, base: Path) -> str:
     """Return where a local path is on a worker, relative to the worker's directory."""
     path = _absolute(path)
-    return str(path.relative_to(base)) if path.is_relative_to(base) else f"{_OUTSIDE}{path}"
+    return str(path.relative_to(base)) if path.is_relative_to(base) else f"{OUTSIDE}{path}"
 
 
 def is_local(path: object) -> bool:
@@ -258,7 +258,7 @@ def constants(source: bytes) -> dict[str, object]:
                 # The module fills this container itself, as it does a cache or a registry.
                 case ast.Subscript(ast.Name(name), _, ast.Store()):
                     writes[name] += 1
-                case ast.Attribute(ast.Name(name), method) if method in _MUTATORS:
+                case ast.Attribute(ast.Name(name), method) if method in MUTATORS:
                     writes[name] += 1
         match statement:
             case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(

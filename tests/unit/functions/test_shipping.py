@@ -213,6 +213,46 @@ def test_a_worker_keeps_what_its_own_import_sets_up(
     assert on_worker(Shipment().define(helper.values, "f")) == "(1, {'a': -1}, False, [1])"
 
 
+def test_a_computed_container_is_sent_if_the_script_calls_its_method(
+    helper: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run_as_script("import used_helper\nused_helper.filled.append(2)\n", monkeypatch)
+    assert on_worker(Shipment().define(helper.values, "f")) == "(1, {'a': -1}, 0.5, [1, 2])"
+
+
+UNNAMED_WRITES = [
+    "setattr(h, name, 6)",
+    "vars(h).update({name: 6})",
+    "h.__dict__[name] = 6",
+    "h.configure(**{name: 6})",
+]
+
+
+def write_without_name(helper: Any, name: str, write: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    configure = "def configure(**changes): globals().update(changes)\n"
+    Path("used_helper.py").write_text(f"{HELPER}{configure}KINDS = set('abcdef')\n")
+    importlib.reload(helper)
+    run_as_script(f"import used_helper as h\nname = {name!r}\n{write}\n", monkeypatch)
+
+
+@pytest.mark.parametrize("write", UNNAMED_WRITES)
+def test_a_computed_variable_that_is_changed_without_its_name_is_an_error(
+    helper: Any, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], write: str
+) -> None:
+    write_without_name(helper, "SCALE", write, monkeypatch)
+    with pytest.raises(subprocess.CalledProcessError):
+        on_worker(Shipment().define(helper.values, "f"))
+    assert "than your process for used_helper.SCALE. " in capfd.readouterr().err
+
+
+@pytest.mark.parametrize("write", UNNAMED_WRITES)
+def test_a_literal_variable_may_be_changed_without_its_name(
+    helper: Any, monkeypatch: pytest.MonkeyPatch, write: str
+) -> None:
+    write_without_name(helper, "RATE", write, monkeypatch)
+    assert on_worker(Shipment().define(helper.values, "f")) == "(6, {'a': -1}, 0.5, [1])"
+
+
 def test_a_changed_variable_that_cannot_be_sent_is_refused(helper: Any) -> None:
     helper.RATE = threading.Lock()
     with pytest.raises(IntertieError, match=r"used_helper\.RATE"):

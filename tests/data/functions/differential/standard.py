@@ -247,6 +247,18 @@ def assigned_module_variable(way):
 
 
 @scenario
+def settings_from_a_dictionary(way):
+    source = "import pathlib\nRATE = 1\nDATA = pathlib.Path(__file__).parent / 'data'\n"
+    Path("overridden.py").write_text(source)
+    importlib.invalidate_caches()
+    import overridden
+
+    for name, value in {"RATE": 2}.items():
+        setattr(overridden, name, value)
+    return getattr(remote(lambda: (overridden.RATE, overridden.DATA.name)), way)()
+
+
+@scenario
 def edit_that_imports_a_new_module(way):
     Path("added.py").write_text("def value(): return 7")
     edit_helper("from added import value")

@@ -1,0 +1,62 @@
+"""Compare the variables of a module between the caller and a worker. Both run this file.
+
+After `setattr(config, name, value)`, the caller cannot tell a changed variable from one that each
+host computes for itself. Sending it or omitting it could be wrong, so a difference is an error.
+"""
+
+import functools
+import hashlib
+import json
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from intertie.functions.exceptions import WorkerError
+from intertie.functions.script import in_work_directory, module_globals
+
+Places = Sequence[tuple[str, str]]
+"""Directories of a worker, each with the text that stands for it in the caller's paths."""
+
+
+def digests(variables: Mapping[str, object], places: Places = ()) -> dict[str, str]:
+    """Identify each public variable that holds numbers, text or paths, also in containers."""
+    found = {}
+    for name, value in variables.items():
+        if name.startswith("_"):
+            continue
+        with suppress(TypeError, ValueError, RecursionError):
+            text = json.dumps(value, default=_as_json, ensure_ascii=False)
+            for directory, original in places:
+                text = text.replace(in_work_directory(directory), original)
+            found[name] = hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()
+    return found
+
+
+def check_variables(module: str, places: Places, expected: Mapping[str, str]) -> None:
+    """Raise `WorkerError` unless a worker's import has given the module the caller's values."""
+    try:
+        found = _imported_digests(module, tuple(places))
+    except ImportError:  # A function that needs the module gets this error itself.
+        return
+    if names := sorted(name for name in expected if found.get(name) != expected[name]):
+        listed = ", ".join(f"{module}.{name}" for name in names)
+        raise WorkerError(
+            f"A worker has other values than your process for {listed}. Your code changes "
+            f"{module} with setattr(), vars() or globals(), so it may have set them. "
+            f"To send a value, assign it by name: {module}.{names[0]} = value. "
+            "If each worker computes its own, start its name with an underscore."
+        )
+
+
+@functools.cache
+def _imported_digests(module: str, places: Places) -> dict[str, str]:
+    """Keep the first result, because a warm worker's calls may change the variables."""
+    return digests(module_globals(module), places)
+
+
+def _as_json(value: object) -> object:
+    if isinstance(value, set | frozenset):
+        return sorted(value)
+    if isinstance(value, os.PathLike):
+        return os.fspath(value)
+    raise TypeError
