@@ -456,7 +456,7 @@ _FAST = (
 _END_TO_END = tuple(check for check in _TESTS if check.group not in _FAST_GROUPS)
 _ALL = (*map(_slow, _HEAVY), _SITE)
 _SHARING_HOSTS = ("lab", "lab-operations", "lab-aging", "lab-upgrade", "lab-skip-release", "slurm")
-"""The parts on hosts that may run beside others. Emulated guests and Kubernetes run alone."""
+"""These parts of `test-hosts` may run at the same time as others. The rest need all cores."""
 _HOSTS = tuple(
     replace(_slow(each), alone=each.name not in _SHARING_HOSTS)
     for each in _divide(_HOST_PARTS, "hosts")

@@ -79,7 +79,7 @@ def with_locations(task: Task, item: StoredItem, regions: CopyRegions) -> Task:
 
 
 def record_unlisted_writer(catalog: DataCatalog, task: Task, run: Run, update: RunUpdate) -> None:
-    """After a restore, list a run that has saved, in whichever order the regions resync."""
+    """Add a run that the restored backup lacks, so that the task knows where its snapshots are."""
     saved = within_limits(update).checkpoint
     is_valid_variant = -1 <= run.variant < len(resource_requests(spec_of(task)))
     if saved is None or saved.token.epoch != run.token.epoch or not is_valid_variant:

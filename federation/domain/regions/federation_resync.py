@@ -58,6 +58,8 @@ class FederationResync:
         self._request_next = request_next
         self._recover_member = recover_member
         self._check_saves = check_saves
+        self._early_saves: dict[str, list[tuple[str, RunUpdate, Run]]] = {}
+        """By task, the saves of superseded runs whose successor no region has reported yet."""
 
     def on_page(self, region: str, page: ResyncPage) -> None:
         """Recover the runs of a page that predate the restore, and request what comes next."""
@@ -91,6 +93,11 @@ class FederationResync:
         if not is_current and (update.checkpoint or update.last_disk):
             run = self._run_of(region, reported) if reported.grant else None
             self._check_saves(region, update, run)  # They may have replaced those of the backup.
+            if run is not None and task is not None and epoch > task.epoch:
+                self._early_saves.setdefault(task_id, []).append((region, update, run))
+        if is_current:
+            for early in self._early_saves.pop(task_id, ()):
+                self._check_saves(*early)
 
     def _adopt(self, task: Task, region: str, reported: ResyncRun) -> None:
         """Make a reported run the task's run, and stop the runs that it replaced."""

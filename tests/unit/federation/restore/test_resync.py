@@ -271,8 +271,9 @@ def test_run_that_was_replaced_after_the_backup_uses_no_attempt(harness: CoreHar
 
 @pytest.mark.parametrize("order", [("eu", "us"), ("us", "eu")])
 @pytest.mark.parametrize("outcome", [None, Outcome.SUCCEEDED])
+@pytest.mark.parametrize("writers_end", [Outcome.RECLAIMED, Outcome.SUPERSEDED])
 def test_checkpoint_is_found_in_whichever_order_the_regions_resync(
-    harness: CoreHarness, order: tuple[str, str], outcome: Outcome | None
+    harness: CoreHarness, order: tuple[str, str], outcome: Outcome | None, writers_end: Outcome
 ) -> None:
     harness.open_session("us")
     harness.connect()
@@ -281,9 +282,9 @@ def test_checkpoint_is_found_in_whichever_order_the_regions_resync(
     (first,) = harness.place()
     token = Token(first.task.epoch, 1)
     saved = CheckpointRef(step=3, manifest="a" * 64, size=1, token=token, committed_ms=1)
-    writer = _run(first, Outcome.RECLAIMED, checkpoint=saved)
-    harness.receive(writer.update)
+    harness.receive(_run(first, Outcome.RECLAIMED, checkpoint=saved).update)
     (second,) = harness.place_after_backoff("us")
+    writer = _run(first, writers_end, checkpoint=saved)
     runs = {"eu": writer, "us": _run(second, outcome, checkpoint=saved)}
 
     _restore(harness, backup)
